@@ -14,7 +14,7 @@ pub use rules::Caller;
 use rules::Rules;
 
 use crate::id::{NodeId, RevisionNumber, TaskId};
-use crate::spec::{AppProtocol, IngressRoute, Protocol, PublishedPort, ServiceName};
+use crate::spec::{AppProtocol, IngressRoute, Protocol, PublishedPort, ServiceName, url_path};
 use crate::traffic::{Endpoint, Host, PublishedTraffic, RouteTraffic, ServiceTraffic, TrafficView};
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -177,10 +177,10 @@ impl Routes {
     /// client has sent, with or without a port, and `path` has no query. `None` if no service has such a route.
     #[must_use]
     pub fn find_host(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
-        let host = plain_host(host);
+        let (host, path) = (plain_host(host), url_path::normalize(path));
         let at = |host: &str| {
             let routes = self.hosts.get(host)?;
-            routes.iter().find(|route| is_below(path, route.path()))
+            routes.iter().find(|route| is_below(&path, route.path()))
         };
         at(&host).or_else(|| at(&host[host.find('.')?..]))
     }
@@ -216,14 +216,13 @@ fn is_below(path: &str, start: &str) -> bool {
     start == "/" || path.strip_prefix(start).is_some_and(is_rest)
 }
 
-/// Whether a path has a segment `..`. Servers follow it to paths that the route does not have, and some of them also
-/// follow `%2e%2e%2f`, `..\` and `..;/`. Browsers never send such a segment.
+/// Whether a path in normal form has a segment `..`. Servers follow it to paths that the route does not have, and some
+/// of them also follow `..%2F`, `..\` and `..;/`. Browsers never send such a segment.
 fn has_parent(path: &str) -> bool {
-    if !path.contains("..") && !path.contains('%') {
+    if !path.contains("..") {
         return false;
     }
-    let plain = path.to_ascii_lowercase().replace("%2e", ".");
-    let plain = plain.replace("%2f", "/").replace("%5c", "/");
+    let plain = path.replace("%2F", "/").replace("%5C", "/");
     plain.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
 }
 

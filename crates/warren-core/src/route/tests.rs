@@ -204,6 +204,20 @@ proptest! {
 }
 
 #[test]
+fn a_path_finds_its_route_however_it_is_escaped() {
+    let mut view = view(None);
+    let route = Arc::new("x.test/%c3%bcber".parse().unwrap());
+    web(&mut view).routes = vec![RouteTraffic { route, app: AppProtocol::Http, targets: vec![] }];
+    let routes = Routes::new(&view, NodeId(1), &BTreeSet::new());
+    for path in ["/über", "/%C3%BCber/uns", "/%c3%bc%62er"] {
+        assert!(routes.find_host("x.test", path).is_some(), "{path}");
+    }
+    for path in ["/%C3%BCber%2Funs", "/%C3%BCber/%2e%2E%2fadmin"] {
+        assert!(routes.find_host("x.test", path).is_none(), "{path}");
+    }
+}
+
+#[test]
 fn a_request_needs_one_of_the_values_that_a_rule_accepts() {
     let cookie = || RuleSource::cookie("Team").unwrap();
     let rules = vec![

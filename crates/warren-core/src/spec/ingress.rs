@@ -1,6 +1,7 @@
 //! How requests from outside reach a service by name, and what the name of a service leads to in DNS.
 
 use super::name::checked_text;
+use super::url_path;
 use crate::spec::{
     AppProtocol, FieldError, FileName, HostName, PortName, Protocol, ProxyProtocol, PublishedPort,
     ROUTE_PATH_BYTES_MAX, TargetPort, Template,
@@ -98,6 +99,7 @@ pub struct IngressRoute {
     /// The host name.
     pub host: RouteHost,
     /// The beginning of the paths, `/` for all. It ends where a segment ends: `/api` is not the beginning of `/apix`.
+    /// Its escapes are in normal form (RFC 3986, section 6.2.2).
     pub path: String,
     /// The port of the tasks, with the same settings as a published port. Its own port number and address do not count.
     pub port: PublishedPort,
@@ -123,6 +125,7 @@ impl IngressRoute {
     /// # Errors
     /// What is wrong with the path.
     pub fn new(host: RouteHost, path: &str) -> Result<Self, String> {
+        let path = url_path::normalize(path);
         let trimmed = path.trim_end_matches('/');
         let path = if trimmed.is_empty() { "/" } else { trimmed };
         let is_path = path.starts_with('/')

@@ -31,6 +31,7 @@ mod template;
 mod traffic_rule;
 mod update;
 mod update_rules;
+pub(crate) mod url_path;
 
 pub use amount::{Amount, Unit};
 pub use analysis::{
