@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use warren_core::id::NodeId;
 use warren_core::route;
 use warren_core::spec::{HTTP_PORT, HTTPS_PORT, Protocol, RouteTls, ServiceName};
-use warren_core::traffic::TrafficView;
+use warren_core::traffic::{PublishedTraffic, ServiceTraffic, TrafficView};
 use warren_proxy::control::SocketName;
 use warren_wire::v1::SocketUse;
 
@@ -56,7 +56,7 @@ pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAdd
                 if service.virtual_address.is_some() {
                     add(me.virtual_address(shared).into(), &PortUse::Virtual(name.clone()));
                 }
-            } else if published.nodes(service).any(|node| reached.contains(&node)) {
+            } else if is_served(published, service, &reached) {
                 let port_use = PortUse::Published(name.clone());
                 let is_for = |ip: &&IpAddr| port.address.is_none_or(|only| only == **ip);
                 addresses.iter().filter(is_for).for_each(|ip| add(*ip, &port_use));
@@ -64,6 +64,20 @@ pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAdd
         }
     }
     wanted
+}
+
+/// Whether a node opens a published port, if it reaches the tasks of the nodes in `reached`. While a service has no
+/// task at all, HTTP clients get status 503 with the reason. Other protocols can only refuse connections.
+fn is_served(
+    port: &PublishedTraffic,
+    service: &ServiceTraffic,
+    reached: &BTreeSet<NodeId>,
+) -> bool {
+    let mut nodes = port.nodes(service).peekable();
+    match nodes.peek() {
+        Some(_) => nodes.any(|node| reached.contains(&node)),
+        None => port.app.has_requests(),
+    }
 }
 
 /// The sockets that all routes share. They are open on every entry point, because each one answers ACME challenges.
@@ -89,7 +103,7 @@ mod tests {
     use std::sync::Arc;
     use warren_core::id::{RevisionNumber, TaskId};
     use warren_core::spec::{AppProtocol, HostName, IngressRoute, PublishedPort};
-    use warren_core::traffic::{Endpoint, Host, PublishedTraffic, RouteTraffic, ServiceTraffic};
+    use warren_core::traffic::{Endpoint, Host, RouteTraffic};
 
     const OWN: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
@@ -172,6 +186,13 @@ mod tests {
         let mut view = view.clone();
         view.services.values_mut().for_each(|service| change(Arc::make_mut(service)));
         view
+    }
+
+    #[test]
+    fn without_any_task_only_http_ports_are_open() {
+        let ports = ["8080:80/http", "8081:80/http2", "8082:80/tcp", "53:53/udp"];
+        let view = changed(&view(&ports, OWN), |service| service.endpoints.clear());
+        assert_eq!(names(&view, &["192.0.2.1"]), ["192.0.2.1:8080/tcp", "192.0.2.1:8081/tcp"]);
     }
 
     #[test]

@@ -40,8 +40,11 @@ async fn out_of_reach() -> anyhow::Result<()> {
         })
         .await?;
     }
-    refuses(worker.published(PORT)).await?;
-    refuses(manager.published(PORT + 1)).await
+    // The ports were open while the services had no task.
+    for address in [worker.published(PORT), manager.published(PORT + 1)] {
+        wait::until(&format!("{address} is closed"), SOON, async || refuses(address).await).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
