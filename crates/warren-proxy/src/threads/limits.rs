@@ -36,7 +36,7 @@ pub(super) struct Limits {
     /// The most client connections. Each takes up to 200 KiB, and over HTTP/2 up to 1 MiB more for uploads.
     pub(super) connections: usize,
     /// The most requests in progress, besides one of each connection. Only HTTP/2 clients have more than one. The
-    /// bodies of all these requests take up to 500 MB.
+    /// bodies of all these requests take up to 650 MB.
     pub(super) requests: usize,
     /// The most clients of one UDP port. Each takes a socket.
     pub(super) udp_clients: usize,

@@ -5,6 +5,7 @@ mod faults;
 mod http2;
 mod https;
 mod known_bugs;
+mod refusals;
 mod requests;
 mod routes;
 mod rules;

@@ -28,6 +28,7 @@ use crate::node::{SOON, create_web};
 /// What the tests need from other projects: a file, and its Debian package.
 const CURL: (&str, &str) = ("/usr/bin/curl", "curl");
 const NGHTTP: (&str, &str) = ("/usr/bin/nghttp", "nghttp2-client");
+const H2LOAD: (&str, &str) = ("/usr/bin/h2load", "nghttp2-client");
 const GRPC: (&str, &str) = ("/usr/lib/python3/dist-packages/grpc/__init__.py", "python3-grpcio");
 const WEBSOCKETS: (&str, &str) =
     ("/usr/lib/python3/dist-packages/websockets/__init__.py", "python3-websockets");
@@ -249,13 +250,7 @@ async fn an_application_in_python_runs_as_a_task() {
 
 async fn application() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
-    let program = node.scratch("application");
-    std::fs::write(&program, APPLICATION)?;
-    std::fs::set_permissions(&program, Permissions::from_mode(0o755))?;
-    let image = program.to_str().context("the path is not UTF-8")?;
-    let port = format!("--publish={PORT}:8080/http");
-    let create = ["service", "create", "web", "--image", image, "--health-http", "8080/", &port];
-    node.ok(&[&create[..], &["--min-ready", "0s", "--wait-timeout", "60s"]].concat()).await?;
+    create_script(&node, APPLICATION, "http").await?;
     answers(node.published(PORT)).await?;
     let mut client = Client::new(node.published(PORT));
     for part in ["", "a", "few", "words"] {
@@ -270,6 +265,47 @@ async fn application() -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Creates a service whose task is a shell script, and publishes its port 8080 with this protocol.
+async fn create_script(node: &Node, script: &str, protocol: &str) -> anyhow::Result<()> {
+    let program = node.scratch("application");
+    std::fs::write(&program, script)?;
+    std::fs::set_permissions(&program, Permissions::from_mode(0o755))?;
+    let image = program.to_str().context("the path is not UTF-8")?;
+    let port = format!("--publish={PORT}:8080/{protocol}");
+    let create = ["service", "create", "web", "--image", image, "--health-tcp", "8080", &port];
+    node.ok(&[&create[..], &["--min-ready", "0s", "--wait-timeout", "60s"]].concat()).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_request_is_lost_when_nginx_ends_its_http_2_connections() {
+    let test = "no_request_is_lost_when_nginx_ends_its_http_2_connections";
+    if has(test, NGINX) && has(test, H2LOAD) {
+        short_connections().await.unwrap();
+    }
+}
+
+async fn short_connections() -> anyhow::Result<()> {
+    let node = Node::start(Runtime::Process).await?;
+    // By default, nginx takes 1,000 requests on each connection.
+    let listen = "$WARREN_ADDRESS:8080 http2; keepalive_requests 50";
+    let settings = SETTINGS.replace("ADDRESS", listen);
+    let start = format!("exec {} -p \"$PWD\" -c settings -e stderr", NGINX.0);
+    let script = format!("#!/bin/sh\necho \"{settings}\" >settings\n{start}\n");
+    create_script(&node, &script, "http2").await?;
+    let (url, body) = (format!("http://{}/", node.published(PORT)), node.scratch("body"));
+    std::fs::write(&body, "order")?;
+    let data = format!("--data={}", body.display());
+    let all_succeed = async |count: u32| {
+        let requests = format!("--requests={count}");
+        let said = run(H2LOAD.0, &[&requests, "--max-concurrent-streams=20", &data, &url]).await?;
+        ensure!(said.contains(&format!("status codes: {count} 2xx")), "{said}");
+        Ok(())
+    };
+    wait::until("the port leads to nginx", SOON, async || all_succeed(1).await).await?;
+    all_succeed(2_000).await
 }
 
 #[tokio::test]

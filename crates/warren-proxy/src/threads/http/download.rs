@@ -4,10 +4,11 @@ use super::exchange::Exchange;
 use super::headers::clean_answer_trailers;
 use super::outcome;
 use super::pool::Connection;
+use super::upstream::TaskBody;
 use crate::threads::idle_timer::IdleTimer;
 use crate::threads::reason::Reason;
 use hyper::HeaderMap;
-use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Bytes, Frame, SizeHint};
 use hyper::header::HeaderValue;
 use std::error::Error;
 use std::pin::Pin;
@@ -16,11 +17,11 @@ use std::task::{Context, Poll};
 
 /// The body of an answer on its way to the client. It is passed on without buffering.
 pub(super) struct Download {
-    body: Incoming,
+    body: TaskBody,
     is_complete: bool,
     /// Whether the end of the answer tells how a gRPC call ended.
     awaits_status: bool,
-    exchange: Exchange,
+    exchange: Box<Exchange>,
     /// The connection that the body comes from. Another request may use it afterwards.
     connection: Option<Connection>,
     /// Ends a stream that is idle, or whose task is about to stop. Most answers are complete before they need it.
@@ -32,9 +33,9 @@ type Next = Option<Result<Frame<Bytes>, Box<dyn Error + Send + Sync>>>;
 
 impl Download {
     pub(super) fn new(
-        body: Incoming,
+        body: TaskBody,
         awaits_status: bool,
-        exchange: Exchange,
+        exchange: Box<Exchange>,
         connection: Connection,
     ) -> Self {
         let (is_complete, connection) = (body.is_end_stream(), Some(connection));
@@ -65,7 +66,7 @@ impl Download {
     }
 
     /// Updates the outcome of the attempt from the next part of the body.
-    fn note(&mut self, next: &Option<Result<Frame<Bytes>, hyper::Error>>) {
+    fn note(&mut self, next: &Next) {
         match next {
             Some(Ok(frame)) => {
                 let sent = frame.data_ref().map_or(0, Bytes::len) as u64;
@@ -110,7 +111,7 @@ impl Body for Download {
         this.note(&next);
         Poll::Ready(match next {
             Some(Err(_)) if this.awaits_status => this.cut(),
-            next => next.map(|next| next.map_err(Into::into)),
+            next => next,
         })
     }
 
@@ -125,7 +126,7 @@ impl Body for Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        let Exchange { attempt, client, progress, .. } = &self.exchange;
+        let Exchange { attempt, client, progress, .. } = &*self.exchange;
         if let (true, Some(connection), Some(attempt)) =
             (self.is_complete, self.connection.take(), attempt)
         {

@@ -8,14 +8,14 @@ use super::outcome;
 use super::pool::Connection;
 use super::route_lookup::find_route;
 use super::upload::{Progress, Upload};
-use super::upstream::{self, Failure, Target};
+use super::upstream::{self, Failure, Target, TaskBody};
 use crate::threads::port::is_trusted;
 use crate::threads::proxy_protocol;
 use crate::threads::reason::Reason;
 use crate::threads::relay::relay;
 use crate::threads::worker::Choice;
 use http_body_util::{Either, Full};
-use hyper::body::{Body as _, Bytes, Incoming};
+use hyper::body::{Body as _, Bytes};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
@@ -34,8 +34,6 @@ pub(super) type Body = Either<Full<Bytes>, Download>;
 /// How a request is forwarded, according to the settings of the published port or the route.
 struct Plan {
     is_http2: bool,
-    /// The largest body in bytes.
-    body_max: u64,
     /// Whether it does no harm if a task gets the request twice.
     is_safe: bool,
     /// Whether another task may get a request that one has seen.
@@ -61,7 +59,7 @@ impl Plan {
 
 /// The head of a task's answer, and where the rest comes from.
 struct Answer {
-    response: Response<Incoming>,
+    response: Response<TaskBody>,
     connection: Connection,
     /// The client's side of a connection that switches to another protocol.
     switched: Option<OnUpgrade>,
@@ -73,23 +71,17 @@ struct Answer {
 
 /// Answers a request with the response of a task, or with the reason why there is none.
 pub(super) async fn answer(
-    mut exchange: Exchange,
-    mut request: Request<Incoming>,
+    mut exchange: Box<Exchange>,
+    request: Box<Request<Upload>>,
 ) -> Result<Response<Body>, Infallible> {
     let client = Rc::clone(&exchange.client);
     let is_shared = client.entrance != SocketUse::Published;
-    let own = if is_shared { find_route(&mut exchange, &request) } else { None };
-    let mut response = if let Some(own) = own {
-        own.map(Either::Left)
-    } else {
-        let forwarded = match prepare(&mut exchange, &mut request) {
-            Ok(plan) => forward(&mut exchange, plan, request).await,
-            Err(reason) => Err(reason),
-        };
-        match forwarded {
+    let mut response = match is_shared.then(|| find_route(&mut exchange, &request)).flatten() {
+        Some(own) => own.map(Either::Left),
+        None => match forward(&mut exchange, request).await {
             Ok(answer) => finish(exchange, answer),
             Err(reason) => exchange.refuse(reason).map(Either::Left),
-        }
+        },
     };
     if client.should_leave() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -98,7 +90,7 @@ pub(super) async fn answer(
 }
 
 /// Checks a request, and changes its head for the task.
-fn prepare(exchange: &mut Exchange, request: &mut Request<Incoming>) -> Result<Plan, Reason> {
+fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Plan, Reason> {
     let client = Rc::clone(&exchange.client);
     let limits = &client.worker.limits;
     if exchange.is_surplus {
@@ -130,6 +122,7 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Incoming>) -> Result<P
     if request.body().size_hint().lower() > body_max {
         return Err(Reason::TooLarge);
     }
+    request.body_mut().limit_to(body_max);
     headers::to_origin_form(request, client.port.address);
     let host = request.headers().get(header::HOST).cloned();
     if is_http2 {
@@ -140,7 +133,10 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Incoming>) -> Result<P
     let scheme = if client.entrance == SocketUse::IngressHttps { "https" } else { "http" };
     let headers = request.headers_mut();
     headers::forward(headers, &client.name, scheme, host, is_trusted);
-    headers.insert(&REQUEST_ID, exchange.id.clone());
+    let mut id = exchange.id.clone();
+    // Each ID occurs once. So HTTP/2 should not remember it, and forget headers that occur again.
+    id.set_sensitive(true);
+    headers.insert(&REQUEST_ID, id);
     // hyper tells the client to continue as soon as the task takes the body.
     headers.remove(header::EXPECT);
     // A gRPC server sends its head with its first message, and clients set their own time-outs.
@@ -150,7 +146,6 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Incoming>) -> Result<P
     let sends_header = matches!(protocol, ProxyProtocol::Send | ProxyProtocol::Both);
     Ok(Plan {
         is_http2,
-        body_max,
         is_safe: [Method::GET, Method::HEAD].contains(request.method())
             && request.body().is_end_stream(),
         retries: route.port.retry == RetryPolicy::Idempotent,
@@ -163,14 +158,13 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Incoming>) -> Result<P
 /// Sends a request to a task. If that fails, other tasks are tried.
 async fn forward(
     exchange: &mut Exchange,
-    plan: Plan,
-    mut request: Request<Incoming>,
+    mut request: Box<Request<Upload>>,
 ) -> Result<Answer, Reason> {
+    let plan = prepare(exchange, &mut request)?;
     let (client, progress) = (Rc::clone(&exchange.client), Rc::clone(&exchange.progress));
     let (worker, port) = (&client.worker, Rc::clone(&exchange.port));
     let wants_switch = request.headers().contains_key(header::UPGRADE);
-    let switched = wants_switch.then(|| hyper::upgrade::on(&mut request));
-    let mut request = request.map(|body| Upload::new(body, plan.body_max, Rc::clone(&progress)));
+    let switched = wants_switch.then(|| hyper::upgrade::on(&mut *request));
     let mut failed: Vec<Backend> = Vec::new();
     let choice = choose(exchange, request.headers()).await?;
     if let Some(other) = choice.mirror.filter(|_| plan.is_safe && !wants_switch) {
@@ -183,7 +177,7 @@ async fn forward(
     let mut is_fresh = false;
     loop {
         let target = plan.target(attempt.backend.address, is_fresh);
-        let copy = plan.is_safe.then(|| Box::new(repeat(&request, &progress)));
+        let copy = plan.is_safe.then(|| repeat(&request, &progress));
         let sent = upstream::send(worker, attempt, &target, request, &progress).await;
         let Failure { reason, unsent, is_stale } = match sent {
             Ok((response, connection)) if is_expected(&response, wants_switch) => {
@@ -195,7 +189,7 @@ async fn forward(
         if is_stale && let Some(copy) = copy {
             // RFC 9112, section 9.3.1, allows this. It counts as an error, because the task may also have crashed.
             attempt.begin_again();
-            (request, is_fresh) = (*copy, true);
+            (request, is_fresh) = (copy, true);
             continue;
         }
         let reason = match progress.blame(reason) {
@@ -210,7 +204,7 @@ async fn forward(
         // After a second connection, the request may be what makes tasks crash.
         let unsent = unsent.filter(|_| !is_fresh);
         let again = unsent.or_else(|| copy.filter(|_| plan.retries && port.may_retry()));
-        (request, is_fresh) = (*again.ok_or(reason)?, false);
+        (request, is_fresh) = (again.ok_or(reason)?, false);
         let next = worker.choose_again(&port, &failed).ok_or(reason)?;
         attempt = exchange.try_at(next);
     }
@@ -228,8 +222,8 @@ async fn choose(exchange: &Exchange, headers: &HeaderMap) -> Result<Choice, Reas
 }
 
 /// Copies a request without a body.
-fn repeat(request: &Request<Upload>, progress: &Rc<Progress>) -> Request<Upload> {
-    let mut copy = Request::new(Upload::empty(Rc::clone(progress)));
+fn repeat(request: &Request<Upload>, progress: &Rc<Progress>) -> Box<Request<Upload>> {
+    let mut copy = Box::new(Request::new(Upload::empty(Rc::clone(progress))));
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
     *copy.headers_mut() = request.headers().clone();
@@ -242,7 +236,7 @@ fn is_expected<B>(response: &Response<B>, wants_switch: bool) -> bool {
 }
 
 /// Passes the answer of a task on to the client.
-fn finish(mut exchange: Exchange, answer: Answer) -> Response<Body> {
+fn finish(mut exchange: Box<Exchange>, answer: Answer) -> Response<Body> {
     let Answer { mut response, connection, switched, user, is_by_rule } = answer;
     let has_status = exchange.answered(response.status(), response.headers());
     *response.version_mut() = Version::HTTP_11;
@@ -264,7 +258,7 @@ fn finish(mut exchange: Exchange, answer: Answer) -> Response<Body> {
 }
 
 /// Carries another protocol, such as WebSocket, on a connection that began with HTTP.
-async fn tunnel(exchange: Exchange, client: OnUpgrade, task: OnUpgrade) {
+async fn tunnel(exchange: Box<Exchange>, client: OnUpgrade, task: OnUpgrade) {
     let limits = &exchange.client.worker.limits;
     if let Some(attempt) = &exchange.attempt
         && let Ok((client, task)) = tokio::try_join!(client, task)

@@ -89,6 +89,7 @@ pub(super) fn to_origin_form<B>(request: &mut Request<B>, arrived: SocketAddr) {
 /// Prepares a request in origin form for a task that speaks HTTP/2 without TLS. There, the host is a part of the
 /// address.
 pub(super) fn to_http2_form<B>(request: &mut Request<B>) {
+    request.headers_mut().remove(header::TRANSFER_ENCODING);
     let host = request.headers_mut().remove(header::HOST);
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
     parts.authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -130,12 +131,17 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 /// Removes what belongs to one connection. If both sides agree to switch to another protocol, that remains.
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, may_switch: bool) {
-    let protocol = switches_to(headers).filter(|_| may_switch);
-    // Nearly all clients send this one, which is removed anyway.
-    let others = options(headers).filter(|option| !option.eq_ignore_ascii_case("keep-alive"));
-    let named: Vec<HeaderName> =
-        others.filter_map(|option| HeaderName::try_from(option).ok()).collect();
-    for name in named.iter().chain(&HOP_BY_HOP) {
+    let mut protocol = None;
+    // Most messages have at most one of these headers, so one look at all names is faster than a search for each.
+    let mut named: Vec<HeaderName> =
+        headers.keys().filter(|name| HOP_BY_HOP.contains(name)).cloned().collect();
+    if named.contains(&header::CONNECTION) {
+        protocol = may_switch.then(|| switches_to(headers)).flatten();
+        // Nearly all clients send this one, which is removed anyway.
+        let others = options(headers).filter(|option| !option.eq_ignore_ascii_case("keep-alive"));
+        named.extend(others.filter_map(|option| HeaderName::try_from(option).ok()));
+    }
+    for name in &named {
         headers.remove(name);
     }
     if headers.contains_key(header::TRANSFER_ENCODING) {

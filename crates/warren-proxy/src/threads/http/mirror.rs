@@ -24,7 +24,7 @@ pub(super) fn send(
     worker: &Rc<Worker>,
     service: &ServiceName,
     target: Target,
-    mut copy: Request<Upload>,
+    mut copy: Box<Request<Upload>>,
 ) {
     let (worker, service) = (Rc::clone(worker), service.clone());
     let open = Rc::clone(&worker.mirrors.open);
@@ -45,9 +45,12 @@ pub(super) fn send(
 }
 
 /// Sends a request, and reads the answer to its end. `None` if it does not arrive.
-async fn exchange(worker: &Worker, target: &Target, request: Request<Upload>) -> Option<()> {
+async fn exchange(worker: &Worker, target: &Target, request: Box<Request<Upload>>) -> Option<()> {
     let pool = &worker.mirrors.pool;
-    let (mut connection, _) = upstream::take_or_open(worker, pool, target).await.ok()?;
+    let mut connection = match target.take_from(pool) {
+        Some(known) => known,
+        None => upstream::open(worker, pool, target).await.ok()?,
+    };
     let mut body = connection.send(request).await.ok()?.into_body();
     while let Some(frame) = body.frame().await {
         frame.ok()?;

@@ -6,6 +6,7 @@ mod download;
 mod exchange;
 mod forward;
 mod headers;
+mod http2_stream;
 mod mirror;
 mod mirrors;
 mod outcome;

@@ -1,11 +1,14 @@
 //! Open connections to tasks, which later requests of the same thread use again.
 
 use super::upload::Upload;
-use hyper::client::conn::{http1, http2};
+use h2::client::SendRequest;
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::net::SocketAddrV4;
 use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -57,19 +60,29 @@ pub(super) struct Exclusive {
 /// A share of an HTTP/2 connection.
 #[derive(Clone)]
 pub(super) struct Stream {
-    pub(super) sender: http2::SendRequest<Upload>,
+    pub(super) sender: SendRequest<Bytes>,
     /// Each request on the connection has a copy, and so has the pool.
     streams: Rc<()>,
     since: Instant,
 }
 
 impl Stream {
-    pub(super) fn new(sender: http2::SendRequest<Upload>) -> Self {
+    pub(super) fn new(sender: SendRequest<Bytes>) -> Self {
         Self { sender, streams: Rc::default(), since: Instant::now() }
     }
 
-    fn is_usable(&self) -> bool {
-        Rc::strong_count(&self.streams) <= STREAMS_MAX as usize && !self.sender.is_closed()
+    /// Whether the connection takes another request at once. Some servers allow fewer streams than they should.
+    fn is_usable(&mut self) -> bool {
+        let open = Rc::strong_count(&self.streams) - 1;
+        open < STREAMS_MAX as usize
+            && open < self.sender.current_max_send_streams()
+            && !self.is_closed()
+    }
+
+    /// Whether the connection has ended, or the task has announced its end.
+    fn is_closed(&mut self) -> bool {
+        let ready = self.sender.poll_ready(&mut Context::from_waker(Waker::noop()));
+        matches!(ready, Poll::Ready(Err(_)))
     }
 
     fn is_idle(&self) -> bool {
@@ -86,7 +99,10 @@ impl Pool {
     pub(super) fn take(&self, address: SocketAddrV4, is_http2: bool) -> Option<Connection> {
         if is_http2 {
             let mut all = self.http2.borrow_mut();
-            let open = all.get_mut(&address)?.iter_mut().find(|open| open.is_usable())?;
+            let open = all
+                .get_mut(&address)?
+                .iter_mut()
+                .find_map(|open| open.is_usable().then_some(open))?;
             open.since = Instant::now();
             return Some(Connection::Http2(open.clone()));
         }
@@ -129,7 +145,7 @@ impl Pool {
         });
         self.http2.borrow_mut().retain(|_, open| {
             let is_old = |open: &Stream| open.is_idle() && open.since.elapsed() >= self.reuse;
-            open.retain(|open| !open.sender.is_closed() && !is_old(open));
+            open.retain_mut(|open| !open.is_closed() && !is_old(open));
             !open.is_empty()
         });
     }

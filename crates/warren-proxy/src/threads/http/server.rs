@@ -3,11 +3,13 @@
 use super::client_stream::{ClientStream, Transport};
 use super::exchange::{Client, Exchange};
 use super::forward;
-use super::upstream::{HEAD_MAX, LocalExecutor};
+use super::upload::Upload;
+use super::upstream::HEAD_MAX;
 use crate::threads::access_log::Entry;
 use crate::threads::port::Port;
 use crate::threads::reason::Reason;
 use crate::threads::worker::Worker;
+use hyper::rt::Executor;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -17,6 +19,7 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::task::TaskTracker;
 use warren_wire::v1::SocketUse;
 
 /// The most requests in progress on one HTTP/2 connection.
@@ -48,8 +51,9 @@ pub(in crate::threads) async fn serve(
     let service = service_fn(|request| {
         // Not in `answer`, which begins later: the stream must know about the request at once.
         let exchange = Exchange::new(Rc::clone(&client), &request);
-        // In a box, because hyper moves the future several times, and it has a few kilobytes.
-        Box::pin(forward::answer(exchange, request))
+        let request = request.map(|body| Upload::new(body, Rc::clone(&exchange.progress)));
+        // All three are in boxes, because they are large and are moved many times.
+        Box::pin(forward::answer(Box::new(exchange), Box::new(request)))
     });
     let result = if is_http2 {
         let executor = LocalExecutor(client.worker.background.clone());
@@ -102,4 +106,18 @@ async fn drive<C: Future<Output = hyper::Result<()>>>(
     }
     close(connection.as_mut());
     connection.await
+}
+
+/// Runs the streams of an HTTP/2 connection on the same thread.
+#[derive(Clone)]
+struct LocalExecutor(TaskTracker);
+
+impl<F> Executor<F> for LocalExecutor
+where
+    F: Future + 'static,
+    F::Output: 'static,
+{
+    fn execute(&self, future: F) {
+        self.0.spawn_local(future);
+    }
 }

@@ -12,10 +12,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The body of a request on its way to a task. hyper owns it while it is sent, so [`Progress`] reports how far it is.
+/// The body of a request on its way to a task. The connection owns it while it is sent, so [`Progress`] reports how far it is.
 pub(super) struct Upload {
-    /// Absent for a repeated request, which never has a body.
+    /// Absent after its end, and for a copy of a request without a body.
     body: Option<Incoming>,
+    /// The frames that come before the rest of `body`, the first one last. They are counted already.
+    returned: Vec<Frame<Bytes>>,
     /// How many more bytes are allowed.
     left: u64,
     progress: Rc<Progress>,
@@ -47,13 +49,23 @@ enum State {
 }
 
 impl Upload {
-    pub(super) fn new(body: Incoming, bytes_max: u64, progress: Rc<Progress>) -> Self {
-        Self { body: Some(body), left: bytes_max, progress }
+    pub(super) fn new(body: Incoming, progress: Rc<Progress>) -> Self {
+        Self { body: Some(body), returned: Vec::new(), left: u64::MAX, progress }
     }
 
     /// An empty body, for a repeated request.
     pub(super) fn empty(progress: Rc<Progress>) -> Self {
-        Self { body: None, left: 0, progress }
+        Self { body: None, returned: Vec::new(), left: 0, progress }
+    }
+
+    /// Lets the body fail if it has more than this number of bytes.
+    pub(super) const fn limit_to(&mut self, bytes_max: u64) {
+        self.left = bytes_max;
+    }
+
+    /// Returns a frame that no task has processed. It is the next one to be read.
+    pub(super) fn put_back(&mut self, frame: Frame<Bytes>) {
+        self.returned.push(frame);
     }
 }
 
@@ -122,6 +134,9 @@ impl Body for Upload {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();
+        if let Some(frame) = this.returned.pop() {
+            return Poll::Ready(Some(Ok(frame)));
+        }
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context) else {
             this.progress.state.set(State::Client);
@@ -136,7 +151,10 @@ impl Body for Upload {
                 this.progress.state.set(State::Broken);
                 return Poll::Ready(Some(Err(error.into())));
             }
-            None => return Poll::Ready(None),
+            None => {
+                this.body = None;
+                return Poll::Ready(None);
+            }
         };
         if let Some(trailers) = frame.trailers_mut() {
             clean_request_trailers(trailers);
@@ -152,10 +170,13 @@ impl Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(Incoming::is_end_stream)
+        self.returned.is_empty() && self.body.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
+        if !self.returned.is_empty() {
+            return SizeHint::default();
+        }
         self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Incoming::size_hint)
     }
 }

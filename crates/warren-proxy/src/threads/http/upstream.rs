@@ -1,5 +1,6 @@
 //! Sends requests to tasks.
 
+use super::http2_stream::{self, Http2Body};
 use super::pool::{Connection, Exclusive, Pool, STREAMS_MAX, Stream};
 use super::task_stream::TaskStream;
 use super::upload::{Progress, Upload};
@@ -7,9 +8,9 @@ use crate::threads::connect::connect;
 use crate::threads::reason::Reason;
 use crate::threads::task::Attempt;
 use crate::threads::worker::Worker;
+use http_body_util::Either;
 use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
-use hyper::rt::Executor;
+use hyper::client::conn::http1;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::TokioIo;
 use socket2::SockRef;
@@ -17,7 +18,6 @@ use std::io;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio_util::task::TaskTracker;
 
 /// The largest head of a request or an answer. Others allow 8 KiB (nginx) to 60 KiB (Envoy).
 pub(super) const HEAD_MAX: u16 = u16::MAX;
@@ -31,6 +31,12 @@ const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(30);
 /// How many canceled requests an HTTP/2 connection to a task remembers. By default, h2 remembers only 50 for a second,
 /// and after 1,024 late frames of forgotten ones it ends the connection with all its requests.
 const CANCELED_REMEMBERED: usize = 1000;
+/// How many open connections a request tries before it gets a new one. A task may close them, or refuse requests on
+/// them, at any time.
+const REUSED_MAX: usize = 3;
+
+/// The body of an answer, over HTTP/1 or HTTP/2.
+pub(super) type TaskBody = Either<Incoming, Http2Body>;
 
 /// Where and how a request is sent.
 pub(super) struct Target {
@@ -47,7 +53,7 @@ pub(super) struct Target {
 /// A request that got no answer.
 pub(super) struct Failure {
     pub(super) reason: Reason,
-    /// The request, if the task has not seen any of it. Then it can go to another task, whatever it asks for.
+    /// The request, if the task has not processed any of it. Then it can go to another task, whatever it asks for.
     pub(super) unsent: Option<Box<Request<Upload>>>,
     /// Whether the connection had served other requests, and then ended without an answer. Most likely, the task closed
     /// it while it was idle.
@@ -59,13 +65,20 @@ pub(super) async fn send(
     worker: &Worker,
     attempt: &Attempt,
     target: &Target,
-    mut request: Request<Upload>,
+    mut request: Box<Request<Upload>>,
     progress: &Progress,
-) -> Result<(Response<Incoming>, Connection), Failure> {
+) -> Result<(Response<TaskBody>, Connection), Failure> {
+    let mut tried = 0;
     loop {
-        let Ok((mut connection, is_new)) = take_or_open(worker, &worker.pool, target).await else {
-            let unsent = Some(Box::new(request));
-            return Err(Failure { reason: Reason::Connect, unsent, is_stale: false });
+        let known = if tried < REUSED_MAX { target.take_from(&worker.pool) } else { None };
+        let is_new = known.is_none();
+        let mut connection = match known {
+            Some(known) => known,
+            // In a box, because few requests need this large future.
+            None => match Box::pin(open(worker, &worker.pool, target)).await {
+                Ok(opened) => opened,
+                Err(_) => return Err(Failure::from(Some(request))),
+            },
         };
         progress.restart();
         let answer = tokio::select! {
@@ -77,10 +90,11 @@ pub(super) async fn send(
         };
         match answer {
             Ok(response) => return Ok((response, connection)),
-            // The task has closed the connection because it was idle. That is no error.
-            Err(Failure { unsent: Some(unsent), .. }) if !is_new => request = *unsent,
+            // The task has ended the connection because it was idle or old. That is no error.
+            Err(Failure { unsent: Some(unsent), .. }) if !is_new => request = unsent,
             Err(failure) => return Err(Failure { is_stale: !is_new, ..failure }),
         }
+        tried += 1;
     }
 }
 
@@ -97,34 +111,31 @@ async fn timed_out(worker: &Worker, attempt: &Attempt, progress: &Progress, limi
     progress.stalled(limit).await;
 }
 
-/// Takes a connection to a task from `pool`, or opens one. Returns whether it is new.
-pub(super) async fn take_or_open(
-    worker: &Worker,
-    pool: &Pool,
-    target: &Target,
-) -> io::Result<(Connection, bool)> {
-    let may_share = target.proxy_header.is_none() && !target.is_fresh;
-    if may_share && let Some(known) = pool.take(target.address, target.is_http2) {
-        return Ok((known, false));
+impl Target {
+    /// Takes an open connection to the task, if the request may use one.
+    pub(super) fn take_from(&self, pool: &Pool) -> Option<Connection> {
+        let may_share = self.proxy_header.is_none() && !self.is_fresh;
+        may_share.then(|| pool.take(self.address, self.is_http2))?
     }
-    Ok((open(worker, pool, target).await?, true))
 }
 
 /// Opens a connection to a task. Other requests can use it, if they get it from `pool`.
-async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::Result<Connection> {
+pub(super) async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::Result<Connection> {
     let mut stream = connect(target.address, worker.limits.connect).await?;
     if let Some(header) = &target.proxy_header {
         stream.write_all(header).await?;
     }
     if target.is_http2 {
         SockRef::from(&stream).set_tcp_user_timeout(Some(ACKNOWLEDGED_WITHIN))?;
-        let (sender, connection) = http2::Builder::new(LocalExecutor(worker.background.clone()))
+        let (sender, connection) = h2::client::Builder::new()
+            .enable_push(false)
             .max_header_list_size(HEAD_MAX.into())
-            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_max_send_streams(STREAMS_MAX as usize)
+            .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX)
-            .max_send_buf_size(STREAM_WINDOW as usize)
+            .max_send_buffer_size(STREAM_WINDOW as usize)
             .max_concurrent_reset_streams(CANCELED_REMEMBERED)
-            .handshake::<_, Upload>(TokioIo::new(stream))
+            .handshake(stream)
             .await
             .map_err(io::Error::other)?;
         worker.background.spawn_local(connection);
@@ -148,40 +159,28 @@ impl Connection {
     /// Sends a request. Returns the head of the answer.
     pub(super) async fn send(
         &mut self,
-        request: Request<Upload>,
-    ) -> Result<Response<Incoming>, Failure> {
-        let answer = match self {
+        request: Box<Request<Upload>>,
+    ) -> Result<Response<TaskBody>, Failure> {
+        match self {
             Self::Http1(open) => {
-                let answer = open.sender.try_send_request(request).await;
+                let answer = open.sender.try_send_request(*request).await;
                 // After an answer in HTTP/1.0, hyper also sends in HTTP/1.0, and drops a body without a length.
                 let is_modern = |head: &Response<_>| head.version() == Version::HTTP_11;
                 open.is_shared &= answer.as_ref().is_ok_and(is_modern);
-                answer
+                let answer = answer.map_err(|mut error| error.take_message().map(Box::new))?;
+                Ok(answer.map(Either::Left))
             }
-            Self::Http2(stream) => stream.sender.try_send_request(request).await,
-        };
-        answer.map_err(Failure::from)
+            Self::Http2(stream) => {
+                Ok(http2_stream::send(&mut stream.sender, request).await?.map(Either::Right))
+            }
+        }
     }
 }
 
-impl From<TrySendError<Request<Upload>>> for Failure {
-    fn from(mut error: TrySendError<Request<Upload>>) -> Self {
-        let unsent = error.take_message().map(Box::new);
+impl From<Option<Box<Request<Upload>>>> for Failure {
+    /// A failure of the connection, with the request if the task has not processed it.
+    fn from(unsent: Option<Box<Request<Upload>>>) -> Self {
         let reason = if unsent.is_some() { Reason::Connect } else { Reason::Reset };
         Self { reason, unsent, is_stale: false }
-    }
-}
-
-/// Runs what hyper starts for HTTP/2 on the same thread.
-#[derive(Clone)]
-pub(super) struct LocalExecutor(pub(super) TaskTracker);
-
-impl<F> Executor<F> for LocalExecutor
-where
-    F: Future + 'static,
-    F::Output: 'static,
-{
-    fn execute(&self, future: F) {
-        self.0.spawn_local(future);
     }
 }

@@ -26,7 +26,7 @@ where
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
 
-async fn connect<B>(engine: &Engine) -> SendRequest<B>
+pub(super) async fn connect<B>(engine: &Engine) -> SendRequest<B>
 where
     B: Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
