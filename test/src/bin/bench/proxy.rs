@@ -28,8 +28,8 @@ use crate::process::{children, cpu_seconds, resident_mib};
 use crate::{Figure, Unit, median, row, say, switch};
 use peers::Peer;
 
-/// How often each proxy is measured, in turn with the others.
-const RUNS: usize = 3;
+/// How often each proxy is measured, in turn with the others. Single runs differ by a tenth.
+const RUNS: usize = 5;
 /// The idle connections of which the memory is measured.
 const IDLE: u32 = 10_000;
 /// The timeout for opening them. All of them must still be open at the end.

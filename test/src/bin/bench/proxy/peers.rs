@@ -1,5 +1,5 @@
 //! nginx and haproxy with the work of published ports and a route. They forward to the same tasks, with the same
-//! weights.
+//! weights, and add the same four headers to each request.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -52,6 +52,14 @@ http {
     }
     proxy_http_version 1.1;
     proxy_set_header Connection \"\";
+    proxy_set_header X-Forwarded-For $remote_addr;
+    proxy_set_header X-Forwarded-Proto $scheme;
+    proxy_set_header X-Forwarded-Host $host;
+    proxy_set_header X-Request-Id $connection-$connection_requests;
+    grpc_set_header X-Forwarded-For $remote_addr;
+    grpc_set_header X-Forwarded-Proto $scheme;
+    grpc_set_header X-Forwarded-Host $host;
+    grpc_set_header X-Request-Id $connection-$connection_requests;
     server {
         listen HTTP backlog=4096;
         location / { proxy_pass http://tasks; }
@@ -84,34 +92,38 @@ global
     no strict-limits
     maxconn 32768
     nbthread CORES
-defaults
+defaults base
     balance roundrobin
     timeout connect 5s
     timeout client 5m
     timeout server 5m
-frontend http
+defaults requests from base
     mode http
+    http-reuse always
+    option forwardfor
+    unique-id-format %rt
+    unique-id-header x-request-id
+frontend http
     bind HTTP backlog 4096
     bind TLS backlog 4096 ssl crt certificate alpn h2,http/1.1
+    http-request set-header x-forwarded-proto http
+    http-request set-header x-forwarded-host %[req.hdr(host)]
     default_backend http-tasks
 backend http-tasks
-    mode http
-    http-reuse always
     SERVERS
 frontend grpc
-    mode http
     bind GRPC backlog 4096 proto h2
+    http-request set-header x-forwarded-proto http
+    http-request set-header x-forwarded-host %[req.hdr(host)]
     default_backend grpc-tasks
 backend grpc-tasks
-    mode http
-    http-reuse always
     default-server proto h2
     CALLEES
-frontend tcp
+frontend tcp from base
     mode tcp
     bind TCP backlog 4096
     default_backend tcp-tasks
-backend tcp-tasks
+backend tcp-tasks from base
     mode tcp
     SERVERS
 ";
