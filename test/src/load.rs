@@ -22,6 +22,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, ensure};
 use hickory_proto::rr::{RData, RecordType};
 use nix::sched::CloneFlags;
+use rustix::process::setpriority_process;
+use rustix::thread::gettid;
 use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -34,6 +36,8 @@ use crate::{http, lock, wait};
 const CLIENTS: usize = 3;
 /// The wait between two requests of a client.
 const PACE: Duration = Duration::from_millis(25);
+/// The nice value of the threads of clients, which is the highest priority.
+const PRIORITY: i32 = -20;
 /// How many failures are kept as text. The others are only counted.
 const WORDS_MAX: usize = 8;
 /// The timeout for the first answer, and for an answer of an expected version.
@@ -313,6 +317,10 @@ pub(crate) fn run_apart(
     let stopped = stop.clone();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::spawn(move || {
+        // Linux shares the CPU equally among containers, and all threads of a test have one share together with a
+        // compiler in the same terminal. Then clients can get so little that they miss their own timeouts. Only root
+        // may raise a priority.
+        let _ = setpriority_process(Some(gettid()), PRIORITY);
         if let Some(network) = network
             && let Err(error) = nix::sched::setns(network, CloneFlags::CLONE_NEWNET)
         {

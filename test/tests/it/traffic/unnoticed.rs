@@ -28,8 +28,7 @@ use super::rules::ask;
 use crate::cluster::joined;
 use crate::node::{SOON, resolve};
 
-/// The services, each with its own strategy, port and entrance. gRPC has the port that is ten higher. During a
-/// downtime, a published port refuses connections after 10 s, but a virtual address always answers.
+/// The services, each with its own strategy, port and entrance. gRPC has the port that is ten higher.
 const SERVICES: [(DeploymentStrategy, &str, u16, Entrance); 4] = [
     (DeploymentStrategy::Rolling, "rolling", 18_081, Entrance::Route),
     (DeploymentStrategy::Canary, "canary", CANARY_PORT, Entrance::PublishedPort),
@@ -120,7 +119,7 @@ async fn clients_of_three_machines_with_containers_notice_nothing() {
     let test =
         concat!(module_path!(), "::clients_of_three_machines_with_containers_notice_nothing");
     // Three engines, their containers and all clients share this machine, so there are fewer clients.
-    let size = Size { sockets: 134, asking: 12, analysis: "off", ..FULL };
+    let size = Size { analysis: "off", ..FULL };
     with_containers(test, 3, size).await.unwrap();
 }
 
