@@ -17,6 +17,11 @@ impl IdleTimer {
         self.0.set(Instant::now());
     }
 
+    /// The time of the last activity.
+    pub(super) fn last(&self) -> Instant {
+        self.0.get()
+    }
+
     /// Returns after `limit` without activity. Activity only stores a time, so it costs nearly nothing.
     pub(super) async fn expired(&self, limit: Duration) {
         while self.0.get().elapsed() < limit {

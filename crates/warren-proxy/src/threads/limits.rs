@@ -26,7 +26,8 @@ pub(super) struct Limits {
     /// that never answers would look healthy if its clients are less patient than Warren. A request in progress does
     /// not hang before this time either.
     pub(super) long_wait: Duration,
-    /// For how long an idle connection to a task may be used again. Most servers keep one for 5 s or longer.
+    /// For how long an idle connection to a task may be used again. gunicorn closes one after 2 s, and a
+    /// POST request that arrives at that moment is lost. Most other servers wait for 5 s or longer.
     pub(super) reuse: Duration,
     /// For the next packet of a UDP client. Then Warren forgets which task the client uses.
     pub(super) udp_silence: Duration,
@@ -38,7 +39,7 @@ pub(super) struct Limits {
     /// The most requests in progress, besides one of each connection. Only HTTP/2 clients have more than one. The
     /// bodies of all these requests take up to 650 MB.
     pub(super) requests: usize,
-    /// The most clients of one UDP port. Each takes a socket.
+    /// The most clients of one UDP port. Each takes a socket. Then those that have been silent for longest make room.
     pub(super) udp_clients: usize,
 }
 
@@ -53,7 +54,7 @@ impl Default for Limits {
             last_request: Duration::from_secs(5),
             half_closed: Duration::from_secs(60),
             long_wait: Duration::from_secs(1),
-            reuse: Duration::from_secs(3),
+            reuse: Duration::from_secs(1),
             udp_silence: Duration::from_secs(60),
             udp_answer: Duration::from_secs(5),
             connections: 16_384,

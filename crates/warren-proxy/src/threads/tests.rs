@@ -94,16 +94,28 @@ impl Engine {
     /// Routes to these tasks. Each has a revision of its own, with the same number, which gets this share in
     /// thousandths. The first revision is stable.
     fn lead_to(&self, tasks: &[(u32, SocketAddr)], weights: &[(u32, u16)]) {
-        let endpoint = |&(number, address): &(u32, SocketAddr)| {
-            let IpAddr::V4(address) = address.ip() else { panic!("{address} is not IPv4") };
-            let (task, revision) = (TaskId(number.into()), RevisionNumber(number));
-            Endpoint { task, revision, node: NodeId(1), address, ready: true }
-        };
+        let endpoints = tasks.iter().map(|&(number, address)| endpoint(number, number, address));
+        self.lead_to_endpoints(endpoints.collect(), tasks, weights);
+    }
+
+    /// Routes to this number of tasks of the first revision. The server at `address` plays all of them.
+    fn lead_to_replicas(&self, address: SocketAddr, count: u32) {
+        let endpoints = (1..=count).map(|task| endpoint(task, 1, address));
+        self.lead_to_endpoints(endpoints.collect(), &[(1, address)], &[]);
+    }
+
+    /// Routes to these endpoints. `revisions` has the port of each revision.
+    fn lead_to_endpoints(
+        &self,
+        endpoints: Vec<Endpoint>,
+        revisions: &[(u32, SocketAddr)],
+        weights: &[(u32, u16)],
+    ) {
         let weight = |&(number, share): &(u32, u16)| {
             (RevisionNumber(number), Weight::from_per_mille(share).unwrap())
         };
         let target = |&(number, at): &(u32, SocketAddr)| (RevisionNumber(number), at.port());
-        let targets: Vec<_> = tasks.iter().map(target).collect();
+        let targets: Vec<_> = revisions.iter().map(target).collect();
         let routes = self.routes.iter().map(|route| RouteTraffic {
             route: Arc::clone(route),
             app: route.port.app.unwrap_or(AppProtocol::Http),
@@ -121,7 +133,7 @@ impl Engine {
             incoming: self.rules.is_some().then_some(RevisionNumber(2)),
             split: self.rules.clone(),
             routes,
-            endpoints: tasks.iter().map(endpoint).collect(),
+            endpoints,
             published: vec![published],
             drain: self.drain,
             ..ServiceTraffic::default()
@@ -171,6 +183,13 @@ impl Engine {
     }
 }
 
+/// A ready task of a revision.
+fn endpoint(task: u32, revision: u32, address: SocketAddr) -> Endpoint {
+    let IpAddr::V4(address) = address.ip() else { panic!("{address} is not IPv4") };
+    let (task, revision) = (TaskId(task.into()), RevisionNumber(revision));
+    Endpoint { task, revision, node: NodeId(1), address, ready: true }
+}
+
 /// Waits for something that a test expects.
 async fn soon<F: Future>(future: F) -> F::Output {
     timeout(PATIENCE, future).await.expect("this takes too long")
@@ -193,7 +212,7 @@ async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String 
             _ => break,
         }
     }
-    String::from_utf8(text).unwrap()
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Starts a task that treats each connection like this.

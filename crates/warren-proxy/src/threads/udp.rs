@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use warren_core::request_counts::RequestOutcome;
 use warren_core::route::Caller;
@@ -28,6 +28,9 @@ struct Published {
     /// For the answers of all tasks. Each one is passed on at once.
     buffer: RefCell<Vec<u8>>,
 }
+
+/// The clients of a port, each with the handle that ends its session.
+type Sessions = HashMap<SocketAddr, (Rc<Session>, AbortHandle)>;
 
 /// A client and its task.
 struct Session {
@@ -58,13 +61,16 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
     };
     let port = worker.port(address, Protocol::Udp);
     let published = Rc::new(Published { socket, buffer: RefCell::new(vec![0; PACKET_MAX]) });
-    let mut sessions: HashMap<SocketAddr, Rc<Session>> = HashMap::new();
+    let mut sessions = Sessions::new();
     let mut tasks = JoinSet::new();
     let mut packet = vec![0; PACKET_MAX];
     loop {
         let (length, client) = tokio::select! {
-            Some(ended) = tasks.join_next() => {
-                if let Ok(client) = ended {
+            Some(ended) = tasks.join_next_with_id() => {
+                // The client may have a newer session already.
+                if let Ok((id, client)) = ended
+                    && sessions.get(&client).is_some_and(|(_, end)| end.id() == id)
+                {
                     sessions.remove(&client);
                 }
                 continue;
@@ -76,14 +82,17 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
             },
         };
         let session = match sessions.get(&client) {
-            Some(session) => Rc::clone(session),
-            None if sessions.len() >= worker.limits.udp_clients => continue,
+            Some((session, _)) => Rc::clone(session),
             None => {
+                if sessions.len() >= worker.limits.udp_clients {
+                    make_room(&mut sessions);
+                }
                 let Some((session, attempt)) = begin(&worker, &port, client) else { continue };
-                sessions.insert(client, Rc::clone(&session));
                 let (worker, port) = (Rc::clone(&worker), Rc::clone(&port));
                 let (published, known) = (Rc::clone(&published), Rc::clone(&session));
-                tasks.spawn_local(answer(worker, port, published, known, client, attempt));
+                let end =
+                    tasks.spawn_local(answer(worker, port, published, known, client, attempt));
+                sessions.insert(client, (Rc::clone(&session), end));
                 session
             }
         };
@@ -94,6 +103,19 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
         session.task.usage.borrow_mut().received += length as u64;
         // UDP may lose packets, and the task's own answer says if it is gone.
         let _ = SockRef::from(&session.socket).send(&packet[..length]);
+    }
+}
+
+/// Forgets the tenth of the clients that has been silent for longest. DNS clients use a new port for each query, so 200
+/// queries a second fill the table. To forget only one would take a search for each query.
+fn make_room(sessions: &mut Sessions) {
+    let silent = sessions.iter().map(|(client, (session, _))| (session.timer.last(), *client));
+    let mut silent: Vec<_> = silent.collect();
+    silent.sort_unstable();
+    for (_, client) in &silent[..silent.len().div_ceil(10)] {
+        if let Some((_, end)) = sessions.remove(client) {
+            end.abort();
+        }
     }
 }
 

@@ -2,13 +2,14 @@
 
 use super::download::Download;
 use super::exchange::Exchange;
+use super::failure::Failure;
 use super::headers::{self, REQUEST_ID};
 use super::mirror;
 use super::outcome;
 use super::pool::Connection;
 use super::route_lookup::find_route;
 use super::upload::{Progress, Upload};
-use super::upstream::{self, Failure, Target, TaskBody};
+use super::upstream::{self, Target, TaskBody};
 use crate::threads::port::is_trusted;
 use crate::threads::proxy_protocol;
 use crate::threads::reason::Reason;
@@ -21,7 +22,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::rc::Rc;
 use std::time::Duration;
 use warren_core::route::{Backend, Caller};
@@ -34,6 +35,7 @@ pub(super) type Body = Either<Full<Bytes>, Download>;
 /// How a request is forwarded, according to the settings of the published port or the route.
 struct Plan {
     is_http2: bool,
+    client: IpAddr,
     /// Whether it does no harm if a task gets the request twice.
     is_safe: bool,
     /// Whether another task may get a request that one has seen.
@@ -50,6 +52,7 @@ impl Plan {
         Target {
             address,
             is_http2: self.is_http2,
+            client: self.client,
             is_fresh,
             proxy_header: self.proxy_header.clone(),
             limit: self.limit,
@@ -126,7 +129,7 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
     headers::to_origin_form(request, client.port.address);
     let host = request.headers().get(header::HOST).cloned();
     if is_http2 {
-        headers::to_http2_form(request);
+        headers::to_http2_form(request).map_err(|_| Reason::BadRequest)?;
     } else if from_http2 {
         headers::to_http1_form(request);
     }
@@ -146,6 +149,7 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
     let sends_header = matches!(protocol, ProxyProtocol::Send | ProxyProtocol::Both);
     Ok(Plan {
         is_http2,
+        client: exchange.address,
         is_safe: [Method::GET, Method::HEAD].contains(request.method())
             && request.body().is_end_stream(),
         retries: route.port.retry == RetryPolicy::Idempotent,
@@ -179,11 +183,11 @@ async fn forward(
         let target = plan.target(attempt.backend.address, is_fresh);
         let copy = plan.is_safe.then(|| repeat(&request, &progress));
         let sent = upstream::send(worker, attempt, &target, request, &progress).await;
-        let Failure { reason, unsent, is_stale } = match sent {
+        let Failure { reason, unsent, is_stale, is_rejected } = match sent {
             Ok((response, connection)) if is_expected(&response, wants_switch) => {
                 return Ok(Answer { response, connection, switched, user, is_by_rule });
             }
-            Ok(_) => Failure { reason: Reason::Reset, unsent: None, is_stale: false },
+            Ok(_) => Failure::new(Reason::Reset),
             Err(failure) => failure,
         };
         if is_stale && let Some(copy) = copy {
@@ -197,7 +201,7 @@ async fn forward(
             reason => reason,
         };
         attempt.ends_as(reason.outcome());
-        if matches!(reason, Reason::Connect | Reason::Reset) {
+        if matches!(reason, Reason::Connect | Reason::Reset) && !is_rejected {
             worker.connection_failed(&port, attempt);
         }
         failed.push(attempt.backend);
@@ -214,7 +218,9 @@ async fn forward(
 async fn choose(exchange: &Exchange, headers: &HeaderMap) -> Result<Choice, Reason> {
     let worker = &exchange.client.worker;
     let values = |name: &str| -> Vec<_> {
-        headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).collect()
+        // One cookie in another encoding must not hide the others.
+        let parts = headers.get_all(name).iter().flat_map(|value| value.as_bytes().utf8_chunks());
+        parts.map(|part| part.valid()).collect()
     };
     let (address, new_id) = (exchange.address, Some(worker.random()));
     let caller = Caller { address, headers: &values, new_id };

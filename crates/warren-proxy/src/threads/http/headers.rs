@@ -3,7 +3,7 @@
 use crate::threads::port::is_trusted;
 use hyper::body::Body;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
-use hyper::http::uri::{Authority, PathAndQuery, Scheme};
+use hyper::http::uri::{Authority, InvalidUri, PathAndQuery, Scheme};
 use hyper::{Method, Request, Uri, Version};
 use std::net::{IpAddr, SocketAddr};
 use warren_core::spec::{PublishedPort, STICKY_COOKIE};
@@ -62,7 +62,10 @@ pub(super) fn is_sound<B>(request: &Request<B>) -> bool {
     let has_host = hosts.next().is_some() || request.uri().authority().is_some();
     let mut encodings = request.headers().get_all(header::TRANSFER_ENCODING).iter();
     let is_chunked = |encoding: &HeaderValue| encoding.as_bytes().eq_ignore_ascii_case(b"chunked");
+    // Only HTTP/2 can carry a value with spaces around it, and forbids it (RFC 9113, section 8.2.1).
+    let is_trimmed = |value: &HeaderValue| value.as_bytes().trim_ascii().len() == value.len();
     *request.method() != Method::CONNECT
+        && request.headers().values().all(is_trimmed)
         && (has_host || request.version() < Version::HTTP_11)
         && hosts.next().is_none()
         && encodings.next().is_none_or(is_chunked)
@@ -88,20 +91,29 @@ pub(super) fn to_origin_form<B>(request: &mut Request<B>, arrived: SocketAddr) {
 
 /// Prepares a request in origin form for a task that speaks HTTP/2 without TLS. There, the host is a part of the
 /// address.
-pub(super) fn to_http2_form<B>(request: &mut Request<B>) {
+///
+/// # Errors
+/// The host cannot be a part of an address.
+pub(super) fn to_http2_form<B>(request: &mut Request<B>) -> Result<(), InvalidUri> {
     request.headers_mut().remove(header::TRANSFER_ENCODING);
     let host = request.headers_mut().remove(header::HOST);
+    let authority = host.map(|host| Authority::try_from(host.as_bytes())).transpose()?;
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
-    parts.authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    parts.authority = authority;
     parts.scheme = parts.authority.is_some().then_some(Scheme::HTTP);
     *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+    Ok(())
 }
 
 /// Prepares a request that has come over HTTP/2 for a task that speaks HTTP/1.
 pub(super) fn to_http1_form<B: Body>(request: &mut Request<B>) {
-    let has_length = request.body().size_hint().exact().is_some();
+    let length = request.body().size_hint().exact();
+    let expects_body = [Method::POST, Method::PUT, Method::PATCH].contains(request.method());
     let headers = request.headers_mut();
-    if !has_length {
+    if length == Some(0) && expects_body {
+        // Otherwise, some servers answer with status 411.
+        headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+    } else if length.is_none() {
         // HTTP/2 needs no length. Without this header, hyper would send a GET request without its body.
         headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }

@@ -1,37 +1,45 @@
 //! One request to a task that speaks HTTP/2. This uses h2 directly, because hyper's client does not return a request
 //! that the task has refused. It also starts an asynchronous task for each request.
 
+use super::failure::Failure;
 use super::upload::Upload;
+use crate::threads::reason::Reason;
 use h2::client::SendRequest;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Reason as Code, RecvStream, SendStream};
 use hyper::body::{Body, Bytes, Frame};
 use hyper::{Request, Response};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use tokio_util::task::AbortOnDropHandle;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio_util::task::TaskTracker;
 
 /// How much of a body is kept until the task answers, in case it refuses the request. By default, a server accepts this
 /// much before it has looked at the request (RFC 9113, section 6.9.2).
 const KEPT_MAX: usize = 64 * 1024;
 /// The memory that a kept frame takes besides its data. So many tiny frames reach the limit too.
 const FRAME_BYTES: usize = size_of::<Frame<Bytes>>();
+/// How long the rest of a request may stand still after its answer is complete.
+const REST_STALLED_MAX: Duration = Duration::from_secs(60);
 
-/// Sends a request. Returns the answer as soon as its head has arrived.
+/// Sends a request. Returns the answer as soon as its head has arrived. The rest of the request is then sent in the
+/// `background`.
 ///
 /// # Errors
-/// The task did not answer. The error has the request if the task is certain not to have processed it.
+/// The task did not answer.
 pub(super) async fn send(
     sender: &mut SendRequest<Bytes>,
     request: Box<Request<Upload>>,
-) -> Result<Response<Http2Body>, Option<Box<Request<Upload>>>> {
+    background: &TaskTracker,
+) -> Result<Response<Http2Body>, Failure> {
     let has_body = !request.body().is_end_stream();
     let mut head = Request::new(());
     *head.method_mut() = request.method().clone();
     *head.uri_mut() = request.uri().clone();
     *head.headers_mut() = request.headers().clone();
     let Ok((mut answer, stream)) = sender.send_request(head, !has_body) else {
-        return Err(Some(request));
+        return Err(Failure::unsent(request));
     };
     let (sent, is_done) = (Some(Kept::default()), !has_body);
     let mut uploader = Uploader { request, stream, sent, is_done };
@@ -41,17 +49,29 @@ pub(super) async fn send(
     });
     match answer.await {
         Ok(answer) => {
-            Ok(answer.map(|stream| Http2Body { stream, _upload: uploader.continue_alone() }))
+            let answered = uploader.continue_in(background);
+            Ok(answer.map(|stream| Http2Body { stream, answered }))
         }
-        Err(error) if is_refusal(&error) => Err(uploader.rewind()),
-        Err(_) => Err(None),
+        Err(error) => Err(match is_refusal(&error).then(|| uploader.rewind()).flatten() {
+            Some(request) => Failure::unsent(request),
+            None => {
+                Failure { is_rejected: is_rejection(sender, &error), ..Failure::new(Reason::Reset) }
+            }
+        }),
     }
+}
+
+/// Whether the task itself has ended a request or its connection. If it ends the connection, the request only sees that
+/// the connection is gone.
+fn is_rejection(sender: &mut SendRequest<Bytes>, error: &h2::Error) -> bool {
+    let connection = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
+    error.is_remote() || matches!(connection, Poll::Ready(Err(error)) if error.is_remote())
 }
 
 /// Whether a server says that it has not processed a request (RFC 9113, section 8.7). For example, nginx ends each
 /// connection after 1,000 requests, and refuses those that are on their way.
 fn is_refusal(error: &h2::Error) -> bool {
-    let refusal = if error.is_go_away() { Reason::NO_ERROR } else { Reason::REFUSED_STREAM };
+    let refusal = if error.is_go_away() { Code::NO_ERROR } else { Code::REFUSED_STREAM };
     error.is_remote() && error.reason() == Some(refusal)
 }
 
@@ -86,7 +106,7 @@ impl Uploader {
                 }
                 Some(Err(_)) => {
                     self.sent = None;
-                    self.stream.send_reset(Reason::CANCEL);
+                    self.stream.send_reset(Code::CANCEL);
                     true
                 }
                 None => {
@@ -111,6 +131,8 @@ impl Uploader {
         self.sent = self.sent.take().and_then(|sent| sent.with(&frame));
         let is_last = frame.is_trailers() || self.request.body().is_end_stream();
         let sent = match frame.into_data().map_err(Frame::into_trailers) {
+            // Servers take many empty frames for an attack.
+            Ok(data) if data.is_empty() && !is_last => Ok(()),
             Ok(data) => self.stream.send_data(data, is_last),
             Err(Ok(trailers)) => self.stream.send_trailers(trailers),
             Err(Err(_unknown)) => Ok(()),
@@ -118,14 +140,27 @@ impl Uploader {
         is_last || sent.is_err()
     }
 
-    /// Sends the rest of the body in the background, because the client may not read the answer before that.
-    fn continue_alone(mut self) -> Option<AbortOnDropHandle<()>> {
+    /// Sends the rest of the body in the background, because the client may not read the answer before that. If the
+    /// result is dropped without a message, this stops at once.
+    fn continue_in(mut self, background: &TaskTracker) -> Option<oneshot::Sender<()>> {
         if self.is_done {
             return None;
         }
         self.sent = None;
-        let rest = poll_fn(move |context| self.poll(context));
-        Some(AbortOnDropHandle::new(tokio::task::spawn_local(rest)))
+        let (progress, (answered, is_answered)) =
+            (self.request.body().progress(), oneshot::channel());
+        let given_up = async move {
+            if is_answered.await.is_ok() {
+                progress.stalled(REST_STALLED_MAX).await;
+            }
+        };
+        background.spawn_local(async move {
+            tokio::select! {
+                () = poll_fn(|context| self.poll(context)) => {}
+                () = given_up => {}
+            }
+        });
+        Some(answered)
     }
 
     /// The request as it was before it was sent. `None` if its body was too large to keep.
@@ -152,11 +187,19 @@ impl Kept {
     }
 }
 
-/// The body of an answer. Dropping it cancels the request, unless both sides have finished.
+/// The body of an answer. Dropping it before its end cancels the request.
 pub(super) struct Http2Body {
     stream: RecvStream,
-    /// Sends the rest of the request.
-    _upload: Option<AbortOnDropHandle<()>>,
+    /// Tells an upload in progress that the answer is complete. The task may still read the rest.
+    answered: Option<oneshot::Sender<()>>,
+}
+
+impl Drop for Http2Body {
+    fn drop(&mut self) {
+        if let Some(answered) = self.answered.take().filter(|_| self.stream.is_end_stream()) {
+            let _ = answered.send(());
+        }
+    }
 }
 
 impl Body for Http2Body {

@@ -51,7 +51,7 @@ async fn exchange(worker: &Worker, target: &Target, request: Box<Request<Upload>
         Some(known) => known,
         None => upstream::open(worker, pool, target).await.ok()?,
     };
-    let mut body = connection.send(request).await.ok()?.into_body();
+    let mut body = connection.send(request, &worker.background).await.ok()?.into_body();
     while let Some(frame) = body.frame().await {
         frame.ok()?;
     }

@@ -4,6 +4,7 @@
 mod client_stream;
 mod download;
 mod exchange;
+mod failure;
 mod forward;
 mod headers;
 mod http2_stream;

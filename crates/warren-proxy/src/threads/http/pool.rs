@@ -1,4 +1,7 @@
 //! Open connections to tasks, which later requests of the same thread use again.
+//!
+//! An HTTP/2 connection carries the requests of one client address at a time. Many servers end a whole connection
+//! because of one bad header, so otherwise anybody could break the streams of others.
 
 use super::upload::Upload;
 use h2::client::SendRequest;
@@ -6,7 +9,8 @@ use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::net::SocketAddrV4;
+use std::iter::from_fn;
+use std::net::{IpAddr, SocketAddrV4};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -17,14 +21,20 @@ use tokio::time::Instant;
 const IDLE_MAX: usize = 1024;
 /// The most streams in one HTTP/2 connection. Servers should allow at least 100 (RFC 9113, section 6.5.2).
 pub(super) const STREAMS_MAX: u32 = 100;
+/// The most requests that an HTTP/2 connection carries in its life. By default, nginx refuses further ones, and those
+/// with a large body cannot be sent again.
+const REQUESTS_MAX: u32 = 1000;
 
 /// Open connections to tasks.
 pub(in crate::threads) struct Pool {
     /// How long an idle connection may be used again.
     reuse: Duration,
     http1: RefCell<HashMap<SocketAddrV4, Vec<Idle>>>,
-    http2: RefCell<HashMap<SocketAddrV4, Vec<Stream>>>,
+    http2: RefCell<HashMap<Owner, Vec<Stream>>>,
 }
+
+/// The task of HTTP/2 connections, and the client that uses them. Without a client, they are idle.
+type Owner = (SocketAddrV4, Option<IpAddr>);
 
 /// An HTTP/1 connection without a request.
 struct Idle {
@@ -63,20 +73,30 @@ pub(super) struct Stream {
     pub(super) sender: SendRequest<Bytes>,
     /// Each request on the connection has a copy, and so has the pool.
     streams: Rc<()>,
+    client: IpAddr,
+    /// How many requests the connection has got so far.
+    requests: u32,
     since: Instant,
 }
 
 impl Stream {
-    pub(super) fn new(sender: SendRequest<Bytes>) -> Self {
-        Self { sender, streams: Rc::default(), since: Instant::now() }
+    pub(super) fn new(sender: SendRequest<Bytes>, client: IpAddr) -> Self {
+        Self { sender, streams: Rc::default(), client, requests: 1, since: Instant::now() }
     }
 
     /// Whether the connection takes another request at once. Some servers allow fewer streams than they should.
     fn is_usable(&mut self) -> bool {
         let open = Rc::strong_count(&self.streams) - 1;
         open < STREAMS_MAX as usize
+            && self.requests < REQUESTS_MAX
             && open < self.sender.current_max_send_streams()
             && !self.is_closed()
+    }
+
+    /// Takes a place for another request.
+    fn take(&mut self, client: IpAddr) -> Self {
+        (self.client, self.requests, self.since) = (client, self.requests + 1, Instant::now());
+        self.clone()
     }
 
     /// Whether the connection has ended, or the task has announced its end.
@@ -95,17 +115,22 @@ impl Pool {
         Self { reuse, http1: RefCell::default(), http2: RefCell::default() }
     }
 
-    /// Takes a connection to a task, if one is open.
-    pub(super) fn take(&self, address: SocketAddrV4, is_http2: bool) -> Option<Connection> {
-        if is_http2 {
-            let mut all = self.http2.borrow_mut();
-            let open = all
-                .get_mut(&address)?
-                .iter_mut()
-                .find_map(|open| open.is_usable().then_some(open))?;
-            open.since = Instant::now();
-            return Some(Connection::Http2(open.clone()));
+    /// Takes a place on an HTTP/2 connection to a task that `client` uses already, or on an idle one.
+    pub(super) fn take_http2(&self, address: SocketAddrV4, client: IpAddr) -> Option<Connection> {
+        let mut all = self.http2.borrow_mut();
+        let mut own = all.get_mut(&(address, Some(client))).into_iter().flatten().rev();
+        if let Some(stream) = own.find_map(|open| open.is_usable().then(|| open.take(client))) {
+            return Some(Connection::Http2(stream));
         }
+        let idle = all.get_mut(&(address, None))?;
+        let mut open = from_fn(|| idle.pop()).find_map(|mut one| one.is_usable().then_some(one))?;
+        let stream = open.take(client);
+        all.entry((address, Some(client))).or_default().push(open);
+        Some(Connection::Http2(stream))
+    }
+
+    /// Takes an idle HTTP/1 connection to a task.
+    pub(super) fn take_http1(&self, address: SocketAddrV4) -> Option<Connection> {
         let mut all = self.http1.borrow_mut();
         let idle = all.get_mut(&address)?;
         // The last one is the youngest.
@@ -117,12 +142,17 @@ impl Pool {
         None
     }
 
-    /// Keeps a connection whose answer is complete. One that the task wants to close is not ready.
+    /// Keeps a connection whose answer is complete.
     pub(super) fn put(&self, address: SocketAddrV4, connection: Connection) {
-        if let Connection::Http1(connection) = connection
-            && connection.is_shared
-            && connection.sender.is_ready()
-        {
+        match connection {
+            Connection::Http1(connection) => self.put_http1(address, connection),
+            Connection::Http2(stream) => self.put_http2(address, &stream),
+        }
+    }
+
+    /// Keeps a connection, unless the task wants to close it. Then it is not ready.
+    fn put_http1(&self, address: SocketAddrV4, connection: Exclusive) {
+        if connection.is_shared && connection.sender.is_ready() {
             let mut all = self.http1.borrow_mut();
             let idle = all.entry(address).or_default();
             if idle.len() < IDLE_MAX {
@@ -131,9 +161,29 @@ impl Pool {
         }
     }
 
-    /// Lets further requests use a new HTTP/2 connection, too.
+    /// Gives a connection to all clients, if this was the last request on it.
+    fn put_http2(&self, address: SocketAddrV4, stream: &Stream) {
+        // One copy is that of the pool, and one that of this request.
+        if Rc::strong_count(&stream.streams) > 2 {
+            return;
+        }
+        let mut all = self.http2.borrow_mut();
+        let Some(own) = all.get_mut(&(address, Some(stream.client))) else { return };
+        let Some(at) = own.iter().position(|open| Rc::ptr_eq(&open.streams, &stream.streams))
+        else {
+            return;
+        };
+        let open = own.swap_remove(at);
+        let idle = all.entry((address, None)).or_default();
+        if idle.len() < IDLE_MAX {
+            idle.push(open);
+        }
+    }
+
+    /// Lets further requests of the same client use a new HTTP/2 connection, too.
     pub(super) fn share(&self, address: SocketAddrV4, stream: &Stream) {
-        self.http2.borrow_mut().entry(address).or_default().push(stream.clone());
+        let mut all = self.http2.borrow_mut();
+        all.entry((address, Some(stream.client))).or_default().push(stream.clone());
     }
 
     /// Closes the connections that have been idle for too long.

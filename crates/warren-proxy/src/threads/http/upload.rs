@@ -12,7 +12,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The body of a request on its way to a task. The connection owns it while it is sent, so [`Progress`] reports how far it is.
+/// The body of a request on its way to a task. The connection owns it while it is sent, so [`Progress`] reports how
+/// far it is.
 pub(super) struct Upload {
     /// Absent after its end, and for a copy of a request without a body.
     body: Option<Incoming>,
@@ -56,6 +57,11 @@ impl Upload {
     /// An empty body, for a repeated request.
     pub(super) fn empty(progress: Rc<Progress>) -> Self {
         Self { body: None, returned: Vec::new(), left: 0, progress }
+    }
+
+    /// How far the body is.
+    pub(super) fn progress(&self) -> Rc<Progress> {
+        Rc::clone(&self.progress)
     }
 
     /// Lets the body fail if it has more than this number of bytes.

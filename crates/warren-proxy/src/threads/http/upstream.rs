@@ -1,5 +1,6 @@
 //! Sends requests to tasks.
 
+use super::failure::Failure;
 use super::http2_stream::{self, Http2Body};
 use super::pool::{Connection, Exclusive, Pool, STREAMS_MAX, Stream};
 use super::task_stream::TaskStream;
@@ -15,9 +16,10 @@ use hyper::{Request, Response, Version};
 use hyper_util::rt::TokioIo;
 use socket2::SockRef;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+use tokio_util::task::TaskTracker;
 
 /// The largest head of a request or an answer. Others allow 8 KiB (nginx) to 60 KiB (Envoy).
 pub(super) const HEAD_MAX: u16 = u16::MAX;
@@ -42,22 +44,14 @@ pub(super) type TaskBody = Either<Incoming, Http2Body>;
 pub(super) struct Target {
     pub(super) address: SocketAddrV4,
     pub(super) is_http2: bool,
+    /// Who has sent the request.
+    pub(super) client: IpAddr,
     /// Whether the request needs a connection that no other has used.
     pub(super) is_fresh: bool,
     /// The header of the PROXY protocol, if the task wants one. Then the connection belongs to one client.
     pub(super) proxy_header: Option<Vec<u8>>,
     /// How long the task has for its answer.
     pub(super) limit: Duration,
-}
-
-/// A request that got no answer.
-pub(super) struct Failure {
-    pub(super) reason: Reason,
-    /// The request, if the task has not processed any of it. Then it can go to another task, whatever it asks for.
-    pub(super) unsent: Option<Box<Request<Upload>>>,
-    /// Whether the connection had served other requests, and then ended without an answer. Most likely, the task closed
-    /// it while it was idle.
-    pub(super) is_stale: bool,
 }
 
 /// Sends a request to a task. Returns the head of the answer, and the connection that the rest of it comes from.
@@ -77,15 +71,15 @@ pub(super) async fn send(
             // In a box, because few requests need this large future.
             None => match Box::pin(open(worker, &worker.pool, target)).await {
                 Ok(opened) => opened,
-                Err(_) => return Err(Failure::from(Some(request))),
+                Err(_) => return Err(Failure::unsent(request)),
             },
         };
         progress.restart();
         let answer = tokio::select! {
             biased;
-            answer = connection.send(request) => answer,
+            answer = connection.send(request, &worker.background) => answer,
             () = timed_out(worker, attempt, progress, target.limit) => {
-                return Err(Failure { reason: Reason::Timeout, unsent: None, is_stale: false });
+                return Err(Failure::new(Reason::Timeout));
             }
         };
         match answer {
@@ -114,8 +108,13 @@ async fn timed_out(worker: &Worker, attempt: &Attempt, progress: &Progress, limi
 impl Target {
     /// Takes an open connection to the task, if the request may use one.
     pub(super) fn take_from(&self, pool: &Pool) -> Option<Connection> {
-        let may_share = self.proxy_header.is_none() && !self.is_fresh;
-        may_share.then(|| pool.take(self.address, self.is_http2))?
+        if self.proxy_header.is_some() || self.is_fresh {
+            return None;
+        }
+        match self.is_http2 {
+            true => pool.take_http2(self.address, self.client),
+            false => pool.take_http1(self.address),
+        }
     }
 }
 
@@ -139,7 +138,7 @@ pub(super) async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::R
             .await
             .map_err(io::Error::other)?;
         worker.background.spawn_local(connection);
-        let stream = Stream::new(sender);
+        let stream = Stream::new(sender, target.client);
         if target.proxy_header.is_none() {
             pool.share(target.address, &stream);
         }
@@ -156,10 +155,11 @@ pub(super) async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::R
 }
 
 impl Connection {
-    /// Sends a request. Returns the head of the answer.
+    /// Sends a request. Returns the head of the answer. The rest of the request may be sent in the `background`.
     pub(super) async fn send(
         &mut self,
         request: Box<Request<Upload>>,
+        background: &TaskTracker,
     ) -> Result<Response<TaskBody>, Failure> {
         match self {
             Self::Http1(open) => {
@@ -167,20 +167,16 @@ impl Connection {
                 // After an answer in HTTP/1.0, hyper also sends in HTTP/1.0, and drops a body without a length.
                 let is_modern = |head: &Response<_>| head.version() == Version::HTTP_11;
                 open.is_shared &= answer.as_ref().is_ok_and(is_modern);
-                let answer = answer.map_err(|mut error| error.take_message().map(Box::new))?;
+                let answer = answer.map_err(|mut error| match error.take_message() {
+                    Some(request) => Failure::unsent(Box::new(request)),
+                    None => Failure::new(Reason::Reset),
+                })?;
                 Ok(answer.map(Either::Left))
             }
             Self::Http2(stream) => {
-                Ok(http2_stream::send(&mut stream.sender, request).await?.map(Either::Right))
+                let answer = http2_stream::send(&mut stream.sender, request, background).await?;
+                Ok(answer.map(Either::Right))
             }
         }
-    }
-}
-
-impl From<Option<Box<Request<Upload>>>> for Failure {
-    /// A failure of the connection, with the request if the task has not processed it.
-    fn from(unsent: Option<Box<Request<Upload>>>) -> Self {
-        let reason = if unsent.is_some() { Reason::Connect } else { Reason::Reset };
-        Self { reason, unsent, is_stale: false }
     }
 }

@@ -148,6 +148,22 @@ async fn an_http_2_client_reaches_a_task_that_speaks_http_1() {
     }
 }
 
+// haproxy#2386
+#[tokio::test]
+async fn an_empty_post_request_over_http_2_gets_a_length() {
+    let certificate = certificate("shop.example");
+    let engine = Engine::with_certificates(&[&certificate]).await;
+    engine.lead_to(&[(1, task(echo).await)], &[]);
+    // hyper's client would add the length itself.
+    let stream = engine.connect_to("shop.example", &trusting(&certificate, b"h2")).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let request = Request::post("https://shop.example/").body(()).unwrap();
+    let (answer, _) = client.send_request(request, true).unwrap();
+    let head = soon(soon(answer).await.unwrap().body_mut().data()).await.unwrap().unwrap();
+    assert!(String::from_utf8_lossy(&head).contains("\r\ncontent-length: 0\r\n"), "{head:?}");
+}
+
 #[tokio::test]
 async fn a_get_request_over_http_2_keeps_its_body() {
     let certificate = certificate("shop.example");

@@ -9,11 +9,18 @@ use h2::{Reason, RecvStream};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame};
-use hyper::client::conn::http2::SendRequest;
+use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper::{Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::convert::Infallible;
+use tokio::net::TcpSocket;
 
 type Client = SendRequest<BoxBody<Bytes, Infallible>>;
+
+/// A port whose connections to tasks stay open, however slow the test is.
+fn engine() -> Engine {
+    Engine::start("http2", &Limits { reuse: PATIENCE, ..Limits::default() })
+}
 
 /// Serves HTTP/2 with at most `streams` requests at a time. It reads each request, and then `is_refused` decides by the
 /// number of the request on this connection. The others get their own body as the answer.
@@ -50,7 +57,7 @@ async fn post(client: &Client, body: &str) -> (u16, Bytes) {
 
 #[tokio::test]
 async fn a_refused_request_is_sent_again_with_its_body() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = engine();
     engine.lead_to(&[(1, task(|stream| serve(stream, 100, |number| number > 1)).await)], &[]);
     let client = connect(&engine).await;
     for length in [0, 1, 20_000, 60_000] {
@@ -63,7 +70,7 @@ async fn a_refused_request_is_sent_again_with_its_body() {
 
 #[tokio::test]
 async fn a_refused_request_fails_if_its_body_was_too_large_to_keep() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = engine();
     engine.lead_to(&[(1, task(|stream| serve(stream, 100, |number| number > 1)).await)], &[]);
     let (client, body) = (connect(&engine).await, "x".repeat(1 << 20));
     assert_eq!(post(&client, &body).await, (200, body.clone().into()));
@@ -72,7 +79,7 @@ async fn a_refused_request_fails_if_its_body_was_too_large_to_keep() {
 
 #[tokio::test]
 async fn a_task_that_refuses_everything_is_blamed_and_another_one_answers() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = engine();
     let refusing = task(|stream| serve(stream, 100, |_| true)).await;
     let answering = task(|stream| serve(stream, 100, |_| false)).await;
     engine.lead_to(&[(1, answering), (2, refusing)], &[(1, 500), (2, 500)]);
@@ -85,7 +92,7 @@ async fn a_task_that_refuses_everything_is_blamed_and_another_one_answers() {
 
 #[tokio::test]
 async fn a_request_does_not_wait_for_the_streams_of_others() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = engine();
     engine.lead_to(&[(1, task(|stream| serve(stream, 2, |_| false)).await)], &[]);
     let mut client: Client = connect(&engine).await;
     // Afterwards, Warren knows the limit of the task.
@@ -98,4 +105,123 @@ async fn a_request_does_not_wait_for_the_streams_of_others() {
     let _open = [client.send_request(endless()), client.send_request(endless())];
     let answers = join_all((0..5).map(|_| post(&client, "order"))).await;
     assert_eq!(answers, vec![(200, "order".into()); 5]);
+}
+
+/// A client with another address than the others.
+async fn stranger(engine: &Engine) -> Client {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+    let stream = TokioIo::new(socket.connect(engine.address).await.unwrap());
+    let (client, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    client
+}
+
+/// Like [`serve`], but a request for `/bad` ends the whole connection, as a long header does in nginx.
+async fn serve_strictly(stream: TcpStream) {
+    let mut connection = Builder::new().handshake(stream).await.unwrap();
+    while let Some(Ok((request, answer))) = connection.accept().await {
+        if request.uri().path() == "/bad" {
+            connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+        }
+        tokio::spawn(respond(request.into_body(), answer, false));
+    }
+}
+
+async fn send_bad(client: &mut Client) {
+    let request = Request::post("http://shop/bad").body(BoxBody::default()).unwrap();
+    assert_eq!(soon(client.send_request(request)).await.unwrap().status(), 502);
+}
+
+/// A request whose body has two parts. The second one follows when the returned sender is used.
+fn in_two_parts() -> (Request<BoxBody<Bytes, Infallible>>, oneshot::Sender<()>) {
+    let (next, is_next) = oneshot::channel();
+    let part = |text| Ok(Frame::data(Bytes::from_static(text)));
+    let second = stream::once(is_next).map(move |_| part(b"second"));
+    let body = StreamBody::new(stream::iter([part(b"first ")]).chain(second));
+    (Request::post("http://shop/").body(BodyExt::boxed(body)).unwrap(), next)
+}
+
+#[tokio::test]
+async fn a_bad_request_does_not_break_the_streams_of_other_clients() {
+    let engine = engine();
+    engine.lead_to(&[(1, task(serve_strictly).await)], &[]);
+    let (mut client, (request, next)) = (connect(&engine).await, in_two_parts());
+    post(&client, "opens the connection").await;
+    let answer = client.send_request(request);
+    post(&client, "arrives later").await;
+    send_bad(&mut stranger(&engine).await).await;
+    next.send(()).unwrap();
+    let answer = soon(soon(answer).await.unwrap().into_body().collect()).await.unwrap();
+    assert_eq!(answer.to_bytes(), "first second");
+}
+
+#[tokio::test]
+async fn clients_use_the_same_connection_one_after_the_other() {
+    static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+    let engine = engine();
+    let at = task(|stream| {
+        CONNECTIONS.fetch_add(1, Ordering::Relaxed);
+        serve_strictly(stream)
+    });
+    engine.lead_to(&[(1, at.await)], &[]);
+    let clients = [connect(&engine).await, stranger(&engine).await];
+    for client in clients.iter().cycle().take(1000) {
+        assert_eq!(post(client, "").await.0, 200);
+    }
+    assert_eq!(CONNECTIONS.load(Ordering::Relaxed), 1);
+    post(&clients[0], "nginx would refuse this one").await;
+    assert_eq!(CONNECTIONS.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test]
+async fn bad_requests_eject_no_task() {
+    let engine = engine();
+    engine.lead_to_replicas(task(serve_strictly).await, 3);
+    let mut client = connect(&engine).await;
+    for _ in 0..15 {
+        send_bad(&mut client).await;
+    }
+    for _ in 0..100 {
+        assert_eq!(post(&client, "").await.0, 200);
+    }
+    for task in 1..=3 {
+        assert!(engine.counts(task).await.of(RequestOutcome::Ok) > 0, "task {task} is ejected");
+    }
+}
+
+#[tokio::test]
+async fn a_task_can_answer_first_and_read_the_rest_afterwards() {
+    let engine = engine();
+    let (read, mut has_read) = mpsc::channel(1);
+    let at = task(move |stream| {
+        let read = read.clone();
+        async move {
+            let mut connection = Builder::new().handshake::<_, Bytes>(stream).await.unwrap();
+            let (request, mut answer) = connection.accept().await.unwrap().unwrap();
+            answer.send_response(Response::new(()), true).unwrap();
+            tokio::spawn(async move { connection.accept().await.map(drop) });
+            let (mut body, mut text) = (request.into_body(), Vec::new());
+            while let Some(Ok(data)) = body.data().await {
+                text.extend(data);
+            }
+            read.send(text).await.unwrap();
+        }
+    });
+    engine.lead_to(&[(1, at.await)], &[]);
+    let (mut client, (request, next)) = (connect(&engine).await, in_two_parts());
+    let _answer = soon(client.send_request(request)).await.unwrap();
+    next.send(()).unwrap();
+    assert_eq!(soon(has_read.recv()).await.unwrap(), b"first second");
+}
+
+#[tokio::test]
+async fn what_http_2_forbids_reaches_no_task() {
+    let engine = engine();
+    let mut client: Client = connect(&engine).await;
+    let request = Request::get("http://shop/").header("x-note", " space").body(BoxBody::default());
+    assert_eq!(soon(client.send_request(request.unwrap())).await.unwrap().status(), 400);
+    let engine = Engine::serve_routes(SocketUse::IngressHttp, &["shop,app=http2"]);
+    let answer = engine.ask(GET.replace("shop", "shop:a b")).await;
+    assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
 }

@@ -45,8 +45,10 @@ async fn a_new_user_gets_a_cookie_and_then_always_the_same_version() {
         let line = first.lines().find_map(|line| line.strip_prefix(&start));
         let (id, _) = line.expect("a cookie").split_once(';').unwrap();
         let version = first.rsplit("\r\n").next().unwrap();
-        for _ in 0..3 {
-            let again = engine.ask(get(&format!("cookie: a=1; {STICKY_COOKIE}={id}"))).await;
+        for other in [&b"a=1"[..], "city=Köln".as_bytes(), b"city=K\xf6ln"] {
+            let request = get(&format!("cookie: OTHER; {STICKY_COOKIE}={id}"));
+            let (before, after) = request.split_once("OTHER").unwrap();
+            let again = engine.ask([before.as_bytes(), other, after.as_bytes()].concat()).await;
             assert!(again.ends_with(version) && !again.contains("set-cookie"), "{again}");
         }
     }

@@ -274,26 +274,30 @@ async fn udp_clients_do_not_wait_for_a_task_that_is_gone() {
 }
 
 #[tokio::test]
-async fn a_udp_port_has_a_limit_and_forgets_silent_clients() {
-    let limits = Limits { udp_clients: 1, udp_silence: SHORT, ..Limits::default() };
-    let engine = Engine::start("udp", &limits);
+async fn a_full_udp_port_forgets_the_client_that_has_been_silent_for_longest() {
+    let engine = Engine::start("udp", &Limits { udp_clients: 2, ..Limits::default() });
     let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     engine.lead_to(&[(1, server.local_addr().unwrap())], &[]);
-    let [first, second] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let mut packet = [0; 100];
-    first.send_to(b"first", engine.address).unwrap();
-    let (length, _) = soon(server.recv_from(&mut packet)).await.unwrap();
-    assert_eq!(&packet[..length], b"first");
-    // The second client has to try until the first one is forgotten.
-    let served = async {
-        loop {
-            second.send_to(b"second", engine.address).unwrap();
-            if let Ok(received) = timeout(SHORT, server.recv_from(&mut packet)).await {
-                return received.unwrap().0;
-            }
-        }
+    let [busy, silent, new] = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    // Returns the address at which the task sees the client.
+    let send = async |client: &UdpSocket| {
+        client.send_to(b"hello", engine.address).unwrap();
+        soon(server.recv_from(&mut [0; 100])).await.unwrap().1
     };
-    let length = soon(served).await;
-    assert_eq!(&packet[..length], b"second");
+    let known = send(&busy).await;
+    for client in [&silent, &busy, &new] {
+        send(client).await;
+    }
+    assert_eq!(send(&busy).await, known);
+    soon(async { while udp_clients(&engine).await > 2 {} }).await;
+}
+
+#[tokio::test]
+async fn a_udp_port_forgets_silent_clients() {
+    let engine = Engine::start("udp", &Limits { udp_silence: SHORT, ..Limits::default() });
+    let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    engine.lead_to(&[(1, server.local_addr().unwrap())], &[]);
+    UdpSocket::bind("127.0.0.1:0").unwrap().send_to(b"hello", engine.address).unwrap();
+    soon(server.recv_from(&mut [0; 100])).await.unwrap();
     soon(async { while udp_clients(&engine).await > 0 {} }).await;
 }

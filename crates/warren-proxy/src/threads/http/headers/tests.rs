@@ -69,13 +69,12 @@ fn a_task_that_speaks_http_2_gets_the_host_in_the_address() {
         ("/a?b", Some("x:81"), "http://x:81/a?b"),
         ("https://y/a", None, "http://y/a"),
         ("https://y/", Some("x"), "http://y/"),
-        ("/a", Some("no host"), "/a"),
     ] {
         let mut request = Request::builder().uri(address).body(()).unwrap();
         let host = host.map(HeaderValue::from_static);
         request.headers_mut().extend(host.map(|host| (header::HOST, host)));
         to_origin_form(&mut request, arrived);
-        to_http2_form(&mut request);
+        to_http2_form(&mut request).unwrap();
         assert_eq!(request.uri().to_string(), told);
         assert!(request.headers().is_empty());
     }
