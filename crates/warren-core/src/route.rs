@@ -222,7 +222,7 @@ fn has_parent(path: &str) -> bool {
     if !path.contains("..") {
         return false;
     }
-    let plain = path.replace("%2F", "/").replace("%5C", "/");
+    let plain = path.replace("%2F", "/").replace("%5C", "/").replace("%3B", ";");
     plain.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
 }
 

@@ -88,7 +88,8 @@ impl Update {
         };
         let made = client.files().update_file(change(asked)?).await?.into_inner();
         let made = made.file.unwrap_or_default();
-        for one in made.uses.iter().filter(|one| one.current) {
+        // Routes and metrics always use the newest version.
+        for one in made.uses.iter().filter(|one| one.current && one.version != made.newest) {
             output::say(format_args!(
                 "{} still uses version {}; to roll out the newest: warren service update {} --{kind}-rotate",
                 one.service, one.version, one.service

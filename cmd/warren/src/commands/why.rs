@@ -35,16 +35,25 @@ impl Run for Why {
             }
         };
         let is_service = !name.is_empty() && !name.contains('.');
-        let requests = if is_service && self.output.output == Format::Table {
-            requests(client.service(name).await?.service.unwrap_or_default())
+        let notes = if is_service && self.output.output == Format::Table {
+            let service = client.service(name).await?.service.unwrap_or_default();
+            without_tasks(name, &service) + &requests(service)
         } else {
             String::new()
         };
         output::print(self.output.output, &waits, |waits| match (waits.as_slice(), name) {
             ([], "") => "nothing is waiting\n".into(),
-            ([], name) => format!("{name} is not waiting for anything\n{requests}"),
-            (waits, _) => lines(waits) + &requests,
+            ([], name) => format!("{name} is not waiting for anything\n{notes}"),
+            (waits, _) => lines(waits) + &notes,
         })
+    }
+}
+
+/// Explains why clients get no answer from a service that waits for nothing.
+fn without_tasks(name: &str, service: &v1::Service) -> String {
+    match service.desired {
+        0 => format!("  {name}: it should run 0 tasks, so nothing answers its clients\n"),
+        _ => String::new(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{parse, set};
 use clap::Args;
+use std::str::FromStr;
 use warren_core::spec::{AddressMode, IngressRoute, ServiceSpec};
 
 /// How requests reach the service by name.
@@ -12,14 +13,14 @@ pub struct IngressFlags {
     ///
     /// Every node serves the routes of all services on the ports 80 and 443. With a path, the route is for all paths
     /// that begin with it. `*.shop.example` stands for all names with one label more. A new route replaces the one with
-    /// the same host name and path.
+    /// the same host name and path, with all its options except tls.
     ///
     /// Options: to=PORT is the name or the number of a port of the tasks. Without it, the route leads to the port
     /// `http`, or to their only port. With tls=auto, Warren orders and renews a certificate; with tls=SECRET, that
     /// secret contains it. The others are app=http2, retry=idempotent, max-body=SIZE, trusted-proxy=NETWORK and
     /// proxy-protocol=send.
     #[arg(long, value_name = "HOST[/PATH][,OPTION]")]
-    route: Vec<IngressRoute>,
+    route: Vec<GivenRoute>,
     /// What the service's name leads to in DNS: the addresses of its `tasks`, or a `virtual` address that never changes
     /// and splits traffic exactly [default: tasks]
     #[arg(long, value_name = "MODE",
@@ -27,12 +28,40 @@ pub struct IngressFlags {
     address: Option<AddressMode>,
 }
 
+/// A route as it was written on the command line.
+#[derive(Clone, Debug)]
+struct GivenRoute {
+    route: IngressRoute,
+    /// Whether it has the option `tls`.
+    has_tls: bool,
+}
+
+impl FromStr for GivenRoute {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Ok(Self { route: text.parse()?, has_tls: text.contains(",tls=") })
+    }
+}
+
+impl GivenRoute {
+    /// The route that replaces the one at its place in `routes`. Only `tls=off` turns HTTPS off.
+    fn after(&self, routes: &[IngressRoute]) -> IngressRoute {
+        let mut route = self.route.clone();
+        let old = routes.iter().find(|old| old.is_at(&route.host, &route.path));
+        if let Some(old) = old.filter(|_| !self.has_tls) {
+            route.tls = old.tls.clone();
+        }
+        route
+    }
+}
+
 impl IngressFlags {
     /// Applies the given flags to `spec`. All other settings stay.
     pub fn apply_to(&self, spec: &mut ServiceSpec) {
-        let given = &self.route;
+        let given: Vec<_> = self.route.iter().map(|given| given.after(&spec.routes)).collect();
         spec.routes.retain(|old| !given.iter().any(|new| new.is_at(&old.host, &old.path)));
-        spec.routes.extend(given.iter().cloned());
+        spec.routes.extend(given);
         set(&mut spec.address, self.address);
     }
 }

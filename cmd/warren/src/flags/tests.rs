@@ -200,7 +200,9 @@ fn a_route_replaces_the_one_at_its_place() {
         spec.routes.iter().map(ToString::to_string).collect()
     };
     assert_eq!(routes(&spec), ["a.example,to=http", "a.example/x,to=http,tls=auto"]);
-    lay(&["--route", "A.example/x/", "--address", "virtual"], &mut spec).unwrap();
+    lay(&["--route", "a.example/x,retry=idempotent"], &mut spec).unwrap();
+    assert_eq!(routes(&spec)[1], "a.example/x,to=http,tls=auto,retry=idempotent");
+    lay(&["--route", "A.example/x/,tls=off", "--address", "virtual"], &mut spec).unwrap();
     assert_eq!(routes(&spec), ["a.example,to=http", "a.example/x,to=http"]);
     assert_eq!(spec.address, AddressMode::Virtual);
     lay(&["--route-rm", "a.example", "--address", "tasks"], &mut spec).unwrap();
@@ -285,6 +287,8 @@ fn a_wrong_flag_is_named_with_the_way_out() {
         (&["--publish", "80:1/tcp,retry=idempotent"], "--publish: this port carries tcp"),
         (&["--publish-rm", "80"], "--publish-rm: the service has no published port 80"),
         (&["--route", "https://a.example"], "without scheme and port"),
+        (&["--route", "a.example/api/*"], "without the *"),
+        (&["--route", "a.example,tls=true"], "write off, auto or"),
         (&["--route", "a.example,port=80"], "write to=PORT"),
         (&["--route", "a.example"], "--route: the service has no port named http"),
         (&["--route", "*.example,to=80,tls=auto"], "--route: Warren cannot order a certificate"),

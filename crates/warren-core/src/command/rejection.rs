@@ -187,7 +187,7 @@ pub enum Rejection {
     /// A secret or a config cannot be deleted while it is in use.
     #[error(
         "{kind} {name} is used by {by}: remove it from these services first (`warren service update NAME \
-         --{kind}-rm {name}`); versions that a rollback may return to count as well"
+         --{kind}-rm {name}`); routes, metrics, and versions that a rollback may return to count as well"
     )]
     FileInUse {
         /// Whether it is a secret or a config.

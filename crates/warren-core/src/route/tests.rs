@@ -212,7 +212,7 @@ fn a_path_finds_its_route_however_it_is_escaped() {
     for path in ["/über", "/%C3%BCber/uns", "/%c3%bc%62er"] {
         assert!(routes.find_host("x.test", path).is_some(), "{path}");
     }
-    for path in ["/%C3%BCber%2Funs", "/%C3%BCber/%2e%2E%2fadmin"] {
+    for path in ["/%C3%BCber%2Funs", "/%C3%BCber/%2e%2E%2fadmin", "/über/..%3b/admin"] {
         assert!(routes.find_host("x.test", path).is_none(), "{path}");
     }
 }

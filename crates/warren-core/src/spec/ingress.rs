@@ -72,12 +72,13 @@ impl FromStr for RouteTls {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = || format!("{text:?} is not valid: write off, auto or the name of a secret");
         match text {
             "off" => Ok(Self::Off),
             "auto" => Ok(Self::Auto),
-            _ => FileName::parse(text).map(Self::Secret).map_err(|_| {
-                format!("{text:?} is not valid: write off, auto or the name of a secret")
-            }),
+            // Other proxies take these words, so they are hardly the name of a secret.
+            "on" | "true" | "false" => Err(invalid()),
+            _ => FileName::parse(text).map(Self::Secret).map_err(|_| invalid()),
         }
     }
 }
@@ -136,6 +137,9 @@ impl IngressRoute {
                 "{:?} is not a path: write it as in /api, without a query, in at most {ROUTE_PATH_BYTES_MAX} characters",
                 path.chars().take(80).collect::<String>()
             ));
+        }
+        if path.ends_with('*') {
+            return Err(format!("write {path} without the *: a route has all paths below its own"));
         }
         let port = PublishedPort::new(HTTP_PORT, default_target());
         Ok(Self { host, path: path.to_owned(), port, tls: RouteTls::Off })

@@ -210,7 +210,10 @@ impl PublishedPort {
     pub(super) fn check_as(&self, app: AppProtocol, template: &Template) -> Result<(), FieldError> {
         let refuse = |field: &str, problem: String| Err(FieldError::new(field, problem));
         if self.address.is_some_and(|address| address.is_unspecified()) {
-            return refuse("address", "leave it out to listen on all addresses".to_owned());
+            return refuse(
+                "address",
+                "to listen on all addresses, write the port alone".to_owned(),
+            );
         }
         if self.address.is_some_and(|ip| IpNet::from(VIRTUAL_POOL).contains(&ip)) {
             let problem = "is for the virtual addresses of services: leave the address out";
@@ -251,7 +254,7 @@ impl PublishedPort {
         }
         match self.proxy_protocol {
             ProxyProtocol::Accept | ProxyProtocol::Both if self.trusted_proxies.is_empty() => {
-                let problem = "name the load balancers that speak the PROXY protocol";
+                let problem = "name the load balancers that speak the PROXY protocol, as in trusted-proxy=10.0.0.5";
                 refuse("trusted_proxies", problem.to_owned())
             }
             ProxyProtocol::Accept | ProxyProtocol::Both | ProxyProtocol::Send

@@ -344,7 +344,7 @@ fn published_ports_are_refused_by_the_name_of_the_field() {
     for (ports, why) in [
         ("80:admin", "publish[0].to: the service has no port named admin"),
         ("80:dns/tcp", "publish[0].to: the service has no tcp port named dns"),
-        ("0.0.0.0:80:http", "publish[0].address: leave it out"),
+        ("0.0.0.0:80:http", "publish[0].address: to listen on all addresses"),
         ("10.211.0.5:80:http", "publish[0].address: 10.211.0.0/16 is for the virtual addresses"),
         ("53:dns,max-body=1Mi", "publish[0].max_body_bytes: this port carries udp, not HTTP"),
         ("80:http,proxy-protocol=accept", "publish[0].trusted_proxies: name the load"),

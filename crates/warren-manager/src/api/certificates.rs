@@ -3,6 +3,7 @@
 use super::write::{Author, Written};
 use super::{Answer, Api, CALL_TIMEOUT};
 use crate::certificates::{fitting, open};
+use std::time::SystemTime;
 use tonic::Request;
 use v1::tls_certificates_server::TlsCertificates;
 use warren_core::State;
@@ -74,7 +75,11 @@ pub(super) fn check_secret(
         RouteTls::Auto | RouteTls::Off => false,
     };
     for (host, _) in hosts.iter().filter(|(_, https)| is_source(https.tls)) {
-        fitting(content, host).map_err(|why| ApiError::field("content", why))?;
+        let certificate = fitting(content, host).map_err(|why| ApiError::field("content", why))?;
+        if certificate.validity.to <= SystemTime::now() {
+            let why = format!("the certificate has expired, so clients of {host} would refuse it");
+            return Err(ApiError::field("content", why));
+        }
     }
     Ok(())
 }

@@ -39,7 +39,10 @@ impl Sites {
             }
             let is_ordered = *https.tls == RouteTls::Auto;
             if source.is_none() && is_ordered {
-                has_changed |= self.0.remove(*host).is_some();
+                // After a change from a secret to `auto`, its certificate serves until the first order has succeeded.
+                if matches!(self.of(host), Some(Err(_))) {
+                    self.0.remove(*host);
+                }
                 continue;
             }
             let certificate = open(state, secrets, host, https.tls);

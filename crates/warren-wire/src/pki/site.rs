@@ -35,7 +35,8 @@ impl SiteCertificate {
     /// # Errors
     /// A part is missing or cannot be read, or the private key belongs to another certificate.
     pub fn parse(text: &[u8]) -> Result<Self, TrustError> {
-        let refuse = |why: &dyn fmt::Display| TrustError::certificate("use the certificate", why);
+        let refuse =
+            |why: &dyn fmt::Display| TrustError::certificate("cannot use the certificate", why);
         let parts = pem::parse_many(text).map_err(|error| refuse(&error))?;
         let (chain, others): (Vec<Pem>, Vec<Pem>) =
             parts.into_iter().partition(|part| part.tag() == "CERTIFICATE");

@@ -62,6 +62,7 @@ async fn order(acme: Acme) -> anyhow::Result<()> {
     let renewed = site.certificate().await?;
 
     leads_elsewhere(node, &acme, &Site::https(node.published(443), "blog.test", &tls)).await?;
+    leaves_secret(node, &acme).await?;
     drop(acme);
     let said = node.command(&["certificate", "renew", "shop.test"]).await?;
     ensure!(said.code == Some(1) && said.talk.contains("ACME server"), "{said:?}");
@@ -115,6 +116,22 @@ async fn leads_elsewhere(node: &Node, acme: &Acme, site: &Site) -> anyhow::Resul
     leads_to(site, "/", "v1").await
 }
 
+/// After a change to `tls=auto`, the certificate from a secret stays in use until Warren has ordered one.
+async fn leaves_secret(node: &Node, acme: &Acme) -> anyhow::Result<()> {
+    let own = Certificate::create(&["old.test"], 2999)?;
+    let said = node.command_with_input(&["secret", "create", "old-pem"], &own.secret()).await?;
+    ensure!(said.code == Some(0), "{said:?}");
+    node.ok(&["service", "update", "web", "--route=old.test,tls=old-pem"]).await?;
+    let site = Site::https(node.published(443), "old.test", &trusting(&own.chain)?);
+    leads_to(&site, "/", "v1").await?;
+    acme.names.lead_to(&[pool::loopback()]);
+    node.ok(&["service", "update", "web", "--route=old.test,tls=auto"]).await?;
+    has_problem(node, "old.test", &["port 80"]).await?;
+    site.certificate().await?;
+    acme.names.lead_to(&[node.entry()]);
+    leads_to(&Site::https(node.published(443), "old.test", &acme.trusted().await?), "/", "v1").await
+}
+
 /// Waits until the certificate of a host name has a problem with all these words.
 async fn has_problem(node: &Node, host: &str, words: &[&str]) -> anyhow::Result<()> {
     wait::until(&format!("{host} has a problem: {words:?}"), SOON, async || {
@@ -155,12 +172,13 @@ async fn from_secret() -> anyhow::Result<()> {
         (format!("{}{}", valid.chain, foreign.key), "does not belong"),
         (foreign.secret(), "example.com"),
         (valid.chain.clone(), "private key"),
+        (expired.secret(), "has expired"),
     ] {
         let said = secret("update", &content).await?;
         ensure!(said.code != Some(0) && said.talk.contains(why), "{why}: {said:?}");
     }
     let said = secret("update", &valid.secret()).await?;
-    ensure!(said.code == Some(0), "{said:?}");
+    ensure!(said.code == Some(0) && !said.talk.contains("--secret-rotate"), "{said:?}");
     let site = Site::https(node.published(443), "eu.shop.test", &trusting(&valid.chain)?);
     leads_to(&site, "/", "v1").await?;
 

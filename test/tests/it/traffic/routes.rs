@@ -90,6 +90,9 @@ async fn removed(node: &Node) -> anyhow::Result<()> {
     .await?;
     leads_to(&site, "/health", "api").await?;
     ensure!(ids(node).await? == before, "a route replaces no task");
+    node.ok(&["service", "scale", "api", "0", "--detach"]).await?;
+    let why = node.ok(&["why", "api"]).await?;
+    ensure!(why.contains("it should run 0 tasks"), "{why}");
     Ok(())
 }
 

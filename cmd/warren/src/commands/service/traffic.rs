@@ -143,9 +143,7 @@ fn line(name: &str, seen: &v1::WatchTrafficResponse) -> String {
 }
 
 fn silence(name: &str) -> String {
-    format!(
-        "{name}: no requests yet; clients that use DNS connect to the tasks directly and are not counted\n"
-    )
+    format!("{name}: no requests yet; refused requests and clients that use DNS are not counted\n")
 }
 
 fn time(ms: Option<f64>) -> String {
