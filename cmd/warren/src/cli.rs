@@ -357,7 +357,6 @@ mod tests {
         assert!(told(&[b"warren", b"why", b"\xff"]).starts_with("argument 2: "));
     }
 
-    // found: O13
     #[test]
     fn a_command_without_its_noun_is_found() {
         let right = |line: &str| {

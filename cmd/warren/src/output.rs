@@ -183,7 +183,6 @@ mod tests {
         assert_eq!(text, "NAME  STATE\nweb   ready\n");
     }
 
-    // found: S10
     #[test]
     fn nothing_that_others_wrote_moves_the_cursor_or_forges_a_line() {
         let evil = "ok\n9  root  \u{1b}[2J\u{202e}";

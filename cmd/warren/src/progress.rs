@@ -429,7 +429,6 @@ mod tests {
         assert_eq!(standing(&seen("running", old_has_ended), GOAL), Standing::Reached);
     }
 
-    // found: O5
     #[test]
     fn scaling_is_done_when_enough_tasks_serve_of_whatever_version() {
         let goal = Goal::Serving { generation: 2 };
@@ -452,7 +451,6 @@ mod tests {
         assert_eq!(standing(&waits(canary), goal), Standing::Reached);
     }
 
-    // found: U4
     #[test]
     fn a_task_that_is_meant_to_end_ends_the_wait_and_says_how() {
         let mut done = seen("completed", vec![task(1, 2, "completed", false)]);
@@ -470,7 +468,6 @@ mod tests {
         assert_eq!(standing(&seen("running", mixed), GOAL), Standing::Reached);
     }
 
-    // found: U3
     #[test]
     fn a_service_without_tasks_is_not_called_up() {
         let mut none = seen("running", Vec::new());

@@ -185,7 +185,6 @@ mod tests {
     use crate::tests::Sim;
     use std::net::TcpListener;
 
-    // found: U8
     #[tokio::test(start_paused = true)]
     async fn probes_that_hang_do_not_hold_up_those_of_other_tasks() {
         // Nobody accepts its connections, so requests get no answer.

@@ -151,7 +151,6 @@ mod tests {
     }
 
     proptest! {
-        // found: O7
         /// The first failure ends the traffic, and only successes in a row bring it back.
         #[test]
         fn a_task_is_healthy_as_long_as_its_last_probes_succeed(

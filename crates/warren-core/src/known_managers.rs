@@ -127,7 +127,6 @@ mod tests {
         assert_eq!(conclude(&known, &OLD, &answers), Conclusion::Changed { managers, ca: OLD });
     }
 
-    // found: S1
     #[test]
     fn a_removed_manager_cannot_say_where_the_others_are() {
         let known = managers(&[1, 2, 3]);

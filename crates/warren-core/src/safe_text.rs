@@ -85,7 +85,6 @@ fn written_out(text: &str, wanted: impl Fn(char) -> bool) -> Cow<'_, str> {
 mod tests {
     use super::*;
 
-    // found: S10
     #[test]
     fn what_nobody_sees_is_refused_and_written_out() {
         for (text, shown) in [

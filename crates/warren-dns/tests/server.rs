@@ -307,7 +307,6 @@ async fn tcp(address: SocketAddr, messages: [&Message; 2]) -> [Message; 2] {
     answers.try_into().unwrap()
 }
 
-// found: U9
 #[tokio::test]
 async fn tcp_carries_what_udp_cannot() {
     let endpoints = (1..=60).map(|task| endpoint(task, 1_000_000 + u32::from(task), true));

@@ -88,7 +88,6 @@ mod tests {
     use super::*;
     use rustix::fs::mkdirat;
 
-    // found: S6
     #[test]
     fn no_depth_is_too_deep_and_links_are_not_followed() {
         let base = tempfile::tempdir().unwrap();

@@ -51,7 +51,6 @@ pub(crate) fn candidates(state: &State, observed: &Observed, image: &Image) -> V
 mod tests {
     use super::*;
 
-    // found: S4
     #[test]
     fn a_node_cannot_exchange_an_image() {
         for (image, pinned, manager, may) in [

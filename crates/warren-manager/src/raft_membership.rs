@@ -212,7 +212,6 @@ mod tests {
         }
     }
 
-    // found: L4
     #[test]
     fn a_manager_that_does_not_answer_is_not_up_although_its_node_is() {
         let state = three_managers();

@@ -207,7 +207,6 @@ mod tests {
         router.oneshot(request).await.unwrap().status()
     }
 
-    // found: S17
     #[tokio::test]
     async fn a_website_whose_name_leads_to_this_machine_reads_nothing() {
         let machine = uname();

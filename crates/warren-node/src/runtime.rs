@@ -177,7 +177,6 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    // found: O10
     #[tokio::test]
     async fn a_machine_that_was_not_let_in_may_try_again_with_another_runtime() {
         let base = tempfile::tempdir().unwrap();

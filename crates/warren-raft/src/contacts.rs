@@ -97,7 +97,6 @@ impl Contacts {
 mod tests {
     use super::*;
 
-    // found: L6
     #[test]
     fn a_manager_that_is_down_is_told_of_once_and_again_when_it_is_back() {
         let (mut contacts, start) = (Contacts::new(Duration::from_millis(600)), Instant::now());

@@ -139,7 +139,6 @@ mod tests {
         (leader, follower, now)
     }
 
-    // found: L6
     #[test]
     fn a_follower_that_hears_the_leader_and_lacks_changes_is_not_up_to_date() {
         let (mut leader, mut follower, now) = pair();
@@ -156,7 +155,6 @@ mod tests {
         assert_eq!(follower.age(now + ms(900), 6), Some(ms(800)), "as of the first message of it");
     }
 
-    // found: L6
     #[test]
     fn a_message_that_waited_while_the_follower_stood_still_is_as_old_as_it_is() {
         let (leader, mut follower, now) = pair();
@@ -167,7 +165,6 @@ mod tests {
         assert_eq!(follower.age(awake, 5), Some(ms(10_000)));
     }
 
-    // found: L6
     #[test]
     fn the_first_messages_of_a_new_leader_may_have_waited_too() {
         let (_, mut follower, now) = pair();
@@ -186,7 +183,6 @@ mod tests {
         assert_eq!(follower.age(awake + ms(400), 5), Some(ms(0)));
     }
 
-    // found: L6
     #[test]
     fn a_leader_that_no_majority_answers_does_not_pass_for_up_to_date() {
         let (leader, mut follower, now) = pair();

@@ -105,7 +105,6 @@ async fn a_pool_over_a_network_of_this_machine_is_refused_by_name() {
     assert!(error.contains("198.18.0.0/24") && error.contains("--pool"), "{error}");
 }
 
-// found: S16
 #[tokio::test]
 async fn a_virtual_address_belongs_to_the_machine_although_no_interface_has_it() {
     let test = "a_virtual_address_belongs_to_the_machine_although_no_interface_has_it";

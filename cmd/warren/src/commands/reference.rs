@@ -105,7 +105,6 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    // found: O13
     #[test]
     fn every_command_has_a_man_page() {
         let pages: BTreeMap<_, _> = manual(crate::cli::tree()).unwrap().into_iter().collect();

@@ -169,7 +169,6 @@ fn dns(cluster: &v1::GetClusterResponse) -> String {
 mod tests {
     use super::*;
 
-    // found: O3
     #[test]
     fn tasks_are_counted_as_the_leader_knows_them_or_not_at_all() {
         let task =

@@ -234,7 +234,6 @@ fn log_end(path: &Path, begun_at: u64) -> String {
 mod tests {
     use super::*;
 
-    // found: O11
     #[test]
     fn a_join_token_is_taken_out_of_the_arguments() {
         let without = |words: &str| {

@@ -207,7 +207,6 @@ fn size(volume: &v1::Volume, now: SystemTime) -> String {
 mod tests {
     use super::*;
 
-    // found: U7
     #[test]
     fn the_size_of_a_volume_is_shown_with_its_age() {
         let now = UNIX_EPOCH + Duration::from_secs(10_000);

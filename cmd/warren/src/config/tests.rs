@@ -36,7 +36,6 @@ fn the_last_layer_wins_and_is_named() {
     assert_eq!(of("log"), ("debug", Source::Flag("--log".into())));
 }
 
-// found: O12
 #[test]
 fn a_node_keeps_the_flags_of_its_last_start_and_says_what_changes() {
     let dir = tempfile::tempdir().unwrap();

@@ -153,7 +153,6 @@ mod tests {
         parse(text, &|name| (name == "HOME").then(|| "/root".to_owned()))
     }
 
-    // found: U10
     #[test]
     fn files_of_other_tools_mean_the_same_here() {
         let text = concat!(

@@ -161,7 +161,6 @@ mod tests {
         Ok((every_node, spec.template.ports.iter().filter_map(|port| port.host).collect()))
     }
 
-    // found: U12
     #[test]
     fn what_docker_reads_in_another_way_is_refused_with_the_right_form() {
         for (text, says) in [

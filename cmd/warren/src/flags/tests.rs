@@ -118,7 +118,6 @@ fn what_means_nothing_with_the_strategy_is_refused_by_its_flag() {
     }
 }
 
-// found: O8
 #[test]
 fn the_switch_of_blue_green_may_need_an_approval_when_green_is_ready() {
     let gates = |spec: &ServiceSpec| {
@@ -247,7 +246,6 @@ fn a_flag_about_requests_that_nobody_sees_gets_a_note() {
     assert_eq!(note(&["--sticky", "off", "--mirror", "0"]), None);
 }
 
-// found: U8, U12
 #[test]
 fn a_health_check_may_send_headers_and_can_be_disabled() {
     let args = ["--health-http", "80/up", "--health-header", "Host=shop.example"];

@@ -63,7 +63,6 @@ fn there_is_an_example_of_each_strategy_and_profile() {
     assert_eq!(profiles, ProfileName::ALL.map(|name| name.to_string()).into());
 }
 
-// found: S6
 #[test]
 fn only_the_example_with_all_settings_needs_the_permission_host() {
     let reaches_nodes = |spec: v1::ServiceSpec| {

@@ -341,7 +341,6 @@ fn what_means_nothing_with_the_strategy_is_refused_and_not_printed() {
     assert!(!printed.contains("standby") && !printed.contains("canary"), "{printed}");
 }
 
-// found: U2
 #[test]
 fn what_a_manifest_leaves_out_stays_as_it_is() {
     let current = read(WHOLE).unwrap().remove(0);
@@ -461,7 +460,6 @@ fn a_mistake_is_refused_with_its_place() {
     }
 }
 
-// found: U11
 #[test]
 fn a_value_of_another_form_is_refused_with_the_right_one() {
     for (keys, says, form) in [

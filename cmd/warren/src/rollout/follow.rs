@@ -410,7 +410,6 @@ mod tests {
         way.into_iter().map(Some).collect()
     }
 
-    // found: O1, O2
     #[test]
     fn the_outcome_is_the_same_whatever_is_missed_while_a_manager_is_replaced() {
         for (outcome, code) in [("completed", 0), ("rolled-back", 6), ("superseded", 7)] {
@@ -452,7 +451,6 @@ mod tests {
         assert_eq!(code(ended("rolled-back", "update")), Some(Exit::RolledBack as u8));
     }
 
-    // found: O15
     #[test]
     fn a_command_ends_once_all_traffic_is_back_and_mentions_what_still_runs() {
         let mut back = canary();

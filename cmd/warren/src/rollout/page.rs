@@ -178,7 +178,6 @@ last:
         );
     }
 
-    // found: U14
     #[test]
     fn a_step_waits_for_requests_only_if_they_are_compared() {
         let step = |mut rollout: v1::Rollout| {

@@ -269,7 +269,6 @@ mod tests {
         assert!(model.is_over);
     }
 
-    // found: S10
     #[test]
     fn texts_of_others_are_shown_and_not_obeyed() {
         let text = lines(&attention(paused("\u{1b}[2J\u{202e}\nby bob")), 80, 24).join("\n");

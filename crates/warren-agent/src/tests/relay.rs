@@ -153,7 +153,6 @@ async fn at_rest(taken: &AtomicUsize) -> usize {
     last
 }
 
-// found: U1
 #[tokio::test]
 async fn a_slow_reader_holds_the_input_up_and_loses_nothing() {
     let machine = Machine::new();
@@ -179,7 +178,6 @@ async fn a_slow_reader_holds_the_input_up_and_loses_nothing() {
     assert_eq!(session.during("all of it", read).await, PIECE * PIECES);
 }
 
-// found: U1
 #[tokio::test]
 async fn a_command_that_stops_reading_ends_its_input_quietly() {
     let machine = Machine::new();

@@ -288,7 +288,6 @@ fn without_a_split_every_task_is_drawn_alike() {
     }
 }
 
-// found: U9
 #[test]
 fn over_tcp_an_answer_names_every_task_that_its_share_allows() {
     let tasks = || (1..=40).map(|task| endpoint(task, 1 + u32::from(task > 36), true)).collect();

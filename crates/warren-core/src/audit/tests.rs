@@ -85,7 +85,6 @@ fn deed(name: &str) -> AuditAction {
     AuditAction { by, action: "service scale".to_owned(), target, detail: "to 3".to_owned() }
 }
 
-// found: S3
 #[test]
 fn whoever_does_most_pushes_out_only_what_they_did_themselves() {
     let mut log = AuditLog::default();
@@ -128,7 +127,6 @@ fn the_chain_begins_as_it_always_did() {
     assert_eq!(Hash(first.hash), Hash(Sha256::digest(bytes).into()));
 }
 
-// found: L6
 #[test]
 fn a_change_that_lost_a_race_is_no_deed_and_its_repetition_is() {
     let mut feed = Feed::cluster();

@@ -464,7 +464,6 @@ fn an_unhealthy_task_is_stopped_and_started_again() {
     assert!(node.converge().jobs.is_empty());
 }
 
-// found: O7
 #[test]
 fn the_first_failure_ends_the_traffic_and_restarts_nothing() {
     let mut node = Node::new([1]);
@@ -492,7 +491,6 @@ fn checks_of(node: &Node) -> Vec<Check> {
     checks.into_iter().map(|(check, _)| check).collect()
 }
 
-// found: U8
 #[test]
 fn the_health_check_of_the_image_is_the_default() {
     let mut node = Node::new([1]);
@@ -509,7 +507,6 @@ fn the_health_check_of_the_image_is_the_default() {
     assert!(node.status(1).ready, "`--health none` disables it");
 }
 
-// found: O6
 #[test]
 fn a_task_without_checks_is_ready_when_its_named_tcp_ports_are_open() {
     let port = |name: Option<&str>, container, protocol| Port {
@@ -791,7 +788,6 @@ fn a_silent_runtime_changes_no_phase_and_is_named() {
     assert_eq!((status.unseen, &*status.detail), (true, "docker is silent"));
 }
 
-// found: O9
 #[test]
 fn a_task_waits_until_an_earlier_one_no_longer_writes_to_its_volume() {
     let kind = MountKind::Volume { name: VolumeName::parse("data").unwrap() };

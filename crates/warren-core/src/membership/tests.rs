@@ -146,7 +146,6 @@ fn a_leave_that_would_break_the_majority_is_refused_by_name() {
     assert!(quorum_after(&nameless, &up(&[1], &[]), n(1)).to_string().starts_with("n1 is"));
 }
 
-// found: L4
 #[test]
 fn managers_that_are_down_have_failed_already() {
     let three = seen(&[1, 2, 3], &[], &[]);
@@ -166,7 +165,6 @@ fn managers_that_are_down_have_failed_already() {
     assert!(alone.warning().unwrap().starts_with("only 1 manager has a vote now"));
 }
 
-// found: L3
 #[test]
 fn a_lost_manager_is_replaced_in_either_order_with_each_change_on_two_disks() {
     type Step = fn(&mut World);

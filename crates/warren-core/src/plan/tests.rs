@@ -357,7 +357,6 @@ fn updated_for(seconds: usize, drain: Duration) -> (World, ServiceId) {
     (world, web)
 }
 
-// found: O21
 #[test]
 fn tasks_that_have_left_traffic_do_not_delay_the_next_ones() {
     // The world needs three seconds for a task: to start it, to count it, and to take the old one out of traffic.
@@ -630,7 +629,6 @@ fn a_runtime_that_does_not_answer_is_no_fault_of_the_revision() {
     assert_eq!(failures_of_an_unready_task(true), []);
 }
 
-// found: U4
 #[test]
 fn a_run_that_is_meant_to_end_is_a_success_or_a_failure() {
     let ends = [
@@ -652,7 +650,6 @@ fn a_run_that_is_meant_to_end_is_a_success_or_a_failure() {
     }
 }
 
-// found: U3
 #[test]
 fn a_global_service_that_no_node_may_run_says_why() {
     let mut world = World::new();

@@ -57,7 +57,6 @@ fn check_writers(world: &World, service: ServiceId) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    // found: U7, O9
     #[test]
     fn no_task_starts_without_its_data_unless_it_was_forgotten(
         ops in prop::collection::vec((any::<bool>(), op(), proptest::option::of(1u32..4)), 0..40),
@@ -104,7 +103,6 @@ fn database(replicas: u32) -> (World, ServiceId, usize) {
     (world, db, index)
 }
 
-// found: U7
 #[test]
 fn a_task_waits_for_the_node_of_its_volume_and_says_what_to_do() {
     let (mut world, db, home) = database(1);
@@ -163,7 +161,6 @@ fn a_task_waits_while_its_volume_is_missing_until_somebody_decides() {
     }
 }
 
-// found: O9
 #[test]
 fn an_update_stops_the_only_writer_of_a_volume_before_the_next_one_starts() {
     let (mut world, db, _) = database(1);

@@ -89,7 +89,6 @@ fn an_impossible_constraint_says_so() {
     assert_eq!(explain, "0/3 nodes: 3 excluded by node.labels.disk==ssd");
 }
 
-// found: U3
 #[test]
 fn constraints_that_no_node_meets_are_refused_for_a_running_service() {
     let feed = nodes(2);
@@ -108,7 +107,6 @@ fn constraints_that_no_node_meets_are_refused_for_a_running_service() {
     assert_eq!(apart.as_deref(), Some("placement.constraints"));
 }
 
-// found: S5
 #[test]
 fn what_a_node_says_of_itself_meets_no_constraint_on_labels() {
     let mut feed = Feed::cluster();

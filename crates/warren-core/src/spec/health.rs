@@ -120,7 +120,6 @@ impl HealthCheck {
 mod tests {
     use super::*;
 
-    // found: U12
     #[test]
     fn probes_of_earlier_records_are_read_and_written_as_before() {
         // Port 80 and the path `/`; port 80; the command `a`; port 80 and no service.

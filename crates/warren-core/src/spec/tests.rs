@@ -29,7 +29,6 @@ fn names_keep_to_their_alphabet() {
     }
 }
 
-// found: S6, U5
 #[test]
 fn an_image_is_a_reference_or_a_program_and_never_a_part_of_a_url() {
     let digest = format!("web@sha256:{}", "0a".repeat(32));
@@ -145,7 +144,6 @@ fn constraints_read_what_they_print() {
     }
 }
 
-// found: U3
 #[test]
 fn a_constraint_names_a_role_that_exists() {
     for right in ["node.role==manager", "node.role != worker", "node.role in (manager, worker)"] {
@@ -207,7 +205,6 @@ fn mounts(kind: MountKind, read_only: bool) -> Vec<Mount> {
     vec![Mount { kind, target: "/data".to_owned(), read_only }]
 }
 
-// found: O9
 #[test]
 fn versions_that_run_side_by_side_do_not_write_to_one_volume() {
     let name = VolumeName::parse("data").unwrap();

@@ -343,7 +343,6 @@ mod tests {
         assert_eq!(feed.state.node(id).unwrap().role, Role::Worker, "a node does not choose");
     }
 
-    // found: S5
     #[test]
     fn labels_come_from_the_token_and_a_node_only_speaks_for_itself() {
         let mut feed = trusted();
@@ -424,7 +423,6 @@ mod tests {
         feed.apply(add("short", u64::MAX, 1)).expect("an expired one makes room");
     }
 
-    // found: L8
     #[test]
     fn a_leader_whose_clock_is_ahead_deletes_no_tokens() {
         let mut feed = trusted();

@@ -147,7 +147,6 @@ mod tests {
         Command::Once { request, command: Box::new(command) }
     }
 
-    // found: L2
     #[test]
     fn a_request_that_comes_twice_is_carried_out_and_audited_once() {
         let mut feed = Feed::cluster();

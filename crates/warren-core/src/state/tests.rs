@@ -97,7 +97,6 @@ fn tasks_get_addresses_of_their_node_and_none_twice() {
     assert_eq!(addresses, ["10.210.0.2", "10.210.1.2", "10.210.0.3"]);
 }
 
-// found: S11
 #[test]
 fn a_node_has_addresses_of_the_pool_or_of_loopback_and_keeps_them() {
     let mut feed = Feed::cluster();
@@ -126,7 +125,6 @@ fn a_node_has_addresses_of_the_pool_or_of_loopback_and_keeps_them() {
     assert!(join("a", "docker 28", "10.210.5.0/24").is_err());
 }
 
-// found: S11
 #[test]
 fn an_address_of_another_node_is_believed_only_of_who_calls_from_there() {
     let mut feed = Feed::cluster();

@@ -38,7 +38,6 @@ fn encodings(plain: &str) -> [String; 5] {
 mod tests {
     use super::*;
 
-    // found: S16
     #[test]
     fn a_secret_is_found_in_parts_and_in_other_encodings() {
         let bearer = "Bearer hunter2/+";

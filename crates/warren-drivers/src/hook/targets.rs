@@ -89,7 +89,6 @@ fn is_private_to_a_machine(ip: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    // found: S16
     #[test]
     fn hooks_reach_neither_the_machine_itself_nor_its_credentials() {
         let targets = Targets::default();

@@ -229,7 +229,6 @@ async fn nobody_there_is_said_with_the_host_alone() {
     assert!(!error.to_string().contains("secret-path"), "{error}");
 }
 
-// found: S16
 #[tokio::test]
 async fn a_hook_to_this_machine_is_not_called_by_address_or_by_name() {
     let receiver = Receiver::start(Script::default()).await.unwrap();

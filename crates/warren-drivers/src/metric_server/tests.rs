@@ -187,7 +187,6 @@ async fn fake_servers_keep_the_contract() {
     Stage { servers: &servers, hasty: &servers, script, base }.keeps_the_contract().await;
 }
 
-// found: S16
 #[tokio::test]
 async fn users_reach_only_what_hooks_may_reach_and_the_server_of_the_managers() {
     let receiver = Receiver::start(Script::default()).await.unwrap();

@@ -140,7 +140,6 @@ fn get(port: u16, path: &str) -> Probe {
     Probe::Http { port, path: path.to_owned(), headers: BTreeMap::new() }
 }
 
-// found: U12
 #[tokio::test]
 async fn http_sends_the_headers_of_the_check_instead_of_its_own() {
     let (listener, port) = listener().await;

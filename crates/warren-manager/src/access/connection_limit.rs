@@ -279,7 +279,6 @@ mod tests {
         assert!(mine[0].ends().is_cancelled(), "its call is over");
     }
 
-    // found: S2
     #[test]
     fn strangers_go_first_even_while_they_call_and_a_newcomer_always_gets_in() {
         let now = Instant::now();

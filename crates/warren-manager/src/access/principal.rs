@@ -247,7 +247,6 @@ mod tests {
     };
     use warren_wire::v1::Hello;
 
-    // found: S1
     #[test]
     fn a_node_is_known_by_its_key_and_not_by_the_name_in_its_certificate() {
         let (manager, worker) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
@@ -283,7 +282,6 @@ mod tests {
         assert_eq!(stranger.clone().read_only(), stranger, "nobody gets a permission by it");
     }
 
-    // found: S1
     #[test]
     fn a_manager_without_a_log_listens_only_to_the_managers_of_its_join() {
         let (current, former) = (Fingerprint([1; 32]), Fingerprint([2; 32]));

@@ -107,7 +107,6 @@ mod tests {
     use prost::Message;
     use warren_wire::v1::FILE_DESCRIPTOR_SET;
 
-    // found: S7
     #[test]
     fn a_caller_has_a_share_of_each_kind_and_leaves_the_rest_to_others() {
         let (shares, ann) = (Shares::default(), Who::Person("ann".to_owned()));

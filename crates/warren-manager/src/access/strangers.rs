@@ -123,7 +123,6 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Instant;
 
-    // found: S9
     #[test]
     fn whoever_has_most_calls_under_way_makes_room() {
         let strangers = Strangers::default();

@@ -170,7 +170,6 @@ impl Drop for OpenRequest {
 mod tests {
     use super::*;
 
-    // found: S7
     #[test]
     fn whoever_follows_many_logs_leaves_room_for_others_and_for_other_kinds() {
         let (requests, mut kept) = (Requests::default(), Vec::new());

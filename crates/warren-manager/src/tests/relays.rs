@@ -121,7 +121,6 @@ async fn an_image_is_resolved_by_the_first_node_that_can() {
     site.stop().await;
 }
 
-// found: U1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_wait_for_a_slow_reader_and_none_is_lost() {
     let (_home, site, mut node) = with_node("a").await;
@@ -157,7 +156,6 @@ async fn replies_wait_for_a_slow_reader_and_none_is_lost() {
     site.stop().await;
 }
 
-// found: U1
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn input_waits_for_a_slow_command_and_delays_no_heartbeat() {
     let (_home, site, mut node) = with_node("a").await;
@@ -191,7 +189,6 @@ async fn input_waits_for_a_slow_command_and_delays_no_heartbeat() {
     site.stop().await;
 }
 
-// found: S4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_answers_what_it_was_asked_once_and_while_somebody_waits() {
     let (_home, site, mut node) = with_node("a").await;
@@ -285,7 +282,6 @@ async fn a_node_reads_the_metrics_of_a_task_once() {
     site.stop().await;
 }
 
-// found: U7
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_asks_for_the_size_of_a_volume_and_records_it() {
     let (_home, site, mut node) = with_node("a").await;

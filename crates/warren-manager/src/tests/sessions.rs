@@ -194,7 +194,6 @@ async fn an_agent_that_does_not_drain_loses_its_session_and_nobody_else_does() {
     site.stop().await;
 }
 
-// found: S4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_speaks_for_tasks_of_others_is_not_heard() {
     let home = Home::new();

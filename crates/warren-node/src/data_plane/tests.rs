@@ -3,7 +3,6 @@
 use super::*;
 use warren_core::node::Role;
 
-// found: S13
 #[test]
 fn containers_of_a_joined_node_are_known_by_the_pool_of_its_cluster() {
     let config = NodeConfig::example();

@@ -66,7 +66,6 @@ async fn one_that_hears_nobody_but_is_heard_deposes_nobody() {
     site.end().await;
 }
 
-// found: L4
 #[tokio::test(flavor = "multi_thread")]
 async fn each_manager_knows_who_does_not_answer_the_leader() {
     let site = Site::new(3).await;

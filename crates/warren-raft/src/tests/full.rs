@@ -45,7 +45,6 @@ async fn ask_leader<T>(
     }
 }
 
-// found: T2, U15
 #[tokio::test(flavor = "multi_thread")]
 async fn with_no_room_anywhere_writes_are_refused_and_reads_go_on() {
     let site = Site::new(3).await;

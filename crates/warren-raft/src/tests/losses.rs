@@ -28,7 +28,6 @@ fn exchange(raft: &Path, other: &TempDir) {
     fs::rename(other.path().join("raft"), raft).unwrap();
 }
 
-// found: L1
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_does_not_start_with_less_than_it_had_and_says_how_to_replace_it() {
     for kind in [StoreKind::Redb, StoreKind::Sled] {
@@ -83,7 +82,6 @@ async fn a_manager_does_not_start_with_less_than_it_had_and_says_how_to_replace_
 
 /// One of three is down while a change is acknowledged by the others, and then one of those has lost its log and does
 /// not know it. With its vote, the first would lead without the change.
-// found: L1
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_without_a_log_gives_nobody_its_vote() {
     let network = LocalNetwork::new();
@@ -142,7 +140,6 @@ fn delete_snapshots(dir: &Path) {
     }
 }
 
-// found: L6
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_snapshot_is_written_anew_or_named_with_the_remedy() {
     let network = LocalNetwork::new();

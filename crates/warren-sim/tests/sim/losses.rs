@@ -396,7 +396,6 @@ fn replace(steps: [fn(&mut World); 2]) -> usize {
     fewest
 }
 
-// found: L3
 #[test]
 fn while_a_lost_manager_is_replaced_every_write_is_on_two_disks() {
     let join = |world: &mut World| {
@@ -409,7 +408,6 @@ fn while_a_lost_manager_is_replaced_every_write_is_on_two_disks() {
     assert_eq!(replace([demote, join]), 2, "it has a vote until the new one has the log");
 }
 
-// found: L1
 #[test]
 fn managers_that_lose_their_logs_and_are_replaced_lose_no_acknowledged_write() {
     let mut acknowledged = 0;

@@ -93,7 +93,6 @@ fn no_task_starts_with_an_empty_volume_in_place_of_its_data() {
     assert!(missed > 0, "no history lost the data of a volume");
 }
 
-// found: U7, O9
 #[test]
 fn no_task_starts_without_its_data_unless_it_was_forgotten() {
     let mut waited = 0;

@@ -248,7 +248,6 @@ mod tests {
         parse(message).unwrap_err().to_string()
     }
 
-    // found: S4, U5
     #[test]
     fn what_is_too_much_or_makes_no_sense_is_refused() {
         let status = v1::TaskStatus {

@@ -89,7 +89,6 @@ pub(super) fn without_path(url: &str) -> String {
 mod tests {
     use super::*;
 
-    // found: S16
     #[test]
     fn an_address_keeps_its_host_and_nothing_that_may_be_secret() {
         for (url, shown) in [

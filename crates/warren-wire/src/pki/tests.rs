@@ -65,7 +65,6 @@ fn a_certificate_names_its_node_and_only_managers_are_managers() {
         let renewal = validity.renewal(0);
         assert!(renewal > half - 2 * second && renewal < half + second, "from when it was made");
         assert!(validity.renewal(255) < validity.to);
-        // found: L6
         let day = Duration::from_secs(86_400);
         assert_eq!(
             validity.until_renewal(0, validity.from - day),

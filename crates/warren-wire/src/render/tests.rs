@@ -209,7 +209,6 @@ fn a_service_shows_the_plan_and_before_the_first_one_what_is_plain() {
     assert_eq!((stale.status.as_str(), stale.desired, stale.ready), ("updating", 1, Some(1)));
 }
 
-// found: O3
 #[test]
 fn a_manager_that_does_not_lead_shows_no_number_that_only_the_leader_knows() {
     let mut scene = Scene::new();
@@ -246,7 +245,6 @@ fn waits_name_their_slot_and_their_times_and_what_is_left_out() {
     assert_eq!(waits[1].reason, "and 4 more waits that are not listed");
 }
 
-// found: O20
 #[test]
 fn events_name_nodes_as_all_lists_do() {
     let scene = Scene::new();

@@ -132,7 +132,6 @@ async fn runs(node: &Node, service: &str) -> anyhow::Result<()> {
     .await
 }
 
-// found: S6
 #[tokio::test]
 async fn a_deployer_reaches_neither_the_node_nor_root_by_processes() {
     Box::pin(by_processes()).await.unwrap();
@@ -218,7 +217,6 @@ async fn takes_nothing_over(node: &Node, eve: &Person, image: &str) -> anyhow::R
     Ok(ann.update(mine).await?)
 }
 
-// found: S6
 #[tokio::test]
 async fn a_deployer_reaches_neither_the_node_nor_its_engine_by_containers() {
     if image::docker().await.is_none() {

@@ -21,7 +21,6 @@ async fn viewer(node: &Node, name: &str) -> anyhow::Result<MetadataValue<Ascii>>
     Ok(format!("Bearer {}", token.trim()).parse()?)
 }
 
-// found: S7
 #[tokio::test]
 async fn a_viewer_who_follows_every_log_blocks_nobody() {
     follow_all().await.unwrap();
@@ -78,7 +77,6 @@ async fn first_line(
     }
 }
 
-// found: S8
 #[tokio::test]
 async fn a_job_that_keeps_its_old_token_locks_nobody_out() {
     old_token().await.unwrap();

@@ -38,7 +38,6 @@ async fn is_up(manager: &Node, name: &str) -> anyhow::Result<()> {
     .await
 }
 
-// found: S1
 #[tokio::test]
 async fn nobody_trusts_a_manager_that_was_stolen_and_removed() {
     stolen().await.unwrap();

@@ -33,7 +33,6 @@ const MANY: usize = 300;
 /// More than a manager's memory may grow by, whatever strangers send: 200 requests of 64 KiB, and their connections.
 const GROWTH_BYTES_MAX: u64 = 96 << 20;
 
-// found: S2, S3, S9, S15
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_keep_nobody_out_and_cost_little() {
     attacks().await.unwrap();

@@ -61,7 +61,6 @@ async fn with_web() -> anyhow::Result<Node> {
     Ok(node)
 }
 
-// found: S10
 #[tokio::test]
 async fn a_reason_forges_no_line_and_steers_no_terminal() {
     forged_reason().await.unwrap();
@@ -90,7 +89,6 @@ async fn forged_reason() -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: S14
 #[tokio::test]
 async fn a_viewer_cannot_have_nodes_look_for_files() {
     probed_files().await.unwrap();
@@ -138,7 +136,6 @@ fn files_below(folder: &std::path::Path) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-// found: S16
 #[tokio::test]
 async fn hooks_reach_no_internal_service_and_their_secrets_no_viewer() {
     hooks().await.unwrap();

@@ -122,7 +122,6 @@ fn statuses(tasks: Vec<v1::TaskStatus>) -> Message {
     Message::Status(v1::Status { seq: 1, tasks })
 }
 
-// found: S4
 #[tokio::test]
 async fn a_worker_that_floods_or_lies_is_cut_off_and_costs_one_line() {
     floods().await.unwrap();
@@ -155,7 +154,6 @@ async fn floods() -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: S5, S11
 #[tokio::test]
 async fn a_worker_cannot_choose_its_labels_name_or_addresses() {
     claims().await.unwrap();
@@ -243,7 +241,6 @@ fn readable(folder: &Path, found: &mut Vec<String>) -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: S12
 #[tokio::test]
 async fn other_users_of_the_machine_read_nothing_of_a_node() {
     closed().await.unwrap();

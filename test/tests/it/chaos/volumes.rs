@@ -71,7 +71,6 @@ async fn keep_data(fleet: &mut Fleet) -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: U7
 #[tokio::test]
 async fn a_task_waits_for_its_data_until_that_is_given_up() {
     let test = "a_task_waits_for_its_data_until_that_is_given_up";

@@ -12,7 +12,6 @@ use warren_test::{binary, wait};
 
 use super::{SOON, joined};
 
-// found: U1
 #[tokio::test]
 async fn a_command_that_reads_nothing_ends_with_its_caller() {
     abandoned().await.unwrap();

@@ -33,7 +33,6 @@ async fn label(node: &Node, label: &str) -> anyhow::Result<()> {
     .await
 }
 
-// found: L1, L3
 #[tokio::test]
 async fn a_manager_without_its_log_does_not_start_and_no_change_is_lost() {
     lost_log().await.unwrap();
@@ -134,7 +133,6 @@ fn forget_log(manager: &Node) -> anyhow::Result<()> {
     Ok(std::fs::write(path, member.to_string())?)
 }
 
-// found: L1
 #[tokio::test]
 async fn a_manager_that_has_forgotten_its_log_helps_nobody_to_undo_a_change() {
     forgotten_log().await.unwrap();
@@ -170,7 +168,6 @@ async fn forgotten_log() -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: L6
 #[tokio::test]
 async fn a_manager_whose_snapshot_was_deleted_names_it_and_the_remedy() {
     deleted_snapshot().await.unwrap();

@@ -20,7 +20,6 @@ use super::{SOON, joined, three_managers};
 const REPLICAS: u32 = 3;
 
 // req: A27
-// found: O1, O2
 #[tokio::test]
 async fn rollouts_go_on_under_the_next_leader_and_no_request_fails() {
     leaders_killed().await.unwrap();

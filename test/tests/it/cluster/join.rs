@@ -49,7 +49,6 @@ async fn worker_joins() -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: O11
 #[tokio::test]
 async fn nobody_gets_in_without_a_good_token_and_is_told_why() {
     bad_joins().await.unwrap();

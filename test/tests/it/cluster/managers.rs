@@ -17,7 +17,6 @@ async fn votes(manager: &Node, up: &str) -> anyhow::Result<String> {
     .await
 }
 
-// found: L4
 #[tokio::test]
 async fn three_managers_lose_one_and_nothing_else() {
     lose_a_leader().await.unwrap();

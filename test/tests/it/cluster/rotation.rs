@@ -77,7 +77,6 @@ async fn approve(api: &Web) -> anyhow::Result<()> {
     .await
 }
 
-// found: S1
 #[tokio::test]
 async fn the_ca_is_replaced_while_services_run_and_the_leader_dies() {
     interrupted().await.unwrap();
@@ -140,7 +139,6 @@ async fn interrupted() -> anyhow::Result<()> {
     has_ca_of(&away, &managers[other]).await
 }
 
-// found: S1
 #[tokio::test]
 async fn in_a_small_cluster_an_operator_confirms_the_new_ca() {
     confirmed().await.unwrap();
@@ -192,7 +190,6 @@ async fn confirmed() -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: S1
 #[tokio::test]
 async fn a_backup_and_a_secret_right_after_the_change_can_be_opened() {
     right_after().await.unwrap();

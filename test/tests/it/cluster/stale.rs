@@ -31,7 +31,6 @@ fn searches(manager: &Node) -> anyhow::Result<usize> {
     Ok(log.matches("no leader heard").count())
 }
 
-// found: L1, L6, O16
 #[tokio::test]
 async fn a_manager_left_alone_says_what_it_knows_when_that_will_do() {
     left_alone().await.unwrap();

@@ -55,7 +55,6 @@ const CASES: [Case; 3] = [
     },
 ];
 
-// found: O1, O2
 #[tokio::test]
 async fn a_command_reports_the_outcome_of_a_rollout_whichever_manager_is_killed() {
     managers_killed().await.unwrap();
@@ -144,7 +143,6 @@ fn warren((variable, path): &(&str, PathBuf), words: &[&str]) -> anyhow::Result<
     Ok(warren)
 }
 
-// found: O2
 #[tokio::test]
 async fn a_command_gives_up_when_no_manager_comes_back() {
     given_up().await.unwrap();

@@ -36,7 +36,6 @@ enum Told {
     Unknown,
 }
 
-// found: L2
 #[tokio::test]
 async fn nobody_is_told_a_lie_when_the_leader_dies_and_repeated_writes_are_made_once() {
     leaders_killed().await.unwrap();
@@ -154,7 +153,6 @@ async fn names(node: &Node) -> anyhow::Result<BTreeSet<String>> {
     Ok(answer.services.into_iter().filter_map(name).collect())
 }
 
-// found: L5
 #[tokio::test]
 async fn each_answer_shows_its_own_write_and_no_later_one() {
     own_writes().await.unwrap();

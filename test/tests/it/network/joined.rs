@@ -268,7 +268,6 @@ async fn refuse_and_let_in(bed: &Testbed) -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: O10
 #[tokio::test]
 async fn a_machine_whose_networks_lie_under_the_pool_is_told_so() {
     let test = "a_machine_whose_networks_lie_under_the_pool_is_told_so";
@@ -316,7 +315,6 @@ async fn resolve_other_names(bed: &Testbed) -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: S13
 #[tokio::test]
 async fn containers_of_a_joined_node_resolve_other_names_whatever_the_pool_is() {
     let test = "containers_of_a_joined_node_resolve_other_names_whatever_the_pool_is";

@@ -9,7 +9,6 @@ use super::{create_web, on_each_runtime, tasks};
 
 on_each_runtime!(what_a_file_does_not_mention_stays);
 
-// found: U2
 async fn what_a_file_does_not_mention_stays(runtime: Runtime) -> anyhow::Result<()> {
     let node = Node::start(runtime).await?;
     create_web(&node, runtime, "web", &["--env", "A=1"]).await?;
@@ -79,7 +78,6 @@ async fn apart() -> anyhow::Result<()> {
     Ok(())
 }
 
-// found: O17
 #[tokio::test]
 async fn a_dry_run_shows_what_would_change() {
     dry_run().await.unwrap();

@@ -8,7 +8,6 @@ const DUMP_BYTES: usize = 256 << 20;
 /// How much more memory a node may need meanwhile.
 const GROWTH_KIB_MAX: u64 = 64 << 10;
 
-// found: U1
 #[tokio::test]
 async fn a_dump_waits_for_a_slow_command_and_a_command_may_stop_reading() {
     dump().await.unwrap();

@@ -8,7 +8,6 @@ use warren_test::cluster::{Node, Runtime};
 
 use super::create_web;
 
-// found: O13
 #[tokio::test]
 async fn a_shell_offers_names_from_the_cluster() {
     offered_names().await.unwrap();

@@ -7,7 +7,6 @@ use warren_test::{http, wait};
 
 use super::{SOON, create_web, resolve, tasks};
 
-// found: U15
 #[tokio::test]
 async fn a_full_disk_refuses_writes_and_loses_nothing() {
     let mut node = Node::stopped(Runtime::Process, &[]).unwrap();

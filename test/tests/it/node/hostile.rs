@@ -355,7 +355,6 @@ async fn too_often() -> anyhow::Result<()> {
         .await
 }
 
-// found: S8
 #[tokio::test]
 async fn tokens_cannot_be_guessed_one_after_the_other() {
     guessing().await.unwrap();

@@ -14,7 +14,6 @@ fn section<'a>(text: &'a str, heading: &str, next: &str) -> &'a str {
     rest.split(next).next().unwrap_or_default()
 }
 
-// found: U16
 #[test]
 fn users_do_not_wait_for_optimisation_at_link_time() {
     let manifest = read("Cargo.toml");
@@ -26,7 +25,6 @@ fn users_do_not_wait_for_optimisation_at_link_time() {
 /// features, and cargo would compile half of them again.
 const PRODUCTS: [&str; 2] = ["warren", "web-app"];
 
-// found: U16
 #[test]
 fn no_build_compiles_libraries_again() {
     let mut offences = Vec::new();
@@ -44,7 +42,6 @@ fn no_build_compiles_libraries_again() {
     refuse("a build compiles libraries again", "use `programs` or `both` of test/run", &offences);
 }
 
-// found: O19
 #[test]
 fn the_tour_needs_no_build_but_that_of_the_demo() {
     let readme = read("README.md");

@@ -7,7 +7,6 @@ pub(crate) mod alerts;
 mod builds;
 mod crates;
 pub(crate) mod dashboards;
-mod found;
 mod imports;
 mod layers;
 mod layout;

@@ -91,7 +91,6 @@ fn text(cluster: &v1::GetClusterResponse) -> String {
 mod tests {
     use super::*;
 
-    // found: L4
     #[test]
     fn a_manager_that_is_down_is_not_one_that_may_still_be_lost() {
         let managers = |all: &[(bool, bool)]| -> Vec<v1::Manager> {

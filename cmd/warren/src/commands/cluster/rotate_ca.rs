@@ -169,7 +169,6 @@ fn left(now: &v1::RotateCaResponse) -> String {
 mod tests {
     use super::*;
 
-    // found: S1
     #[test]
     fn nodes_that_do_not_answer_are_named_and_not_waited_for() {
         let now = v1::RotateCaResponse {

@@ -103,7 +103,6 @@ fn join_command(manager: &str, token: &str) -> String {
 mod tests {
     use super::*;
 
-    // found: O18
     #[test]
     fn the_guide_shows_the_same_command() {
         let guide = include_str!("../../../../../docs/guides/install-cluster.md");

@@ -173,7 +173,6 @@ async fn files(client: &ClientArgs, kind: v1::FileKind) -> Result<Vec<String>> {
 mod tests {
     use super::*;
 
-    // found: O13
     #[test]
     fn every_argument_that_names_something_offers_names() {
         fn check(command: &Command, path: &str) {

@@ -147,7 +147,6 @@ mod tests {
         );
         assert_eq!(of(revision(2, |_| {}), revision(5, |_| {})), "v2 and v5 run the same\n");
     }
-    // found: O17
     #[test]
     fn a_setting_that_changes_is_shown_whole_and_the_others_are_not() {
         use warren_core::spec::Mode;

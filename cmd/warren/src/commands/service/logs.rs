@@ -155,7 +155,6 @@ mod tests {
         assert_eq!(asked, expected);
     }
 
-    // found: O14
     #[test]
     fn the_tasks_of_a_slot_are_told_apart() {
         let log = |id: &str, revision| v1::LogsResponse {
@@ -168,7 +167,6 @@ mod tests {
         assert_ne!(writer(&log("t7", 2)), writer(&log("t9", 2)));
     }
 
-    // found: S10
     #[test]
     fn a_task_does_not_steer_the_terminal_of_who_reads_its_log() {
         let line = b"\x1b]0;title\x07\tready \xff";

@@ -126,7 +126,6 @@ mod tests {
     use super::*;
     use warren_wire::convert;
 
-    // found: O3
     #[test]
     fn a_number_that_only_the_leader_knows_is_no_zero() {
         let service = v1::Service { desired: 3, ready: Some(0), ..v1::Service::default() };
@@ -134,7 +133,6 @@ mod tests {
         assert_eq!(ready(&v1::Service { ready: None, ..service }), "?/3");
     }
 
-    // found: O20
     #[test]
     fn no_more_tasks_are_ready_than_are_wanted() {
         let updating = v1::Service { desired: 3, ready: Some(5), ..v1::Service::default() };

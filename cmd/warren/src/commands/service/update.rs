@@ -159,7 +159,6 @@ mod tests {
         assert!(notes(same).is_empty());
     }
 
-    // found: O4
     #[test]
     fn a_repeated_update_follows_its_rollout_only_until_the_outcome_is_certain() {
         let answer = |changed, expected: &str| {

@@ -172,7 +172,6 @@ fn a_step_says_how_soon_it_finds_a_fault_and_with_few_requests_what_to_change() 
     assert!(seen(Strategy::Rolling, 0.0).notes[0].starts_with("no requests came"));
 }
 
-// found: O9
 #[test]
 fn an_update_says_that_the_only_writer_of_a_volume_stops_first() {
     let scene = Scene::stable();
@@ -285,7 +284,6 @@ fn a_canary_shows_each_step_with_its_tasks_and_gates() {
     assert!(seen.triggers.contains(&hook.to_owned()), "{:?}", seen.triggers);
 }
 
-// found: U14
 #[test]
 fn no_step_promises_an_analysis() {
     let scene = Scene::stable();

@@ -44,7 +44,6 @@ fn stop(feed: &mut Feed, service: ServiceId) {
     }
 }
 
-// found: U7
 #[test]
 fn a_volume_belongs_to_the_node_of_its_first_task() {
     let mut feed = Feed::cluster();
@@ -147,7 +146,6 @@ fn no_service_mounts_volumes_of_two_nodes() {
     assert_eq!(refused, [None, Some("template.mounts[1]".to_owned())]);
 }
 
-// found: U7
 #[test]
 fn the_size_of_a_volume_stays_known_until_its_data_is_given_up() {
     let mut feed = Feed::cluster();

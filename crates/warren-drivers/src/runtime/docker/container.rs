@@ -334,7 +334,6 @@ fn some_unless_empty(words: &[String]) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    // found: U6
     #[test]
     fn data_of_an_image_needs_a_mount_for_each_of_its_volumes() {
         let mount = |target: &str| spec::Mount {

@@ -52,7 +52,6 @@ mod tests {
         }
     }
 
-    // found: U8
     #[test]
     fn the_health_check_of_an_image_is_read_as_docker_reads_it() {
         assert_eq!(command(&image(&["CMD", "pg_isready", "-q"])).unwrap(), ["pg_isready", "-q"]);

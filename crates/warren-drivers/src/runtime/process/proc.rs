@@ -247,7 +247,6 @@ mod tests {
         assert!(memory(&[this.pid]) > 0 && resident(&[this.pid]) > 0);
     }
 
-    // found: T1
     #[test]
     fn the_group_of_a_later_process_with_the_same_pid_is_left_alone() {
         use std::os::unix::process::{CommandExt, ExitStatusExt};

@@ -77,7 +77,6 @@ async fn a_volume_outlives_its_task_and_memory_does_not() {
     .await;
 }
 
-// found: U6
 #[tokio::test]
 async fn data_of_an_image_is_never_in_a_volume_without_a_name() {
     with_engine("data_of_an_image_is_never_in_a_volume_without_a_name", async |engine| {
@@ -125,7 +124,6 @@ async fn an_image_cannot_set_the_labels_of_warren() {
     .await;
 }
 
-// found: U8
 #[tokio::test]
 async fn a_container_has_the_health_check_of_its_image() {
     with_engine("a_container_has_the_health_check_of_its_image", async |engine| {
@@ -216,7 +214,6 @@ async fn a_volume_with_data_is_never_created_again() {
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn a_volume_that_was_not_made_for_services_is_refused() {
     with_engine("a_volume_that_was_not_made_for_services_is_refused", async |engine| {

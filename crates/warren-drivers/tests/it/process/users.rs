@@ -38,7 +38,6 @@ async fn script(bench: &Bench<'_>, fixture: &Processes, task: u8, text: &str) ->
     spec
 }
 
-// found: S6
 #[tokio::test]
 async fn a_task_reaches_neither_root_nor_other_tasks() {
     as_root("a_task_reaches_neither_root_nor_other_tasks", async |fixture| {
@@ -77,7 +76,6 @@ async fn a_task_reaches_neither_root_nor_other_tasks() {
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn what_leaves_the_group_of_a_task_ends_with_it_too() {
     as_root("what_leaves_the_group_of_a_task_ends_with_it_too", async |fixture| {
@@ -95,7 +93,6 @@ async fn what_leaves_the_group_of_a_task_ends_with_it_too() {
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn a_command_has_the_user_of_its_task_and_its_helper_none_of_its_variables() {
     let name = "a_command_has_the_user_of_its_task_and_its_helper_none_of_its_variables";
@@ -128,7 +125,6 @@ async fn a_command_has_the_user_of_its_task_and_its_helper_none_of_its_variables
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn a_program_that_starts_itself_again_and_again_ends_with_its_task() {
     as_root("a_program_that_starts_itself_again_and_again_ends_with_its_task", async |fixture| {
@@ -160,7 +156,6 @@ async fn a_program_that_starts_itself_again_and_again_ends_with_its_task() {
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn a_task_cannot_keep_a_port_of_its_node() {
     as_root("a_task_cannot_keep_a_port_of_its_node", async |fixture| {
@@ -182,7 +177,6 @@ async fn a_task_cannot_keep_a_port_of_its_node() {
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn a_program_that_is_closed_to_others_is_not_given_to_tasks() {
     as_root("a_program_that_is_closed_to_others_is_not_given_to_tasks", async |fixture| {
@@ -221,7 +215,6 @@ async fn a_program_that_is_closed_to_others_is_not_given_to_tasks() {
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn a_link_that_changes_while_its_program_is_copied_gives_no_key_away() {
     let name = "a_link_that_changes_while_its_program_is_copied_gives_no_key_away";
@@ -247,7 +240,6 @@ async fn a_link_that_changes_while_its_program_is_copied_gives_no_key_away() {
     .await;
 }
 
-// found: S6
 #[tokio::test]
 async fn a_folder_that_another_user_made_is_not_used_for_tasks() {
     as_root("a_folder_that_another_user_made_is_not_used_for_tasks", async |fixture| {

@@ -39,7 +39,6 @@ async fn logs_of_a_node_that_does_not_answer_are_a_problem_beside_the_others() {
     cluster.stop().await;
 }
 
-// found: O14
 #[tokio::test]
 async fn lines_are_ordered_by_time_and_tell_the_tasks_of_a_slot_apart() {
     let cluster = Cluster::start().await;
@@ -200,7 +199,6 @@ async fn a_silent_node_is_shown_as_suspect_before_it_is_down() {
     cluster.stop().await;
 }
 
-// found: L4
 #[tokio::test]
 async fn a_manager_that_does_not_answer_the_leader_is_not_shown_as_up() {
     let cluster = Cluster::start().await;
@@ -229,7 +227,6 @@ async fn a_manager_that_does_not_answer_the_leader_is_not_shown_as_up() {
     cluster.stop().await;
 }
 
-// found: S1
 #[tokio::test]
 async fn the_ca_is_replaced_without_waiting_for_nodes_that_do_not_answer() {
     let cluster = Cluster::start().await;

@@ -16,7 +16,6 @@ fn scale(replicas: u32) -> v1::ScaleServiceRequest {
     v1::ScaleServiceRequest { service_id: "web".to_owned(), replicas, expect_generation: 0 }
 }
 
-// found: L5
 #[tokio::test]
 async fn an_answer_shows_its_own_write_and_no_later_one() {
     let cluster = Cluster::start().await;
@@ -41,7 +40,6 @@ async fn an_answer_shows_its_own_write_and_no_later_one() {
     cluster.stop().await;
 }
 
-// found: L2
 #[tokio::test]
 async fn a_request_with_an_id_is_carried_out_once_and_answered_each_time() {
     let cluster = Cluster::start().await;

@@ -320,7 +320,6 @@ async fn an_update_during_a_rollout_replaces_waits_or_is_refused() {
     cluster.stop().await;
 }
 
-// found: O1, O4
 #[tokio::test]
 async fn a_repeated_update_names_its_rollout_which_can_be_followed_to_the_end() {
     let cluster = Cluster::start().await;
@@ -403,7 +402,6 @@ async fn profiles_are_shown_with_all_their_settings() {
     cluster.stop().await;
 }
 
-// found: S14
 #[tokio::test]
 async fn a_plan_tells_what_an_update_would_do_and_does_nothing() {
     let cluster = Cluster::start().await;

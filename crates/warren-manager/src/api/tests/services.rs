@@ -134,7 +134,6 @@ async fn a_host_port_that_no_runtime_can_publish_is_refused() {
     cluster.stop().await;
 }
 
-// found: U3
 #[tokio::test]
 async fn a_constraint_that_no_node_meets_never_stops_tasks() {
     let cluster = Cluster::start().await;
@@ -158,7 +157,6 @@ async fn a_constraint_that_no_node_meets_never_stops_tasks() {
     cluster.stop().await;
 }
 
-// found: U3
 #[tokio::test]
 async fn the_last_node_of_a_running_service_keeps_its_label() {
     let cluster = Cluster::start().await;
@@ -243,7 +241,6 @@ async fn writers_without_a_generation_all_get_their_change_in() {
     cluster.stop().await;
 }
 
-// found: U13
 #[tokio::test]
 async fn an_image_is_asked_about_when_it_may_have_changed_and_not_else() {
     let cluster = Cluster::start().await;

@@ -160,7 +160,6 @@ async fn three() -> anyhow::Result<[Node; 3]> {
     three_managers().await?.try_into().map_err(|_| anyhow::anyhow!("three managers"))
 }
 
-// found: L7
 #[tokio::test]
 async fn the_loss_of_one_manager_is_mended_as_the_guide_says() {
     one().await.unwrap();
