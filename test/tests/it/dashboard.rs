@@ -18,10 +18,13 @@ use warren_test::rollout::Web;
 use warren_test::tree;
 
 use self::people::{Person, Way};
-use crate::tidy::pictures::{BYTES_MAX, FOLDER};
 
 /// The port that the service publishes.
 const PORT: u16 = 18_080;
+/// Where the guides keep their screenshots.
+const FOLDER: &str = "docs/guides/pictures";
+/// The largest screenshot for a guide. Every clone of the repository downloads every version of it.
+const BYTES_MAX: usize = 100_000;
 /// Finds what is wrong with a page for people who see or hear it differently.
 const FAULTS: &str = include_str!("dashboard/faults.js");
 /// The variable with which `make screenshots` asks for the pictures of the guide.

@@ -4,7 +4,6 @@
 //! reasons; this folder only enforces them.
 
 pub(crate) mod alerts;
-mod builds;
 mod crates;
 pub(crate) mod dashboards;
 mod imports;
@@ -16,10 +15,9 @@ mod messages;
 mod metrics;
 mod mutants;
 mod paths;
-pub(crate) mod pictures;
 mod requirements;
 mod spawns;
-mod words;
+mod unfinished;
 
 /// Fails with every offence at once and the way out, because fixing them one run at a time is tedious.
 #[track_caller]
