@@ -30,6 +30,8 @@ use crate::{binary, http, pool, sweep, wait};
 pub const WIDE_POOL: &str = "10.210.0.0/16";
 /// The port of the demo workload.
 pub const PORT: u16 = 8080;
+/// The argument of `warren up` for a test of how long things take, or of the judge. Other clusters have short timings.
+pub const REAL_TIMINGS: &str = "--timings=standard";
 /// The `nice` value of a node in a testbed. It gets the CPU before other programs on this machine.
 const AHEAD: &str = "-10";
 /// The timeout for the start of a node. A cluster of one node needs less than a second, but a busy machine takes
@@ -213,6 +215,8 @@ impl Node {
             .args(["--runtime", self.runtime.name()])
             .args(self.publish_flag())
             .args(&self.arguments)
+            // As a variable, so that a test's arguments and `make nightly` can override it.
+            .env("WARREN_TIMINGS", std::env::var("WARREN_TIMINGS").as_deref().unwrap_or("short"))
             .envs(clock.map(Clock::environment).unwrap_or_default());
         let child = {
             let _inside = seat.map(|seat| seat.namespace.enter()).transpose()?;

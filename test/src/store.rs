@@ -15,6 +15,7 @@ use warren_core::command::Command;
 use warren_core::id::NodeId;
 use warren_core::node::{NodeFacts, Role};
 use warren_core::service::Actor;
+use warren_core::timings::Timings;
 use warren_raft::{
     Alone, Leadership, Options, ProposeError, Raft, SnapshotPolicy, StoreKind, TIMERS,
 };
@@ -136,6 +137,7 @@ fn beginning() -> Vec<Command> {
         id: ClusterId(1),
         zone: "warren".to_owned(),
         pool: "10.210.0.0/16".parse().expect("a network"),
+        timings: Timings::STANDARD,
     };
     let register = Command::RegisterNode {
         key: "one".to_owned(),

@@ -3,9 +3,9 @@
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use warren_core::lease::LEASES;
 use warren_core::spec::FieldError;
 use warren_core::time::Tick;
+use warren_core::timings::LEASES;
 use warren_core::traffic::{TrafficView, traffic_lease};
 
 /// The lease on the traffic view. When it ends, the leader stops waiting for this node's DNS server: see

@@ -20,6 +20,7 @@ use warren_core::service::Actor;
 use warren_core::spec::{HostName, Image, Mode, ServiceName, ServiceSpec, Strategy};
 use warren_core::task::{TaskEnd, TaskPhase};
 use warren_core::time::{ClusterTime, WallTime};
+use warren_core::timings::Timings;
 use warren_core::units::{Bytes, MilliCpu};
 use warren_core::{ClusterId, State};
 
@@ -46,6 +47,7 @@ impl Cluster {
             id: ClusterId(1),
             zone: "warren".to_owned(),
             pool: "10.0.0.0/8".parse().unwrap(),
+            timings: Timings::STANDARD,
         });
         for n in 0..nodes {
             cluster.apply(register(n));

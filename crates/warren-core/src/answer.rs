@@ -218,7 +218,7 @@ impl Index {
     ) -> Option<(&Pool, Duration, usize)> {
         let at = self.position(service)?;
         let names = &self.services[at].1;
-        names.pool(qualifier).map(|pool| (pool, names.traffic.ttl(), at))
+        names.pool(qualifier).map(|pool| (pool, names.traffic.ttl, at))
     }
 
     /// Answers one question. The same question, index and draw have the same answer.
@@ -283,11 +283,11 @@ impl Index {
         let chosen = |pool| chosen(pool, question.room, draw);
         match before {
             [] if kind == QueryType::Txt => {
-                records(names.traffic.ttl(), vec![names.text(self.epoch)])
+                records(names.traffic.ttl, vec![names.text(self.epoch)])
             }
             [task] if let Some(task) = id::<TaskId>(task) => names.task(task, kind),
             [] | [_] => match names.pool(before.first().copied()) {
-                Some(pool) if kind == QueryType::A => addresses(&chosen(pool), names.traffic.ttl()),
+                Some(pool) if kind == QueryType::A => addresses(&chosen(pool), names.traffic.ttl),
                 Some(_) => Answer::NoData,
                 None if names.has_protocol(before) => Answer::NoData,
                 None => Answer::NoSuchName,
@@ -296,7 +296,7 @@ impl Index {
                 let pool = names.pool(qualifier.first().copied());
                 match (names.port(port, protocol), pool) {
                     (Some(port), Some(pool)) if kind == QueryType::Srv => {
-                        self.srv(&chosen(pool), port, &service, names.traffic.ttl())
+                        self.srv(&chosen(pool), port, &service, names.traffic.ttl)
                     }
                     (Some(_), Some(_)) => Answer::NoData,
                     (Some(_), None) | (None, Some(_) | None) => Answer::NoSuchName,

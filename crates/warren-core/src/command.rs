@@ -28,6 +28,7 @@ use crate::spec::{
 use crate::state::ClusterId;
 use crate::task::{StopReason, TaskEnd, TaskPhase};
 use crate::time::{ClusterTime, WallTime};
+use crate::timings::Timings;
 use crate::volume::VolumeChange;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,8 @@ pub enum Command {
         zone: String,
         /// The address range from which nodes get their subnets.
         pool: Ipv4Net,
+        /// The fixed waits of the cluster.
+        timings: Timings,
     },
     /// Advances cluster time, and changes nothing else.
     Checkpoint,

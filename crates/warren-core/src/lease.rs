@@ -25,6 +25,7 @@ use crate::node::{Availability, Node};
 use crate::observed::Observed;
 use crate::state::State;
 use crate::time::ClusterTime;
+use crate::timings::Leases;
 use std::fmt;
 use std::time::Duration;
 
@@ -32,41 +33,6 @@ use std::time::Duration;
 pub const AT_ONCE_PERCENT_MAX: usize = 30;
 /// The time within which failures count as simultaneous: as long as a switch or a rack takes to fail or come back.
 pub const AT_ONCE: Duration = Duration::from_secs(60);
-
-/// How long a node may be silent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Leases {
-    /// How long one heartbeat is valid. An agent sends three in this time.
-    pub lease: Duration,
-    /// The number of leases after which a silent node is down. At least 1.
-    pub grace: u32,
-}
-
-/// The leases of a small cluster: three times 3 s. A lost node is replaced within 10 s, and a pause of 8 s (a suspend,
-/// a full disk) moves no tasks.
-pub const LEASES: Leases = Leases { lease: Duration::from_secs(3), grace: 3 };
-
-/// The number of nodes up to which the lease is the shortest. In larger clusters it grows with the number of nodes, so
-/// that the leader gets at most 1,000 heartbeats a second.
-pub const NODES_PER_LEASE: usize = 1_000;
-/// The longest lease, as a multiple of the shortest: 15 s.
-pub const LEASE_FACTOR_MAX: usize = 5;
-
-impl Leases {
-    /// The leases of a cluster with this many nodes.
-    #[must_use]
-    pub fn for_nodes(self, nodes: usize) -> Self {
-        Self { lease: self.lease.saturating_mul(factor(nodes)), ..self }
-    }
-}
-
-/// The factor for all times that depend on the number of nodes: their leases, and how long a new leader listens to
-/// them.
-#[must_use]
-pub fn factor(nodes: usize) -> u32 {
-    let factor = nodes.div_ceil(NODES_PER_LEASE).clamp(1, LEASE_FACTOR_MAX);
-    u32::try_from(factor).unwrap_or(1)
-}
 
 /// The result of checking all leases once.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -169,8 +135,7 @@ fn kept_until(
 
 /// Whether a node has been silent for a lease. It may still run its tasks.
 pub(crate) fn is_suspect(view: LeaderView<'_>, node: NodeId) -> bool {
-    let lease = LEASES.for_nodes(view.state.nodes().len()).lease;
-    view.now.since(last_heard(view.observed, node)) >= lease
+    view.now.since(last_heard(view.observed, node)) >= view.state.leases().lease
 }
 
 /// When the leader last heard from a node. For a new leader, this is at least the time when it started to listen.

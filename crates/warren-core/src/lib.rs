@@ -56,6 +56,7 @@ pub mod split_mix;
 mod state;
 pub mod task;
 pub mod time;
+pub mod timings;
 pub mod traffic;
 pub mod units;
 pub mod volume;

@@ -1,7 +1,7 @@
 //! One round of the leader's reconciler: which nodes are silent, what to do, and what to propose.
 
 use crate::command::Command;
-use crate::lease::{self, LeaseChanges, Leases};
+use crate::lease::{self, LeaseChanges};
 use crate::observed::Observed;
 use crate::plan::{Plan, plan};
 use crate::state::State;
@@ -23,17 +23,10 @@ pub struct Reconciliation {
     pub plan: Plan,
 }
 
-/// Runs one round at `now`, based on the committed state and on what the leader has heard. `leases` are those of a
-/// small cluster.
+/// Runs one round at `now`, based on the committed state and on what the leader has heard.
 #[must_use]
-pub fn decide(
-    state: &State,
-    observed: &Observed,
-    now: ClusterTime,
-    leases: Leases,
-) -> Reconciliation {
-    let leases = leases.for_nodes(state.nodes().len());
-    let changes = lease::check_leases(state, observed, now, leases);
+pub fn decide(state: &State, observed: &Observed, now: ClusterTime) -> Reconciliation {
+    let changes = lease::check_leases(state, observed, now, state.leases());
     // The plan already considers which nodes go up or down in this round. So a lost node gets no tasks, and its tasks
     // do not count as running when the plan decides which others may stop.
     let after = state.foresee(&changes.commands, now);
@@ -49,15 +42,14 @@ pub fn decide_again(
     state: &State,
     observed: &Observed,
     now: ClusterTime,
-    leases: Leases,
 ) -> Reconciliation {
     let (heard, round) = last;
     if !round.is_at_rest() || observed.differs_from(heard) {
-        return decide(state, observed, now, leases);
+        return decide(state, observed, now);
     }
-    let changes = lease::check_leases(state, observed, now, leases.for_nodes(state.nodes().len()));
+    let changes = lease::check_leases(state, observed, now, state.leases());
     if !changes.commands.is_empty() {
-        return decide(state, observed, now, leases);
+        return decide(state, observed, now);
     }
     Reconciliation { now, changes, plan: round.plan.clone() }
 }
@@ -97,12 +89,12 @@ impl Reconciliation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lease::LEASES;
     use crate::node::Availability;
     use crate::observed::{NodeObserved, TaskObserved};
     use crate::service::Actor;
     use crate::state::tests::Feed;
     use crate::task::TaskPhase;
+    use crate::timings::LEASES;
 
     /// Three nodes with a ready task each; one falls silent for good while another is drained.
     #[test]
@@ -117,7 +109,7 @@ mod tests {
             observed.nodes.insert(node, heard);
         }
         while feed.state.tasks().len() < 3 {
-            for command in decide(&feed.state, &observed, now, LEASES).plan.commands {
+            for command in decide(&feed.state, &observed, now).plan.commands {
                 feed.apply(command).unwrap();
             }
         }
@@ -146,7 +138,7 @@ mod tests {
                 heard.acks.add(epoch, now);
             }
             feed.clock = Some(now);
-            for command in decide(&feed.state, &observed, now, LEASES).plan.commands {
+            for command in decide(&feed.state, &observed, now).plan.commands {
                 feed.apply(command).unwrap();
             }
         }
@@ -157,7 +149,7 @@ mod tests {
         for node in &nodes[..2] {
             observed.nodes.entry(*node).or_default().heard = now;
         }
-        let round = decide(&feed.state, &observed, now, LEASES);
+        let round = decide(&feed.state, &observed, now);
         let down = Command::SetNodeUp { node: nodes[2], up: false };
         assert_eq!(round.changes.commands, [down]);
         for command in round.commands(&feed.state, false) {

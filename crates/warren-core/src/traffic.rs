@@ -5,7 +5,6 @@ mod ports;
 use ports::Ports;
 
 use crate::id::{NodeId, RevisionNumber, TaskId};
-use crate::lease::LEASES;
 use crate::node::{
     Encryption, LOOPBACK_POOL, Node, NodeFacts, VIRTUAL_LOOPBACK_POOL, VIRTUAL_POOL,
 };
@@ -18,6 +17,7 @@ use crate::spec::{
 };
 use crate::state::State;
 use crate::time::ClusterTime;
+use crate::timings::Timings;
 use crate::units::Weight;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -27,8 +27,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The TTL of DNS answers while a service does not change.
-pub const TTL: Duration = Duration::from_secs(5);
+/// The standard TTL of DNS answers while a service does not change, and the longest that a cluster can have.
+pub const TTL: Duration = Timings::STANDARD.ttl;
 /// The TTL of DNS answers while a service's tasks or traffic split change.
 pub const TTL_LIVE: Duration = Duration::from_secs(1);
 /// How much longer than its TTL an answer may be in use. Caches count whole seconds from when they got the answer, and
@@ -66,10 +66,10 @@ pub struct SilenceDeadlines {
 }
 
 impl SilenceDeadlines {
-    /// The deadlines in a cluster with this many nodes.
+    /// The deadlines in this cluster.
     #[must_use]
-    pub fn among(nodes: usize) -> Self {
-        let leases = LEASES.for_nodes(nodes);
+    pub fn of(state: &State) -> Self {
+        let leases = state.leases();
         let silence = leases.lease.saturating_mul(leases.grace);
         Self { cut_off: cut_off_within(leases.lease), given_up: silence + TRAFFIC_LATE }
     }
@@ -168,7 +168,7 @@ impl TrafficView {
                 stable,
                 incoming,
                 outgoing,
-                live,
+                ttl,
                 ports,
                 endpoints,
                 published,
@@ -178,7 +178,7 @@ impl TrafficView {
                 split,
                 is_set_here,
             } = &**service;
-            let of_service = (split_epoch, weights, stable, incoming, outgoing, live, ports);
+            let of_service = (split_epoch, weights, stable, incoming, outgoing, ttl, ports);
             let of_service = (of_service, published, drain, routes, virtual_address, split);
             let of_service = (of_service, is_set_here);
             hash_json(&mut hash, &(name, of_service, endpoints.len()));
@@ -226,8 +226,8 @@ pub struct ServiceTraffic {
     pub incoming: Option<RevisionNumber>,
     /// The revision from which the current rollout started. Absent if there is none.
     pub outgoing: Option<RevisionNumber>,
-    /// Whether tasks or the traffic split are changing, which shortens the TTL.
-    pub live: bool,
+    /// The TTL of its DNS records, which is shorter while tasks or the traffic split are changing.
+    pub ttl: Duration,
     /// The named ports, for SRV records. Ports without a name are not listed.
     pub ports: Vec<Port>,
     /// The tasks that can get traffic, by task ID.
@@ -302,17 +302,11 @@ impl PublishedTraffic {
 }
 
 impl ServiceTraffic {
-    /// The TTL of answers.
-    #[must_use]
-    pub fn ttl(&self) -> Duration {
-        if self.live { TTL_LIVE } else { TTL }
-    }
-
     fn cut_off(&self) -> Self {
         let ready = |revision| {
             self.endpoints.iter().any(|endpoint| endpoint.ready && endpoint.revision == revision)
         };
-        let mut alone = Self { live: true, split: None, ..self.clone() };
+        let mut alone = Self { ttl: TTL_LIVE, split: None, ..self.clone() };
         if let Some(stable) = self.stable.filter(|stable| ready(*stable))
             && !self.weights.is_empty()
             && !self.is_set_here
@@ -350,7 +344,7 @@ pub fn settled_at(
     epoch: u64,
     since: ClusterTime,
 ) -> ClusterTime {
-    let patience = SilenceDeadlines::among(state.nodes().len()).given_up;
+    let patience = SilenceDeadlines::of(state).given_up;
     let cut_off = since.max(observed.told_from).after(patience);
     let settled = state.nodes().filter_map(|node| match observed.nodes.get(&node.id) {
         Some(known) => {
@@ -434,7 +428,7 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
         stable: service.stable,
         incoming,
         outgoing: live_rollout.and_then(|live| outgoing(live, &endpoints)),
-        live: changing || leaving,
+        ttl: if changing || leaving { TTL_LIVE } else { state.timings().ttl },
         ports: service
             .spec
             .template

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
-use warren_core::traffic::{Endpoint, ServiceTraffic, TrafficView};
+use warren_core::traffic::{Endpoint, ServiceTraffic, TTL, TrafficView};
 use warren_core::units::Weight;
 use warren_dns::{Options, Server, Sockets, TrafficLease};
 
@@ -315,11 +315,12 @@ fn view() -> TrafficView {
         let [high, low] = name.to_be_bytes();
         let address = Ipv4Addr::new(10, 211, high, low);
         let endpoints = vec![endpoint(u64::from(name) + 100, 1, address)];
-        let traffic = ServiceTraffic { endpoints, ..ServiceTraffic::default() };
+        let traffic = ServiceTraffic { endpoints, ttl: TTL, ..ServiceTraffic::default() };
         (ServiceName::parse(&format!("n{name}")).unwrap(), Arc::new(traffic))
     };
     let address = |task: u8| Ipv4Addr::new(10, 210, 0, task);
     let web = ServiceTraffic {
+        ttl: TTL,
         weights: vec![weight(1, 900), weight(2, 100)],
         endpoints: (1..=10_u8)
             .map(|task| endpoint(task.into(), 1 + u32::from(task > 9), address(task)))

@@ -120,7 +120,7 @@ mod tests {
     use tokio::task::JoinSet;
     use warren_core::id::{NodeId, RevisionNumber};
     use warren_core::spec::ServiceName;
-    use warren_core::traffic::{Endpoint, ServiceTraffic};
+    use warren_core::traffic::{Endpoint, ServiceTraffic, TTL};
 
     fn view(epoch: u64) -> Arc<TrafficView> {
         let endpoint = Endpoint {
@@ -130,7 +130,8 @@ mod tests {
             address: Ipv4Addr::new(10, 210, 0, 1),
             ready: true,
         };
-        let web = ServiceTraffic { endpoints: vec![endpoint], ..ServiceTraffic::default() };
+        let web =
+            ServiceTraffic { endpoints: vec![endpoint], ttl: TTL, ..ServiceTraffic::default() };
         let services = [(ServiceName::parse("web").unwrap(), Arc::new(web))].into();
         let zone = "warren".to_owned();
         Arc::new(TrafficView { epoch, zone, services, ..TrafficView::default() })

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::{HostName, Port, PortName, Protocol, ServiceName};
-use warren_core::traffic::{Endpoint, Host, ServiceTraffic, TrafficView};
+use warren_core::traffic::{Endpoint, Host, ServiceTraffic, TTL, TTL_LIVE, TrafficView};
 use warren_core::units::Weight;
 use warren_dns::{Options, Server, Sockets, TrafficLease};
 
@@ -143,6 +143,7 @@ fn web(endpoints: Vec<Endpoint>) -> ServiceTraffic {
         host: None,
     };
     ServiceTraffic {
+        ttl: TTL,
         stable: Some(RevisionNumber(1)),
         ports: vec![http],
         endpoints,
@@ -349,7 +350,7 @@ async fn a_split_is_served_in_its_shares_and_a_flip_is_complete() {
         vec![weight(1, first), weight(2, second)]
     };
     let endpoints = vec![endpoint(1, 1, true), endpoint(2, 1, true), endpoint(3, 2, true)];
-    let split = ServiceTraffic { weights: weights(500, 500), live: true, ..web(endpoints) };
+    let split = ServiceTraffic { weights: weights(500, 500), ttl: TTL_LIVE, ..web(endpoints) };
     let dns = start(options(Vec::new()), view_of(1, split.clone())).await;
     let third = Ipv4Addr::new(10, 210, 1, 3);
     let mut first = 0_u32;

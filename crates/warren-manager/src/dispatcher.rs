@@ -113,7 +113,6 @@ pub(crate) struct Outputs {
 /// The state of the dispatcher, for one term of leadership.
 pub(crate) struct Dispatcher {
     raft: Raft,
-    options: Options,
     term: u64,
     /// The state that the sessions were last informed about.
     state: Arc<State>,
@@ -196,7 +195,6 @@ impl Dispatcher {
         let traffic = Traffic::new(&state, observer.observed());
         Self {
             raft,
-            options,
             term,
             state,
             states,
@@ -263,7 +261,7 @@ impl Dispatcher {
 
     /// The lease of a node in milliseconds. It depends on the number of nodes.
     fn lease_ms(&self) -> u64 {
-        millis(self.options.leases.for_nodes(self.state.nodes().len()).lease)
+        millis(self.state.leases().lease)
     }
 
     fn deadline(&self) -> Instant {

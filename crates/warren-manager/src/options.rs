@@ -1,13 +1,11 @@
 //! The settings of a manager.
 
 use std::time::Duration;
-use warren_core::lease::{self, LEASES, Leases};
+use warren_core::timings;
 
 /// The settings of a manager.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long nodes may be silent.
-    pub leases: Leases,
     /// The longest time between two rounds of planning, even if nothing happens. More than 0.
     pub slow: Duration,
     /// How long a new leader waits before it tells nodes where traffic goes. It waits less if every node that is up has
@@ -21,12 +19,11 @@ pub struct Options {
 impl Options {
     /// The warm-up of a new leader in a cluster of this size.
     pub(crate) fn warm_up_for(&self, nodes: usize) -> Duration {
-        self.warm_up.saturating_mul(lease::factor(nodes))
+        self.warm_up.saturating_mul(timings::factor(nodes))
     }
 
     /// The default settings.
     pub const DEFAULT: Self = Self {
-        leases: LEASES,
         // This only guards against a lost wake-up. Planning an idle cluster costs some milliseconds.
         slow: Duration::from_secs(10),
         // A node that is silent for longer is down, so its tasks get no traffic anyway.
@@ -44,7 +41,7 @@ mod tests {
     fn a_new_leader_listens_until_a_silent_node_is_down_also_in_large_clusters() {
         let options = Options::DEFAULT;
         for nodes in [0, 1, 3, 1_000, 1_001, 5_000, 100_000] {
-            let leases = options.leases.for_nodes(nodes);
+            let leases = timings::LEASES.for_nodes(nodes);
             let listens = options.warm_up_for(nodes);
             assert!(listens > leases.lease * leases.grace, "{nodes} nodes: {listens:?}");
         }

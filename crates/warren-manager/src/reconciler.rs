@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use warren_core::State;
 use warren_core::command::Command;
-use warren_core::lease::{LeaseChanges, Leases};
+use warren_core::lease::LeaseChanges;
 use warren_core::observed::Observed;
 use warren_core::reconcile;
 use warren_core::time::ClusterTime;
@@ -122,12 +122,10 @@ impl Reconciler {
     async fn look(&mut self) -> Option<Round> {
         let state = Arc::clone(&self.states.borrow_and_update());
         let observed = self.observed.borrow_and_update().clone();
-        let (now, leases) = (self.raft.now(), self.options.leases);
+        let now = self.raft.now();
         let (begun, last) = (Instant::now(), self.last.take());
-        let round = tokio::task::spawn_blocking(move || {
-            decide(last.as_ref(), state, observed, now, leases)
-        })
-        .await;
+        let round =
+            tokio::task::spawn_blocking(move || decide(last.as_ref(), state, observed, now)).await;
         metrics::warren_plan_seconds().record(begun.elapsed());
         match round {
             Ok(round) => Some(round),
@@ -222,20 +220,14 @@ impl ProposalResults {
     }
 }
 
-fn decide(
-    last: Option<&Round>,
-    state: Arc<State>,
-    observed: Observed,
-    now: ClusterTime,
-    leases: Leases,
-) -> Round {
+fn decide(last: Option<&Round>, state: Arc<State>, observed: Observed, now: ClusterTime) -> Round {
     let begun = Instant::now();
     let found = match last.filter(|last| Arc::ptr_eq(&last.state, &state)) {
         Some(last) => {
             let last = (&last.observed, &last.found);
-            reconcile::decide_again(last, &state, &observed, now, leases)
+            reconcile::decide_again(last, &state, &observed, now)
         }
-        None => reconcile::decide(&state, &observed, now, leases),
+        None => reconcile::decide(&state, &observed, now),
     };
     Round { state, observed, found, took: begun.elapsed() }
 }

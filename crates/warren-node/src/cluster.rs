@@ -15,6 +15,7 @@ use warren_core::id::NodeId;
 use warren_core::known_managers::KnownManager;
 use warren_core::node::Role;
 use warren_core::service::Actor;
+use warren_core::timings::Timings;
 use warren_core::{ClusterId, State};
 use warren_manager::{NodeCa, new_trust};
 use warren_raft::{Leadership, Raft};
@@ -113,7 +114,7 @@ async fn commit_identity(
     let mut commands = Vec::new();
     if state.cluster().is_none() {
         let (zone, pool) = (config.zone.clone(), config.pool);
-        commands.push(Command::InitCluster { id, zone, pool });
+        commands.push(Command::InitCluster { id, zone, pool, timings: config.timings });
     }
     let seal = match state.trust() {
         Some(_) => seal_keys(identity, dir)?,
@@ -184,6 +185,13 @@ fn check(cluster: &warren_core::Cluster, config: &NodeConfig) -> Result {
         tracing::warn!(
             zone = cluster.zone,
             "ignoring the configured zone, because the cluster has another one"
+        );
+    }
+    if cluster.timings != Timings::STANDARD {
+        tracing::warn!("the cluster was created with short timings, which are only safe for tests");
+    } else if config.timings != Timings::STANDARD {
+        tracing::warn!(
+            "ignoring the configured timings, because the cluster has the standard ones"
         );
     }
     if cluster.pool != config.pool {

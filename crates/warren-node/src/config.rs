@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use warren_core::host_access::OpenPath;
 use warren_core::spec::{HookUrl, HostName, LabelKey};
+use warren_core::timings::Timings;
 use warren_drivers::hook::Targets;
 use warren_drivers::network::Backend;
 use warren_manager::FreezeWindow;
@@ -96,6 +97,8 @@ pub struct NodeConfig {
     pub zone: String,
     /// The address pool of a new cluster.
     pub pool: Ipv4Net,
+    /// The fixed waits of a new cluster.
+    pub timings: Timings,
     /// How containers reach those of other nodes.
     pub network: Backend,
     /// The UDP port for WireGuard.
@@ -168,6 +171,7 @@ impl NodeConfig {
             store: StoreChoice::Redb,
             zone: "warren".to_owned(),
             pool: DEFAULT_POOL,
+            timings: Timings::STANDARD,
             network: Backend::Auto,
             wireguard_port: 7403,
             wireguard_sockets: "/var/run/wireguard".into(),

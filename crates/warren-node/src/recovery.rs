@@ -280,6 +280,7 @@ impl Survivor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_core::timings::Timings;
 
     #[tokio::test]
     async fn only_an_empty_directory_takes_a_backup_and_only_a_manager_goes_on() {
@@ -312,7 +313,9 @@ mod tests {
         };
         let mut state = State::default();
         let zone = "warren".to_owned();
-        state.apply(entry(1, Command::InitCluster { id, zone, pool })).unwrap();
+        state
+            .apply(entry(1, Command::InitCluster { id, zone, pool, timings: Timings::STANDARD }))
+            .unwrap();
         let facts = warren_core::node::NodeFacts::example("m1".parse().unwrap());
         let (key, labels) = ("key".to_owned(), std::collections::BTreeMap::new());
         let (role, facts) = (Role::Manager, Box::new(facts));

@@ -41,7 +41,6 @@ use warren_core::answer::{Answer, Data, QueryType, Question, answer};
 use warren_core::command::{Applied, Command, Rejection};
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::invariant::Violation;
-use warren_core::lease::LEASES;
 use warren_core::observed::Observed;
 use warren_core::reconcile::decide;
 use warren_core::report::Report;
@@ -202,9 +201,7 @@ impl Cluster {
     #[must_use]
     pub fn report_now(&self) -> Report {
         match self.leader() {
-            Some(leader) => {
-                decide(self.state(), self.observed(), self.time_of(leader), LEASES).plan.report
-            }
+            Some(leader) => decide(self.state(), self.observed(), self.time_of(leader)).plan.report,
             None => self.report.clone(),
         }
     }

@@ -28,6 +28,7 @@ use warren_core::observed::Observed;
 use warren_core::spec::HostName;
 use warren_core::split_mix::SplitMix;
 use warren_core::time::{ClusterTime, WallTime, millis};
+use warren_core::timings::Timings;
 use warren_core::traffic::TRAFFIC_LEASE;
 use warren_core::units::{Bytes, MilliCpu};
 use warren_core::{ClusterId, State};
@@ -139,7 +140,12 @@ impl World {
         };
         let pool = ipnet::Ipv4Net::new([10, 210, 0, 0].into(), 16).unwrap_or_default();
         let zone = "warren".to_owned();
-        let _first = world.set_up(Command::InitCluster { id: ClusterId(1), zone, pool });
+        let _first = world.set_up(Command::InitCluster {
+            id: ClusterId(1),
+            zone,
+            pool,
+            timings: Timings::STANDARD,
+        });
         for number in 1..=nodes {
             world.join(number);
         }

@@ -94,6 +94,10 @@ pub const KEYS: &[Key] = &[
         "Address range for the containers of a new cluster, from /8 to /23. Each node gets a /24 of it. The range \
          must not overlap with a network that this machine can reach, and you cannot change it later. Tasks of the \
          process runtime use loopback addresses instead."),
+    key("timings", "TIMINGS", "standard",
+        "Fixed waits of a new cluster: standard, or short for automated tests. `short` cuts the DNS TTL, node leases \
+         and the time for which a rolling update is monitored, so a bad version can be accepted. You cannot change \
+         this later."),
     key("network", "BACKEND", "auto",
         "How to reach containers on other nodes: auto, host-gw, vxlan, wireguard or none. `host-gw` uses plain \
          routes, for machines on one link. `vxlan` uses a tunnel over UDP port 7402 without encryption. `wireguard` \

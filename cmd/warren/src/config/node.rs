@@ -15,6 +15,7 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use warren_core::host_access::{self, OpenPath};
 use warren_core::spec::{HookUrl, HostName, LABEL_VALUE_BYTES_MAX, LabelKey};
+use warren_core::timings::Timings;
 use warren_drivers::hook::Targets;
 use warren_drivers::network::{Backend, TUNNEL_PORT};
 use warren_manager::FreezeWindow;
@@ -69,6 +70,8 @@ pub fn node_config(settings: &Settings) -> Result<NodeConfig> {
         store: read.one_of("store", &[("redb", StoreChoice::Redb), ("sled", StoreChoice::Sled)])?,
         zone: read.with("zone", zone)?,
         pool: read.with("pool", pool)?,
+        timings: read
+            .one_of("timings", &[("standard", Timings::STANDARD), ("short", Timings::SHORT)])?,
         network: read.with("network", Backend::from_str)?,
         wireguard_port: read.with("wireguard_port", wireguard_port)?,
         wireguard_sockets: path("wireguard_sockets")?,

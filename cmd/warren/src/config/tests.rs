@@ -143,6 +143,7 @@ fn a_value_that_cannot_be_names_its_source() {
         ("pool", "10.210.0.0/30"),
         ("pool", "10.210.1.0/16"),
         ("pool", "fd00::/16"),
+        ("timings", "fast"),
         ("hostname", "Host_1"),
         ("node_label", "disk"),
         ("log", "info,=,"),

@@ -75,7 +75,7 @@ impl Names {
                     && endpoint.ready
                     && self.unready.binary_search(&task).is_err() =>
             {
-                records(self.traffic.ttl(), vec![Data::A(endpoint.address)])
+                records(self.traffic.ttl, vec![Data::A(endpoint.address)])
             }
             Some(_) => Answer::NoData,
         }

@@ -4,6 +4,7 @@ use super::*;
 use crate::id::{NodeId, RevisionNumber};
 use crate::spec::{Port, PortName, Protocol};
 use crate::traffic::{Endpoint, Host, ServiceTraffic};
+use crate::traffic::{TTL, TTL_LIVE};
 use crate::units::Weight;
 use proptest::prelude::*;
 
@@ -35,7 +36,7 @@ fn service(weights: &[(u32, u16)], endpoints: Vec<Endpoint>) -> ServiceTraffic {
         stable: Some(RevisionNumber(1)),
         incoming: Some(RevisionNumber(2)),
         outgoing: None,
-        live: true,
+        ttl: TTL_LIVE,
         ports: vec![http],
         endpoints,
         ..ServiceTraffic::default()
@@ -312,8 +313,8 @@ fn over_tcp_an_answer_names_every_task_that_its_share_allows() {
 #[test]
 fn answers_may_be_kept_for_five_seconds_at_rest_and_for_one_while_tasks_change() {
     let mut traffic = service(&[], vec![endpoint(1, 1, true)]);
-    for (live, seconds) in [(false, 5), (true, 1)] {
-        traffic.live = live;
+    for (ttl, seconds) in [(TTL, 5), (TTL_LIVE, 1)] {
+        traffic.ttl = ttl;
         let view = view([("web", traffic.clone())]);
         let expected = found(seconds, vec![a("10.210.0.1")]);
         assert_eq!(ask(&view, "web.warren", QueryType::A), expected);

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::id::Slot;
-use crate::lease::LEASES;
 use crate::spec::{
     HealthCheck, Image, Mount, MountKind, Port, PortName, Probe, Protocol, RestartCondition,
     RestartPolicy, ServiceName, Template, VolumeName,
 };
+use crate::timings::LEASES;
 use proptest::prelude::*;
 use std::net::Ipv4Addr;
 use std::time::Duration;

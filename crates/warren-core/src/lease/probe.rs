@@ -5,13 +5,14 @@
 //! [`VOUCHED_MAX`], and its tasks stay where they are. If nobody reaches it, can be asked or answers, the cluster
 //! behaves as if there were no probes.
 
-use super::{Leases, last_heard};
+use super::last_heard;
 use crate::id::NodeId;
 use crate::node::{Node, Role};
 use crate::observed::{NodeObserved, Observed, Probes};
 use crate::split_mix::mix;
 use crate::state::State;
 use crate::time::ClusterTime;
+use crate::timings::Leases;
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -4,6 +4,7 @@ use super::*;
 use crate::observed::NodeObserved;
 use crate::service::Actor;
 use crate::state::tests::Feed;
+use crate::timings::LEASES;
 use proptest::prelude::*;
 
 const NOW: ClusterTime = ClusterTime::from_ms(1_000_000);

@@ -13,7 +13,7 @@ use crate::service::Service;
 use crate::spec::Order;
 use crate::task::{Desired, StopReason, TaskPhase};
 use crate::time::ClusterTime;
-use crate::traffic::{self, SilenceDeadlines, TTL, TTL_LIVE, TTL_SLACK};
+use crate::traffic::{self, SilenceDeadlines, TTL_LIVE, TTL_SLACK};
 use std::time::Duration;
 
 impl Planner<'_> {
@@ -121,12 +121,13 @@ impl Planner<'_> {
     /// answers have a short TTL. Answers from before the rollout still have the long one, and DNS servers may learn of
     /// the rollout only from a new leader.
     fn caches_expired_at(&self, service: ServiceId, settled: ClusterTime) -> ClusterTime {
-        let at_rest = settled.after(TTL);
+        let ttl = self.state.timings().ttl;
+        let at_rest = settled.after(ttl);
         let live = self.state.service(service).and_then(|service| service.rollout.as_ref());
         let live = live.filter(|live| live.from.is_some());
-        let cut_off = SilenceDeadlines::among(self.state.nodes().len()).cut_off;
+        let cut_off = SilenceDeadlines::of(self.state).cut_off;
         let long_ones =
-            live.map(|live| live.started.max(self.observed.told_from).after(cut_off + TTL));
+            live.map(|live| live.started.max(self.observed.told_from).after(cut_off + ttl));
         long_ones.map_or(at_rest, |expired| at_rest.min(expired.max(settled.after(TTL_LIVE))))
     }
 

@@ -529,7 +529,7 @@ fn a_drained_task_stops_only_after_every_ack_and_the_ttl() {
     let let_go = crate::traffic::TTL + crate::traffic::TTL_SLACK;
     let since = world.feed.state.time();
     assert!(next.wake_at.unwrap() >= since.after(let_go));
-    let given_up = crate::traffic::SilenceDeadlines::among(3).given_up;
+    let given_up = crate::traffic::SilenceDeadlines::of(&world.feed.state).given_up;
     assert!(next.wake_at.unwrap() <= since.after(given_up + let_go));
 }
 

@@ -6,17 +6,13 @@ use crate::judge::Signs;
 use crate::spec::{
     Analysis, FailureAction, Mode, Order, ServiceSpec, Step, Strategy, UpdateSettings,
 };
+use crate::timings::Timings;
 use crate::units::Weight;
 use std::time::Duration;
 
 /// The largest share of the requests for the first new task of a rolling update, in thousandths. A smaller one lets
 /// fewer requests fail, but with few requests, a fault is found too late.
 const TRIAL_SHARE: u16 = 100;
-/// How long the first new task has this share. A version that always fails is found in half of the time.
-const TRIAL: Duration = Duration::from_secs(20);
-/// How long the new revision is watched after the last old task has left traffic. Later, outages that have nothing to
-/// do with it become likelier.
-const WATCH: Duration = Duration::from_secs(60);
 /// How long the requests to the old revision are counted before its tasks stop, if they may all be gone at once. The
 /// judge needs 10 s of them, and nodes report every 2 s.
 const MEASURE: Duration = Duration::from_secs(14);
@@ -27,9 +23,9 @@ pub(crate) const EVIDENCE_EVERY: Duration = Duration::from_secs(10);
 pub(crate) const REQUESTS_MIN: u64 = 20;
 
 /// How long a rollout watches the new revision with all traffic, if its requests are analysed.
-pub(crate) fn watch(settings: &UpdateSettings) -> Option<Duration> {
+pub(crate) fn watch(settings: &UpdateSettings, timings: Timings) -> Option<Duration> {
     match settings.strategy {
-        Strategy::Rolling | Strategy::Recreate => settings.monitor.or(Some(WATCH)),
+        Strategy::Rolling | Strategy::Recreate => settings.monitor.or(Some(timings.watch)),
         Strategy::Canary | Strategy::BlueGreen => settings.monitor,
     }
 }
@@ -40,7 +36,7 @@ pub(crate) fn watch(settings: &UpdateSettings) -> Option<Duration> {
 /// If the service has only one task, nothing is left to replace after the first step. So the old task keeps running
 /// while the new one is watched with all requests, and a rollback needs no start. In a larger service, one old task
 /// could not take over the requests of all others.
-pub(crate) fn trial(spec: &ServiceSpec) -> Vec<Step> {
+pub(crate) fn trial(spec: &ServiceSpec, timings: Timings) -> Vec<Step> {
     let Mode::Replicated { replicas } = spec.mode else { return Vec::new() };
     let order = ReplacementLimits::new(&spec.update, &spec.template, replicas).order;
     // In a large service, an equal share is smaller. One task could not carry more.
@@ -51,8 +47,8 @@ pub(crate) fn trial(spec: &ServiceSpec) -> Vec<Step> {
         return Vec::new();
     }
     let weight = (replicas == 1).then_some(Weight::FULL);
-    let hold = watch(&spec.update).unwrap_or_default();
-    vec![Step::weight(share, TRIAL), Step { weight, hold, ..Step::default() }]
+    let hold = watch(&spec.update, timings).unwrap_or_default();
+    vec![Step::weight(share, timings.trial), Step { weight, hold, ..Step::default() }]
 }
 
 /// Waits until there is something to compare the new revision with, if the old one is gone before it gets requests.
@@ -115,16 +111,21 @@ mod tests {
     use crate::spec::tests::service;
     use crate::state::tests::Feed;
 
+    const TRIAL: Duration = Timings::STANDARD.trial;
+
     #[test]
     fn the_first_task_gets_at_most_an_equal_share() {
         for (replicas, share) in [(1, 100), (3, 100), (19, 50), (999, 1)] {
-            let steps = trial(&service("web", replicas));
+            let steps = trial(&service("web", replicas), Timings::STANDARD);
             assert_eq!(steps[0].weight, Weight::from_per_mille(share), "{replicas} replicas");
             let all = (replicas == 1).then_some(Weight::FULL);
             assert_eq!((steps[0].hold, steps[1].weight), (TRIAL, all));
-            assert_eq!(steps[1].hold, WATCH);
+            assert_eq!(steps[1].hold, Timings::STANDARD.watch);
         }
-        assert!(trial(&service("web", 5_000)).is_empty(), "a share below a thousandth");
+        assert!(
+            trial(&service("web", 5_000), Timings::STANDARD).is_empty(),
+            "a share below a thousandth"
+        );
     }
 
     #[test]
@@ -160,8 +161,8 @@ mod tests {
     fn a_task_that_stops_first_leaves_nothing_to_divide() {
         let mut spec = service("web", 3);
         spec.update.order = Order::StopFirst;
-        assert!(trial(&spec).is_empty());
+        assert!(trial(&spec, Timings::STANDARD).is_empty());
         spec.update = UpdateSettings { strategy: Strategy::Canary, ..UpdateSettings::default() };
-        assert!(trial(&spec).is_empty());
+        assert!(trial(&spec, Timings::STANDARD).is_empty());
     }
 }

@@ -18,6 +18,7 @@ use crate::spec::{
     UpdateSettings,
 };
 use crate::state::State;
+use crate::timings::Timings;
 use crate::units::{Weight, counted, span};
 use detection::Detection;
 use std::time::Duration;
@@ -86,7 +87,7 @@ pub fn preview(
     let hash = spec.template.hash();
     let known = service.revisions.values().find(|revision| revision.hash == hash);
     let to = known.map(|revision| revision.number);
-    let replicas = wanted_tasks(state, spec);
+    let (replicas, timings) = (wanted_tasks(state, spec), state.timings());
     let mut preview = Preview {
         changes: false,
         strategy: spec.update.strategy,
@@ -122,7 +123,7 @@ pub fn preview(
     let spec = &ServiceSpec { update, ..spec.clone() };
     let is_analysed = service.stable.is_some() && spec.is_analysed();
     let detection = Detection::of(state, service, per_second.filter(|_| is_analysed));
-    let course = Course { spec, replicas, old, new, is_analysed, detection };
+    let course = Course { spec, replicas, old, new, is_analysed, detection, timings };
     course.start(&mut preview);
     match service.stable {
         None => course.first(&mut preview),
@@ -245,6 +246,7 @@ struct Course<'a> {
     new: String,
     /// Whether the requests to the new revision are analysed.
     is_analysed: bool,
+    timings: Timings,
     /// How soon the analysis finds a fault. Absent if nobody knows how many requests there are.
     detection: Option<Detection>,
 }
@@ -362,7 +364,8 @@ impl Course<'_> {
     /// Adds the monitoring time of a strategy without steps. It is zero by default.
     fn monitor(&self, preview: &mut Preview) {
         let settings = &self.spec.update;
-        let monitor = if self.is_analysed { watch(settings) } else { settings.monitor };
+        let monitor =
+            if self.is_analysed { watch(settings, self.timings) } else { settings.monitor };
         let monitor = monitor.unwrap_or_default();
         if !monitor.is_zero() {
             let text = format!("{} is watched with all traffic for {}", self.new, span(monitor));
@@ -400,7 +403,7 @@ impl Course<'_> {
 
     /// The steps that the rollout will have.
     fn steps(&self) -> Vec<Step> {
-        let trial = if self.is_analysed { trial(self.spec) } else { Vec::new() };
+        let trial = if self.is_analysed { trial(self.spec, self.timings) } else { Vec::new() };
         steps_of(&self.spec.update).into_iter().chain(trial).collect()
     }
 

@@ -1,13 +1,12 @@
 //! Applies committed entries. The state changes in no other way.
 
-use super::{Cluster, ClusterId, Now, State};
+use super::{Cluster, Now, State};
 use crate::audit::AuditAction;
 use crate::command::{Applied, Command, Entry, Rejection};
 use crate::event::EventKind;
 use crate::feature_level::FeatureLevel;
 use crate::time::{ClusterTime, WallTime};
 use Command::*;
-use ipnet::Ipv4Net;
 use std::sync::Arc;
 
 impl State {
@@ -80,7 +79,10 @@ impl State {
     /// Witnessed actions change nothing here. They are only in the audit log. `perform` unpacks requests.
     fn apply_the_rest(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
         match command {
-            InitCluster { id, zone, pool } => self.init_cluster(now, id, zone, pool),
+            InitCluster { id, zone, pool, timings } => {
+                let level = FeatureLevel::FIRST;
+                self.init_cluster(now, Cluster { id, epoch: 1, zone, pool, timings, level })
+            }
             Checkpoint
             | Witness { .. }
             | Once { .. }
@@ -154,18 +156,11 @@ impl State {
         Now { index: entry.index, at: self.stored.time, wall: entry.wall }
     }
 
-    fn init_cluster(
-        &mut self,
-        now: Now,
-        id: ClusterId,
-        zone: String,
-        pool: Ipv4Net,
-    ) -> Result<Applied, Rejection> {
+    fn init_cluster(&mut self, now: Now, cluster: Cluster) -> Result<Applied, Rejection> {
         if self.stored.cluster.is_some() {
             return Err(Rejection::AlreadyInitialised);
         }
-        self.stored.cluster =
-            Some(Arc::new(Cluster { id, epoch: 1, zone, pool, level: FeatureLevel::FIRST }));
+        self.stored.cluster = Some(Arc::new(cluster));
         self.record(now, EventKind::ClusterCreated);
         Ok(Applied::Done)
     }

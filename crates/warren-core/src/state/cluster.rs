@@ -1,6 +1,7 @@
 //! The cluster's identity and its settings.
 
 use crate::feature_level::FeatureLevel;
+use crate::timings::Timings;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -32,6 +33,8 @@ pub struct Cluster {
     pub zone: String,
     /// The address range from which nodes get their subnets.
     pub pool: Ipv4Net,
+    /// Its fixed waits.
+    pub timings: Timings,
     /// The feature level that every manager supports. It never falls.
     pub level: FeatureLevel,
 }

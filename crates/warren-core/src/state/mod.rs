@@ -46,6 +46,7 @@ use crate::service::{Freeze, Service};
 use crate::spec::{AnalysisTemplate, FileKind, FileName, MetricName, RoleName, ServiceName};
 use crate::task::Task;
 use crate::time::ClusterTime;
+use crate::timings::{Leases, Timings};
 use imbl::{OrdMap, OrdSet, Vector};
 use requests::RequestResults;
 use serde::{Deserialize, Serialize};
@@ -162,6 +163,18 @@ impl State {
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.stored.cluster.as_deref()
+    }
+
+    /// The cluster's fixed waits, or the standard ones before it's created.
+    #[must_use]
+    pub fn timings(&self) -> Timings {
+        self.cluster().map_or(Timings::STANDARD, |cluster| cluster.timings)
+    }
+
+    /// How long nodes may be silent, at the cluster's current size.
+    #[must_use]
+    pub fn leases(&self) -> Leases {
+        self.timings().leases.for_nodes(self.nodes().len())
     }
 
     /// All services, by ID.

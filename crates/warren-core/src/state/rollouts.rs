@@ -35,7 +35,7 @@ impl State {
         let rollout_id = begin.reserved.unwrap_or_else(|| RolloutId(self.next_id()));
         self.end_current(now, id, &begin);
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
-        let is_settled = self.wants_only_stable(id);
+        let (is_settled, timings) = (self.wants_only_stable(id), self.timings());
         self.expand_templates(&mut begin.settings);
         self.forget_tallies(id);
         let Ok(service) = self.service_mut(id) else { return rollout_id };
@@ -44,11 +44,11 @@ impl State {
         let asks = begin.kind != Kind::Deploy && begin.settings.analysis.mode != Analysis::Off;
         let is_analysed = asks && service.spec.is_analysed();
         if is_analysed {
-            begin.settings.monitor = watch(&begin.settings);
+            begin.settings.monitor = watch(&begin.settings, timings);
         }
         let compares = is_analysed && is_settled;
         if compares {
-            steps.extend(trial(&service.spec));
+            steps.extend(trial(&service.spec, timings));
         }
         let overrides = begin.freeze_override.clone().filter(|_| begin.kind != Kind::Rollback);
         let by = begin.by.clone();

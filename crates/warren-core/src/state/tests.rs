@@ -8,6 +8,7 @@ use crate::service::Actor;
 use crate::spec::tests::service;
 use crate::spec::{HostName, Mount, MountKind, ServiceSpec};
 use crate::time::WallTime;
+use crate::timings::Timings;
 use std::collections::BTreeMap;
 
 /// A state that is fed commands one after the other, a second apart.
@@ -73,7 +74,12 @@ impl Feed {
     pub(crate) fn cluster() -> Self {
         let mut feed = Self::default();
         let pool = "10.210.0.0/16".parse().unwrap();
-        let init = Command::InitCluster { id: ClusterId(7), zone: "warren".to_owned(), pool };
+        let init = Command::InitCluster {
+            id: ClusterId(7),
+            zone: "warren".to_owned(),
+            pool,
+            timings: Timings::STANDARD,
+        };
         feed.apply(init).unwrap();
         feed
     }
@@ -208,7 +214,7 @@ proptest::proptest! {
     ) {
         let mut feed = Feed::default();
         let pool: ipnet::Ipv4Net = "10.210.0.0/20".parse().unwrap();
-        let init = Command::InitCluster { id: ClusterId(7), zone: "warren".to_owned(), pool };
+        let init = Command::InitCluster { id: ClusterId(7), zone: "warren".to_owned(), pool, timings: Timings::STANDARD };
         feed.apply(init).unwrap();
         for (i, asked) in asked.into_iter().enumerate() {
             let before = feed.state.clone();

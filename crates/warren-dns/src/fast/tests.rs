@@ -14,7 +14,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
-use warren_core::traffic::{Endpoint, ServiceTraffic, TrafficView};
+use warren_core::traffic::{Endpoint, ServiceTraffic, TTL_LIVE, TrafficView};
 
 /// `web` with nine ready tasks of v1 and two of v2 at 900 to 100, and `down` with none.
 fn view() -> TrafficView {
@@ -33,7 +33,7 @@ fn view() -> TrafficView {
         ],
         stable: Some(RevisionNumber(1)),
         incoming: Some(RevisionNumber(2)),
-        live: true,
+        ttl: TTL_LIVE,
         endpoints: (1..=11).map(endpoint).collect(),
         ..ServiceTraffic::default()
     };

@@ -15,7 +15,7 @@ const LOOKS_PER_LEASE: u32 = 4;
 impl Dispatcher {
     /// Asks other nodes about the silent ones.
     pub(super) fn probe(&mut self) {
-        let leases = self.options.leases.for_nodes(self.state.nodes().len());
+        let leases = self.state.leases();
         if self.probed_at.elapsed() < leases.lease / LOOKS_PER_LEASE {
             return;
         }

@@ -2,18 +2,17 @@
 
 use super::agent::Agent;
 use super::site::{Home, OPTIONS};
-use crate::Options;
 use std::time::Duration;
-use warren_core::lease::Leases;
 use warren_core::task::TaskPhase;
+use warren_core::timings::Leases;
 
-const QUICK: Options =
-    Options { leases: Leases { lease: Duration::from_millis(700), grace: 3 }, ..OPTIONS };
+const QUICK: Leases = Leases { lease: Duration::from_millis(700), grace: 3 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tasks_of_a_lost_node_run_elsewhere_and_it_may_come_back() {
-    let home = Home::new();
-    let site = home.start(QUICK).await;
+    let mut home = Home::new();
+    home.timings.leases = QUICK;
+    let site = home.start(OPTIONS).await;
     let mut gone = Agent::new("gone").attach(&site).await;
     let web = site.create("web", 1).await;
     let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.serves()));
@@ -44,8 +43,9 @@ async fn the_tasks_of_a_lost_node_run_elsewhere_and_it_may_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_another_reaches_is_kept_until_that_one_does_not() {
-    let home = Home::new();
-    let site = home.start(QUICK).await;
+    let mut home = Home::new();
+    home.timings.leases = QUICK;
+    let site = home.start(OPTIONS).await;
     let mut gone = Agent::new("gone");
     gone.hello.probe_port = 7_400;
     let mut gone = gone.attach(&site).await;
@@ -59,7 +59,7 @@ async fn a_node_that_another_reaches_is_kept_until_that_one_does_not() {
     let peer = stays.welcome.node_id.parse().unwrap();
     drop(gone.cut());
 
-    let twice = QUICK.leases.lease * QUICK.leases.grace * 2;
+    let twice = QUICK.lease * QUICK.grace * 2;
     let kept = site.published("it is silent for long and reached", |now| {
         now.suspects
             .iter()
@@ -71,7 +71,7 @@ async fn a_node_that_another_reaches_is_kept_until_that_one_does_not() {
     assert!(
         asked.iter().all(|one| one.node_id == id.to_string() && one.address == "127.0.0.1:7400")
     );
-    let lease = u64::try_from(QUICK.leases.lease.as_millis()).unwrap();
+    let lease = u64::try_from(QUICK.lease.as_millis()).unwrap();
     assert!(asked.is_sorted_by(|one, next| one.asked_ms + lease <= next.asked_ms), "{asked:?}");
 
     stays.agent.reaches = false;
@@ -82,8 +82,9 @@ async fn a_node_that_another_reaches_is_kept_until_that_one_does_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_moves_while_too_many_nodes_are_silent() {
-    let home = Home::new();
-    let site = home.start(QUICK).await;
+    let mut home = Home::new();
+    home.timings.leases = QUICK;
+    let site = home.start(OPTIONS).await;
     let mut node = Agent::new("only").attach(&site).await;
     let web = site.create("web", 1).await;
     let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.serves()));

@@ -25,6 +25,7 @@ use warren_core::command::{Command, Entry};
 use warren_core::feature_level::FeatureLevel;
 use warren_core::id::LogIndex;
 use warren_core::time::{ClusterTime, WallTime};
+use warren_core::timings::Timings;
 use warren_core::{ClusterId, State};
 use warren_wire::{convert, v1};
 
@@ -56,7 +57,12 @@ pub(crate) fn hello(name: &str, key: String) -> v1::Hello {
 /// The state of a cluster with these nodes. Their IDs are n1, n2, …
 pub(crate) fn cluster_of(nodes: impl IntoIterator<Item = v1::Hello>) -> State {
     let pool = "10.0.0.0/8".parse().unwrap();
-    let init = Command::InitCluster { id: ClusterId(7), zone: "warren".to_owned(), pool };
+    let init = Command::InitCluster {
+        id: ClusterId(7),
+        zone: "warren".to_owned(),
+        pool,
+        timings: Timings::STANDARD,
+    };
     let register = |hello| convert::node::registration(hello).unwrap();
     let commands = std::iter::once(init).chain(nodes.into_iter().map(register));
     let mut state = State::default();

@@ -14,9 +14,9 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use warren_core::command::{Applied, Command, Rejection};
 use warren_core::id::{NodeId, ServiceId};
-use warren_core::lease::Leases;
 use warren_core::service::Actor;
 use warren_core::spec::{Image, Mode, ServiceName, ServiceSpec, UpdateSettings};
+use warren_core::timings::Timings;
 use warren_core::{ClusterId, State};
 use warren_drivers::acme::Acme;
 use warren_drivers::hook::{Hooks, HttpHooks};
@@ -25,7 +25,6 @@ use warren_raft::{Alone, Leadership, Raft, SNAPSHOTS, StoreKind, TIMERS};
 
 /// Short enough for tests, long enough for a busy machine.
 pub(super) const OPTIONS: Options = Options {
-    leases: Leases { lease: Duration::from_secs(2), grace: 3 },
     slow: Duration::from_secs(2),
     warm_up: Duration::from_secs(20),
     hook_back_off: &[Duration::from_millis(10), Duration::from_millis(20)],
@@ -36,6 +35,8 @@ pub(super) struct Home {
     dir: TempDir,
     /// Where the managers that start here store their log.
     pub(super) store: StoreKind,
+    /// The timings of the cluster that they create.
+    pub(super) timings: Timings,
     /// When they hold rollouts.
     pub(super) windows: Vec<FreezeWindow>,
     /// From where they order certificates.
@@ -66,7 +67,15 @@ impl Home {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let metric_servers = FakeMetricServers::default();
-        Self { dir, store: StoreKind::Redb, windows: Vec::new(), acme: None, metric_servers }
+        let timings = Timings { leases: Timings::SHORT.leases, ..Timings::STANDARD };
+        Self {
+            dir,
+            timings,
+            store: StoreKind::Redb,
+            windows: Vec::new(),
+            acme: None,
+            metric_servers,
+        }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -78,7 +87,12 @@ impl Home {
         let site = self.start_bare(options).await;
         if site.state().cluster().is_none() {
             let pool = "10.210.0.0/16".parse().unwrap();
-            let init = Command::InitCluster { id: ClusterId(7), zone: "warren".to_owned(), pool };
+            let init = Command::InitCluster {
+                id: ClusterId(7),
+                zone: "warren".to_owned(),
+                pool,
+                timings: self.timings,
+            };
             site.apply(init).await.unwrap();
         }
         site

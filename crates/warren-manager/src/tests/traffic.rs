@@ -14,6 +14,7 @@ use warren_core::service::Actor;
 use warren_core::spec::{HostName, Mount, MountKind, RestartPolicy, ServiceSpec, VolumeName};
 use warren_core::task::{StopReason, TaskPhase};
 use warren_core::time::{ClusterTime, WallTime};
+use warren_core::timings::Timings;
 use warren_core::traffic;
 use warren_core::{ClusterId, State};
 use warren_wire::convert;
@@ -68,7 +69,12 @@ impl World {
         let mut world =
             Self { state: State::default(), index: 0, observed, touched: BTreeSet::new() };
         let pool = "10.210.0.0/16".parse().unwrap();
-        world.apply(Command::InitCluster { id: ClusterId(7), zone: "warren".to_owned(), pool });
+        world.apply(Command::InitCluster {
+            id: ClusterId(7),
+            zone: "warren".to_owned(),
+            pool,
+            timings: Timings::STANDARD,
+        });
         world
     }
 

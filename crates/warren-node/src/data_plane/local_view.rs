@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use warren_core::id::{NodeId, RevisionNumber};
 use warren_core::spec::{PublishedPort, ServiceName};
-use warren_core::traffic::{Host, ServiceTraffic, TrafficView};
+use warren_core::traffic::{Host, ServiceTraffic, TTL_LIVE, TrafficView};
 use warren_core::units::Weight;
 use warren_proxy::control::SocketName;
 
@@ -57,7 +57,7 @@ fn adapt(view: &Arc<TrafficView>, own: NodeId, splits: &Splits, open: &Open) -> 
         service.virtual_address = service.virtual_address.and(served);
         if let Some(weights) = split {
             service.weights.clone_from(weights);
-            (service.split, service.live, service.is_set_here) = (None, true, true);
+            (service.split, service.ttl, service.is_set_here) = (None, TTL_LIVE, true);
         }
         Some((name.clone(), Arc::new(service)))
     });

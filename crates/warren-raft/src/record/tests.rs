@@ -11,13 +11,14 @@ use warren_core::command::Command;
 use warren_core::service::Actor;
 use warren_core::spec::{ServiceSpec, Step};
 use warren_core::time::{ClusterTime, WallTime};
+use warren_core::timings::Timings;
 
 /// One of each payload, as format 1 wrote them, and a new service, as builds of level 4 wrote it. They must be read for
 /// as long as format 1 is read; a change of these bytes is a new format.
 const GOLDEN: [&str; 4] = [
     "013831d60c03010002010101010106613a37343030",
     "012f42eee503010100",
-    "017e7048d303010201dc0b8081e7e39f340200ef9bafcdf8acd191010677617272656e0ad200001001",
+    "01f100905f03010201dc0b8081e7e39f340200ef9bafcdf8acd191010677617272656e0ad2000010050003000314003c0001",
     "0111c19e2003010301dc0b8081e7e39f340103037765620001067765623a76310000000000000000000000000000\
      0000000f0a00000000000001003c0005ac020000000001000000000100000a00ac0200d80400000a000100000000\
      000000000000ac02001e000000030000000000000000000003616e6e00",
@@ -42,6 +43,7 @@ fn entries() -> [RawEntry; 4] {
         id: warren_core::ClusterId(0x0123_4567_89ab_cdef),
         zone: "warren".to_owned(),
         pool: "10.210.0.0/16".parse().unwrap(),
+        timings: Timings::STANDARD,
     };
     let mut spec = ServiceSpec::new("web".parse().unwrap(), "web:v1".parse().unwrap());
     spec.update.steps = vec![Step::default()];

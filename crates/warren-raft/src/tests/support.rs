@@ -16,6 +16,7 @@ use warren_core::command::Command;
 use warren_core::id::NodeId;
 use warren_core::node::{NodeFacts, Role};
 use warren_core::service::Actor;
+use warren_core::timings::Timings;
 
 /// Longer than anything here takes on a machine that is busy with other work.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -291,6 +292,7 @@ pub(crate) fn found() -> Vec<Command> {
         id: warren_core::ClusterId(7),
         zone: "warren".to_owned(),
         pool: "10.210.0.0/16".parse().unwrap(),
+        timings: Timings::STANDARD,
     };
     let register = Command::RegisterNode {
         key: "one".to_owned(),

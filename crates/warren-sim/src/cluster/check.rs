@@ -9,7 +9,6 @@ use warren_core::State;
 use warren_core::assignment::{Want, want};
 use warren_core::command::{Applied, Rejection};
 use warren_core::invariant::Violation;
-use warren_core::lease::LEASES;
 use warren_core::plan::Plan;
 use warren_core::reconcile::{Reconciliation, decide};
 use warren_core::traffic::{self, TrafficView};
@@ -152,7 +151,7 @@ impl Cluster {
         }
         let state = &self.world.state;
         let leader = self.managers[manager].leader().ok_or("the leader does not lead")?;
-        let round = decide(state, leader.observed(), self.time_of(manager), LEASES);
+        let round = decide(state, leader.observed(), self.time_of(manager));
         let rest = round.plan.commands.len() + round.changes.commands.len();
         ensure(rest == 0, format!("I17: something is left to plan: {:?}", round.plan.commands))?;
         let running = self.world.containers.iter().filter(|(_, found)| found.run().is_some());

@@ -14,7 +14,7 @@ use warren_core::assignment::{Assignments, Want, assignments, want};
 use warren_core::command::{Applied, Command, Rejection};
 use warren_core::converge::stop_limit;
 use warren_core::id::{LogIndex, NodeId};
-use warren_core::lease::{LEASES, probe};
+use warren_core::lease::probe;
 use warren_core::observed::Observed;
 use warren_core::observer::Observer;
 use warren_core::reconcile::{self, Reconciliation};
@@ -302,7 +302,7 @@ impl Cluster {
         }
         leader.probes_at = now + PROBES;
         leader.close_silent(time);
-        let asks = probe::due(state, leader.observer.observed(), time, LEASES, own);
+        let asks = probe::due(state, leader.observer.observed(), time, state.leases(), own);
         for ask in &asks {
             leader.observer.asked(ask.suspect, ask.peers.clone(), time);
         }
@@ -395,10 +395,10 @@ impl Cluster {
         }
         let due_since = leader.due_since.take().unwrap_or(now);
         let (observed, failed) = (leader.observer.observed().clone(), leader.failed > 0);
-        let decide = || reconcile::decide(&state, &observed, time, LEASES);
+        let decide = || reconcile::decide(&state, &observed, time);
         let last = leader.last.take().filter(|(at, ..)| *at == state.applied());
         let again = last.map(|(_, heard, last)| {
-            reconcile::decide_again((&heard, &last), &state, &observed, time, LEASES)
+            reconcile::decide_again((&heard, &last), &state, &observed, time)
         });
         let (is_again, round) = (again.is_some(), again.unwrap_or_else(decide));
         // Planning is a large part of the work, so only a sample is checked.

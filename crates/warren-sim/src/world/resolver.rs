@@ -56,7 +56,7 @@ impl Answers {
         let with = |service: &&Arc<ServiceTraffic>| {
             service.endpoints.iter().any(|endpoint| endpoint.task == task)
         };
-        self.view.services.values().find(with).map_or(Duration::ZERO, |service| service.ttl())
+        self.view.services.values().find(with).map_or(Duration::ZERO, |service| service.ttl)
     }
 }
 

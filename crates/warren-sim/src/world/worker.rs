@@ -10,8 +10,8 @@ use warren_core::converge::{
     Check, Failure, FailureKind, Inputs, OrphanPolicy, RuntimeStep, TaskState, TaskStatus, converge,
 };
 use warren_core::id::{NodeId, TaskId};
-use warren_core::lease::LEASES;
 use warren_core::time::{Tick, millis};
+use warren_core::timings::LEASES;
 
 /// The part of an agent that runs the tasks of its node.
 #[derive(Clone, Debug, Default)]

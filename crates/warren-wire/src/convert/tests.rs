@@ -150,7 +150,7 @@ fn view() -> impl Strategy<Value = TrafficView> {
                 stable,
                 incoming,
                 outgoing,
-                live,
+                ttl: Duration::from_secs(if live { 1 } else { 5 }),
                 ports,
                 endpoints,
                 published,

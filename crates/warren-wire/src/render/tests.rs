@@ -8,6 +8,7 @@ use warren_core::report::{ServiceStatus, WaitReason};
 use warren_core::service::Actor;
 use warren_core::task::{StopReason, TaskEnd};
 use warren_core::time::WallTime;
+use warren_core::timings::Timings;
 
 /// A node, and a service with one task on it that is being prepared.
 struct Scene {
@@ -24,7 +25,12 @@ impl Scene {
             Self { state: State::default(), node, service: ServiceId(0), task: TaskId(0) };
         let pool = "10.210.0.0/16".parse().unwrap();
         let id = warren_core::ClusterId(7);
-        scene.apply(Command::InitCluster { id, zone: "warren".to_owned(), pool });
+        scene.apply(Command::InitCluster {
+            id,
+            zone: "warren".to_owned(),
+            pool,
+            timings: Timings::STANDARD,
+        });
         let hello = v1::Hello {
             key: "k".into(),
             hostname: "one".into(),

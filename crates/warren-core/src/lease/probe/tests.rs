@@ -3,13 +3,14 @@
 use super::*;
 use crate::command::{Applied, Command, Placing};
 use crate::id::{RevisionNumber, Slot};
-use crate::lease::{LEASES, LeaseChanges, check_leases};
+use crate::lease::{LeaseChanges, check_leases};
 use crate::node::Availability;
 use crate::observer::Observer;
 use crate::service::Actor;
 use crate::spec::OnDisconnect;
 use crate::spec::tests::service;
 use crate::state::tests::{Feed, facts};
+use crate::timings::LEASES;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 

@@ -38,6 +38,7 @@ use warren_core::report::Report;
 use warren_core::rollout::Transition;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, VolumeName};
 use warren_core::task::TaskPhase;
+use warren_core::timings::Timings;
 use warren_drivers::metric_server::fake::FakeMetricServers;
 use warren_raft::{Alone, Leadership, Options, Raft, SNAPSHOTS, StoreKind, TIMERS};
 use warren_wire::channel::{Target, connect, listen_unix};
@@ -138,7 +139,13 @@ impl Cluster {
     async fn init(&self) {
         let pool = "10.210.0.0/16".parse().unwrap();
         let id = warren_core::ClusterId(7);
-        self.propose(Command::InitCluster { id, zone: "warren".to_owned(), pool }).await;
+        self.propose(Command::InitCluster {
+            id,
+            zone: "warren".to_owned(),
+            pool,
+            timings: Timings::STANDARD,
+        })
+        .await;
     }
 
     async fn propose(&self, command: Command) -> Applied {

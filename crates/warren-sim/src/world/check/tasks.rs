@@ -176,7 +176,7 @@ impl World {
             }
             // The leader waits for a silent DNS server until its node is down. By then its traffic lease has long
             // expired.
-            let deadlines = SilenceDeadlines::among(self.state.nodes().len());
+            let deadlines = SilenceDeadlines::of(&self.state);
             self.check_forgotten(task.id, deadlines.given_up - TRAFFIC_LATE)?;
         }
         Ok(())

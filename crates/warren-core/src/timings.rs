@@ -1,0 +1,76 @@
+//! The fixed waits of a cluster, in one value so that tests can shorten them.
+
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long a cluster waits for DNS caches, for silent nodes and for evidence about a new revision.
+///
+/// These are part of the replicated state rather than settings of each manager: a new leader has to wait out the TTLs
+/// and leases that its predecessor granted, and every manager must derive the same rollout steps from a log entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Timings {
+    /// The TTL of DNS records while a service isn't changing, in whole seconds from 1 to 5.
+    pub ttl: Duration,
+    /// How long a node of a small cluster may be silent.
+    pub leases: Leases,
+    /// How long the first new task of a rolling update gets a small share of the requests. A version that always fails
+    /// is caught in about 10s.
+    pub trial: Duration,
+    /// How long a new revision is monitored by default after the last old task has left traffic. The longer this is,
+    /// the likelier an unrelated outage gets blamed on it.
+    pub watch: Duration,
+}
+
+impl Timings {
+    /// The timings that Warren's documented guarantees hold for.
+    pub const STANDARD: Self = Self {
+        ttl: Duration::from_secs(5),
+        leases: LEASES,
+        trial: Duration::from_secs(20),
+        watch: Duration::from_secs(60),
+    };
+
+    /// For tests. Rollouts finish sooner than the judge can reach a verdict.
+    pub const SHORT: Self = Self {
+        ttl: Duration::from_secs(1),
+        // Any shorter, and nodes on a busy test machine would miss their heartbeats.
+        leases: Leases { lease: Duration::from_secs(2), ..LEASES },
+        trial: Duration::from_secs(3),
+        watch: Duration::from_secs(3),
+    };
+}
+
+/// How long a node may be silent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Leases {
+    /// How long one heartbeat is valid. An agent sends three in this time.
+    pub lease: Duration,
+    /// The number of leases after which a silent node is down. At least 1.
+    pub grace: u32,
+}
+
+/// The leases of a small cluster: three times 3 s. A lost node is replaced within 10 s, and a pause of 8 s (a suspend,
+/// a full disk) moves no tasks.
+pub const LEASES: Leases = Leases { lease: Duration::from_secs(3), grace: 3 };
+
+/// The number of nodes up to which the lease is the shortest. In larger clusters it grows with the number of nodes, so
+/// that the leader gets at most 1,000 heartbeats a second.
+pub const NODES_PER_LEASE: usize = 1_000;
+/// The longest lease, as a multiple of the shortest: 15 s.
+pub const LEASE_FACTOR_MAX: usize = 5;
+
+impl Leases {
+    /// The leases of a cluster with this many nodes.
+    #[must_use]
+    pub fn for_nodes(self, nodes: usize) -> Self {
+        Self { lease: self.lease.saturating_mul(factor(nodes)), ..self }
+    }
+}
+
+/// The factor for all times that depend on the number of nodes: their leases, and how long a new leader listens to
+/// them.
+#[must_use]
+pub fn factor(nodes: usize) -> u32 {
+    let factor = nodes.div_ceil(NODES_PER_LEASE).clamp(1, LEASE_FACTOR_MAX);
+    u32::try_from(factor).unwrap_or(1)
+}
