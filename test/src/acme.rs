@@ -43,7 +43,7 @@ impl Acme {
     pub async fn start(ip: Ipv4Addr) -> anyhow::Result<Option<Self>> {
         let names = Names::start_at(ip).await?;
         let folder = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
-        let (address, management) = (pool::lasting_at(ip)?, pool::lasting_at(ip)?);
+        let (address, management) = (pool::lasting_at(ip), pool::lasting_at(ip));
         let [authority, key, config] =
             [AUTHORITY, "key.pem", "config.json"].map(|name| folder.path().join(name));
         let own = Certificate::create(&[&ip.to_string()], 2999)?;

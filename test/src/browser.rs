@@ -77,7 +77,7 @@ impl Browser {
     /// The browser does not start in time. The message contains its log.
     pub async fn start() -> anyhow::Result<Option<Self>> {
         let folder = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
-        let driver = pool::lasting()?;
+        let driver = pool::lasting();
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={}", driver.port())).env("HOME", folder.path());
         let program = Program::start_if_installed(&mut command, &folder.path().join("log"));

@@ -67,6 +67,7 @@ pub struct Node {
     folder: TempDir,
     runtime: Runtime,
     pool: String,
+    process_subnet: String,
     arguments: Vec<String>,
     seat: Option<Seat>,
     child: Option<Program>,
@@ -122,6 +123,7 @@ impl Node {
                 .tempdir()?,
             runtime,
             pool: pool::own(),
+            process_subnet: pool::process_subnet(),
             arguments: arguments.iter().map(|word| (*word).to_owned()).collect(),
             seat: None,
             child: None,
@@ -173,7 +175,8 @@ impl Node {
         let up = ["up", "--data-dir", &path_text(&dir)?, "--runtime", self.runtime.name()];
         let ports = ["--dns", &any_port, "--listen", &any_port, "--pool", &self.pool];
         let _inside = self.seat.as_ref().map(|seat| seat.namespace.enter()).transpose()?;
-        let words = [&up[..], &ports[..], arguments].concat();
+        let subnet = ["--process-subnet", &self.process_subnet];
+        let words = [&up[..], &ports[..], &subnet, arguments].concat();
         let ended = tokio::time::timeout(READY_TIME_MAX, self.command(&words)).await;
         let said = ended.context("it runs, and should have refused to start")??;
         ensure!(said.code != Some(0), "it ran and ended well: {said:?}");
@@ -193,7 +196,7 @@ impl Node {
         let listen = match (&self.listen, seat) {
             (Some(listen), _) => listen.clone(),
             (None, Some(_)) => any_port.clone(),
-            (None, None) => pool::lasting()?.to_string(),
+            (None, None) => pool::lasting().to_string(),
         };
         let clock = seat.and_then(|seat| seat.clock.as_ref());
         let mut warren = match seat {
@@ -217,6 +220,7 @@ impl Node {
             .args(&self.arguments)
             // As a variable, so that a test's arguments and `make nightly` can override it.
             .env("WARREN_TIMINGS", std::env::var("WARREN_TIMINGS").as_deref().unwrap_or("short"))
+            .env("WARREN_PROCESS_SUBNET", &self.process_subnet)
             .envs(clock.map(Clock::environment).unwrap_or_default());
         let child = {
             let _inside = seat.map(|seat| seat.namespace.enter()).transpose()?;

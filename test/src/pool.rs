@@ -1,62 +1,80 @@
-//! Addresses for the node and the tasks of a test.
+//! Hands out addresses and ports that no other running test has.
+//!
+//! Checking that an address is free isn't enough: its owner may be a node that a test has stopped for a moment. So each
+//! is reserved with a lock file, which the kernel releases when the test's process exits.
 
+use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Chooses an address pool that no other test uses. It is one of 16,384 pairs of /24 subnets in 10.128.0.0/9. The
-/// process id and the number of its nodes determine the first candidate. Subnets to which this machine has a route are
-/// skipped.
+/// An address pool for a cluster of containers: two /24 subnets in 10.128.0.0/9 that this machine has no route to.
+#[must_use]
 pub fn own() -> String {
-    static NODES: AtomicU32 = AtomicU32::new(0);
-    let first = std::process::id().wrapping_mul(8) + NODES.fetch_add(1, Ordering::Relaxed);
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let pools = (0..1 << 14).map(|step| {
-        let [_, _, high, low] = (first.wrapping_add(step * 1031) % (1 << 14) * 2).to_be_bytes();
-        [10, 128 + high, low]
+    let octets = |index: u16| (0x8000 + index * 2).to_be_bytes();
+    let index = reserve("pool", 0..1 << 14, |index| {
+        let [b, c] = octets(index);
+        // The kernel prints the bytes of an address in reverse order: 10.130.4.0 is 0004820A.
+        [c, c + 1].iter().all(|c| !routes.contains(&format!("\t00{c:02X}{b:02X}0A\t")))
     });
-    // The kernel prints the bytes of an address in reverse order: 10.130.4.0 is 0004820A.
-    let taken = |[a, b, c]: &[u8; 3]| {
-        [*c, c + 1].iter().any(|c| routes.contains(&format!("\t00{c:02X}{b:02X}{a:02X}\t")))
-    };
-    let mut free = pools.filter(|pool| !taken(pool));
-    let [a, b, c] = free.next().unwrap_or([10, 128, 0]);
-    format!("{a}.{b}.{c}.0/23")
+    let [b, c] = octets(index);
+    format!("10.{b}.{c}.0/23")
 }
 
-/// Chooses an address of this machine for the published ports of a node. So several nodes can publish the same port. It
-/// is in 127.1.0.0 to 127.62.255.255, and tasks have higher ones.
+/// A subnet in 127.96.0.0/11 for the tasks of a node with the process runtime.
+///
+/// It has to be unique even across network namespaces. A task's user ID is derived from its address, and when a task
+/// exits, Warren kills every process of that user. The tests of `warren-drivers` use 127.64.0.0/11.
+#[must_use]
+pub fn process_subnet() -> String {
+    let [b, c] = (0x6000 + reserve("process-subnet", 0..1 << 11, |_| true) * 4).to_be_bytes();
+    format!("127.{b}.{c}.0/22")
+}
+
+/// An address in 127.1.0.0/16 for the published ports of a node, so that several nodes can publish the same port.
 #[must_use]
 pub fn loopback() -> Ipv4Addr {
-    static NODES: AtomicU32 = AtomicU32::new(0);
-    let number = std::process::id().wrapping_mul(8) + NODES.fetch_add(1, Ordering::Relaxed);
-    let [_, high, middle, low] = (number % (62 << 16)).to_be_bytes();
-    Ipv4Addr::new(127, 1 + high, middle, low)
+    let [c, d] = reserve("loopback", 1..u16::MAX, |_| true).to_be_bytes();
+    Ipv4Addr::new(127, 1, c, d)
 }
 
-/// Chooses a free address that a node can keep after a restart. The kernel never assigns its port to outgoing
-/// connections, so it is still free when a killed node returns.
-///
-/// # Errors
-/// All ports that were tried are in use.
-pub fn lasting() -> anyhow::Result<SocketAddr> {
+/// A port on 127.0.0.1 that a server can keep across restarts.
+#[must_use]
+pub fn lasting() -> SocketAddr {
     lasting_at(Ipv4Addr::LOCALHOST)
 }
 
-/// Like [`lasting`], for another address of this machine.
-///
-/// # Errors
-/// The same as for [`lasting`], or this machine does not have the address.
-pub fn lasting_at(ip: Ipv4Addr) -> anyhow::Result<SocketAddr> {
-    // The kernel assigns ports from 32768 on.
-    const PORTS: Range<u16> = 10_000..32_768;
-    for _ in 0..100 {
-        let draw = RandomState::new().hash_one(PORTS.start) % u64::from(PORTS.end - PORTS.start);
-        let address = (ip, PORTS.start + u16::try_from(draw)?).into();
-        if TcpListener::bind(address).is_ok() {
-            return Ok(address);
-        }
+/// Like [`lasting`], on another address of this machine.
+#[must_use]
+pub fn lasting_at(ip: Ipv4Addr) -> SocketAddr {
+    // Above the ports that tests publish, and below the kernel's ephemeral range.
+    (ip, reserve("port", 20_000..32_768, |port| TcpListener::bind((ip, port)).is_ok())).into()
+}
+
+/// Reserves a number in `range` until this process exits.
+fn reserve(kind: &str, range: Range<u16>, is_usable: impl Fn(u16) -> bool) -> u16 {
+    let user = nix::unistd::geteuid();
+    let directory = std::env::temp_dir().join(format!("warren-reservations-{user}"));
+    std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
+    // Starting at random avoids what the previous owner has just left, such as sockets in TIME_WAIT.
+    let skipped = usize::try_from(RandomState::new().hash_one(kind) % 1024).unwrap_or_default();
+    let reserved = range.skip(skipped).find(|number| {
+        let file = File::create(directory.join(format!("{kind}-{number}")));
+        let file = file.ok().filter(|file| file.try_lock().is_ok() && is_usable(*number));
+        file.map(std::mem::forget).is_some()
+    });
+    reserved.unwrap_or_else(|| panic!("every {kind} is in use"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    // Among 200 random subnets, two would almost certainly be the same.
+    #[test]
+    fn subnets_are_never_handed_out_twice() {
+        let subnets: BTreeSet<_> = (0..200).map(|_| super::process_subnet()).collect();
+        assert_eq!(subnets.len(), 200);
     }
-    anyhow::bail!("no port from {PORTS:?} is free")
 }

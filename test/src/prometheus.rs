@@ -38,7 +38,7 @@ impl Prometheus {
     /// # Errors
     /// The server does not answer in time.
     pub async fn start(jobs: &Value) -> anyhow::Result<Option<Self>> {
-        Self::start_at(pool::lasting()?, jobs).await
+        Self::start_at(pool::lasting(), jobs).await
     }
 
     /// Like [`Self::start`], at an address that others know already.

@@ -99,6 +99,8 @@ pub struct NodeConfig {
     pub pool: Ipv4Net,
     /// The fixed waits of a new cluster.
     pub timings: Timings,
+    /// The loopback subnet for tasks that run as processes. If absent, the node picks one at its first start.
+    pub process_subnet: Option<Ipv4Net>,
     /// How containers reach those of other nodes.
     pub network: Backend,
     /// The UDP port for WireGuard.
@@ -172,6 +174,7 @@ impl NodeConfig {
             zone: "warren".to_owned(),
             pool: DEFAULT_POOL,
             timings: Timings::STANDARD,
+            process_subnet: None,
             network: Backend::Auto,
             wireguard_port: 7403,
             wireguard_sockets: "/var/run/wireguard".into(),

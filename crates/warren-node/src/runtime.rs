@@ -113,7 +113,7 @@ impl NodeRuntime {
         })?;
         let subnet = match info.kind {
             RuntimeKind::Docker => None,
-            RuntimeKind::Process => Some(subnet::loopback(kept.as_ref())?),
+            RuntimeKind::Process => Some(subnet::loopback(kept.as_ref(), config.process_subnet)?),
         };
         let keep = StoredRuntime { runtime: info.kind.to_string(), subnet };
         if kept.as_ref() != Some(&keep) {

@@ -14,12 +14,18 @@ pub(crate) const DNS_PORT: u16 = 7453;
 /// 10⁻¹⁰.
 const TRIES: u32 = 32;
 
-/// The loopback addresses of this node's tasks: the same as before, or a free share.
+/// The loopback addresses of this node's tasks: the same as before, the `configured` share, or a free one.
 ///
 /// # Errors
 /// No free share was found.
-pub(crate) fn loopback(kept: Option<&StoredRuntime>) -> Result<Ipv4Net> {
-    if let Some(subnet) = kept.and_then(|kept| kept.subnet) {
+pub(crate) fn loopback(
+    kept: Option<&StoredRuntime>,
+    configured: Option<Ipv4Net>,
+) -> Result<Ipv4Net> {
+    if let Some(subnet) = kept.and_then(|kept| kept.subnet).or(configured) {
+        if configured.is_some_and(|configured| configured != subnet) {
+            tracing::warn!(%subnet, "ignoring the configured process_subnet, because the node has another one");
+        }
         return Ok(subnet);
     }
     for _ in 0..TRIES {
@@ -55,8 +61,9 @@ mod tests {
             assert!(LOOPBACK.contains(&share(number)));
         }
         assert_eq!(first_host(share(1)).to_string(), "127.64.4.1");
-        let subnet = loopback(None).unwrap();
+        let subnet = loopback(None, None).unwrap();
+        assert_eq!(loopback(None, Some(share(7))).unwrap(), share(7));
         let kept = StoredRuntime { runtime: "process".into(), subnet: Some(subnet) };
-        assert_eq!(loopback(Some(&kept)).unwrap(), subnet);
+        assert_eq!(loopback(Some(&kept), Some(share(7))).unwrap(), subnet);
     }
 }

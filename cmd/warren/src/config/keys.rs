@@ -98,6 +98,11 @@ pub const KEYS: &[Key] = &[
         "Fixed waits of a new cluster: standard, or short for automated tests. `short` cuts the DNS TTL, node leases \
          and the time for which a rolling update is monitored, so a bad version can be accepted. You cannot change \
          this later."),
+    key("process_subnet", "CIDR", "",
+        "Loopback addresses for the tasks of a new node with the process runtime, as a /22 in 127.64.0.0/10. By \
+         default, the node picks one that no running node uses. You cannot change it later. Set it if several nodes \
+         share a machine: a task's user ID comes from its address, so nodes with the same subnet would kill each \
+         other's tasks."),
     key("network", "BACKEND", "auto",
         "How to reach containers on other nodes: auto, host-gw, vxlan, wireguard or none. `host-gw` uses plain \
          routes, for machines on one link. `vxlan` uses a tunnel over UDP port 7402 without encryption. `wireguard` \

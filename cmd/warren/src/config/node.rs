@@ -14,6 +14,7 @@ use std::str::FromStr;
 use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use warren_core::host_access::{self, OpenPath};
+use warren_core::node::{LOOPBACK_POOL, LOOPBACK_PREFIX_LEN};
 use warren_core::spec::{HookUrl, HostName, LABEL_VALUE_BYTES_MAX, LabelKey};
 use warren_core::timings::Timings;
 use warren_drivers::hook::Targets;
@@ -72,6 +73,7 @@ pub fn node_config(settings: &Settings) -> Result<NodeConfig> {
         pool: read.with("pool", pool)?,
         timings: read
             .one_of("timings", &[("standard", Timings::STANDARD), ("short", Timings::SHORT)])?,
+        process_subnet: read.with("process_subnet", process_subnet)?,
         network: read.with("network", Backend::from_str)?,
         wireguard_port: read.with("wireguard_port", wireguard_port)?,
         wireguard_sockets: path("wireguard_sockets")?,
@@ -298,6 +300,20 @@ fn pool(text: &str) -> Result<Ipv4Net, String> {
         return Err(format!("{text} is an address inside of {}: write that", net.trunc()));
     }
     Ok(net)
+}
+
+fn process_subnet(text: &str) -> Result<Option<Ipv4Net>, String> {
+    let fits = |net: &Ipv4Net| {
+        net.prefix_len() == LOOPBACK_PREFIX_LEN
+            && LOOPBACK_POOL.contains(net)
+            && *net == net.trunc()
+    };
+    match text.parse().ok().filter(fits) {
+        None if !text.is_empty() => Err(format!(
+            "{text:?} is not an aligned /{LOOPBACK_PREFIX_LEN} in {LOOPBACK_POOL}: write one such as 127.64.4.0/22"
+        )),
+        subnet => Ok(subnet),
+    }
 }
 
 fn freeze_windows(text: &str) -> Result<Vec<FreezeWindow>, String> {

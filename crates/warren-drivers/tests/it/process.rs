@@ -76,8 +76,7 @@ fn options(folder: &Path, scope: Scope) -> ProcessOptions {
 
 impl Processes {
     fn new() -> Self {
-        let random = support::random().to_le_bytes();
-        let base = Ipv4Addr::new(127, 64 | (random[0] & 63), random[1], 0);
+        let base = support::reserve_loopback_subnet();
         let subnet = Ipv4Net::new(base, 24).unwrap();
         let gateway = Ipv4Addr::from(u32::from(base) + 1);
         let network = NetworkSpec { name: "test".into(), subnet, gateway, mtu: None };

@@ -25,7 +25,7 @@ async fn versions_are_rolled_back_by_what_prometheus_measures() {
 }
 
 async fn measured() -> anyhow::Result<()> {
-    let address = pool::lasting()?;
+    let address = pool::lasting();
     let prometheus = format!("http://{address}");
     let node = Node::start_with(Runtime::Process, &["--prometheus", &prometheus]).await?;
     let url = format!("http://{}/prometheus/targets", node.http_address()?);

@@ -338,7 +338,7 @@ async fn compare() -> anyhow::Result<()> {
 
 /// Starts an nginx with its files in `folder`. It runs until the process is dropped.
 async fn start_nginx(folder: &Path) -> anyhow::Result<(Child, SocketAddr)> {
-    let address = pool::lasting()?;
+    let address = pool::lasting();
     std::fs::create_dir(folder)?;
     std::fs::write(folder.join("settings"), SETTINGS.replace("ADDRESS", &address.to_string()))?;
     let mut nginx = Command::new(NGINX.0);

@@ -6,9 +6,11 @@ pub(crate) mod tar;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use nix::fcntl::{Flock, FlockArg};
+use nix::unistd::geteuid;
 use sha2::{Digest, Sha256};
 use std::future::Future;
 use std::io::Write;
+use std::net::Ipv4Addr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -58,6 +60,22 @@ pub(crate) fn random() -> u64 {
     let mut file = std::fs::File::open("/dev/urandom").unwrap();
     std::io::Read::read_exact(&mut file, &mut bytes).unwrap();
     u64::from_le_bytes(bytes)
+}
+
+/// Reserves a /24 in 127.64.0.0/11 until this process exits. A task's user ID comes from its address, so two tests with
+/// the same subnet would kill each other's tasks.
+pub(crate) fn reserve_loopback_subnet() -> Ipv4Addr {
+    let directory = std::env::temp_dir().join(format!("warren-reservations-{}", geteuid()));
+    std::fs::create_dir_all(&directory).unwrap();
+    loop {
+        let [b, c, ..] = random().to_le_bytes();
+        let subnet = Ipv4Addr::new(127, 64 | (b & 31), c, 0);
+        let lock = std::fs::File::create(directory.join(subnet.to_string())).unwrap();
+        if lock.try_lock().is_ok() {
+            std::mem::forget(lock);
+            return subnet;
+        }
+    }
 }
 
 /// A scope that no other test has.

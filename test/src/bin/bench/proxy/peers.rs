@@ -170,8 +170,8 @@ impl Peer {
         folder: &Path,
         (settings, servers, certificate): (&str, Vec<String>, &str),
     ) -> anyhow::Result<Self> {
-        let http: SocketAddr = pool::lasting()?;
-        let (tcp, grpc, https) = (pool::lasting()?, pool::lasting()?, pool::lasting()?);
+        let http: SocketAddr = pool::lasting();
+        let (tcp, grpc, https) = (pool::lasting(), pool::lasting(), pool::lasting());
         let servers = servers.join("\n        ");
         // A space follows the address of each task.
         let callees = servers.replace(&format!(":{PORT} "), &format!(":{TASK_GRPC_PORT} "));
