@@ -132,10 +132,13 @@ impl Fleet {
         // With an even number of managers, one of them stands by.
         let votes = self.managers - (self.managers + 1) % 2;
         wait::until(&format!("{votes} managers vote"), SOON, async || {
-            let info = self.nodes[0].json(&["cluster", "info"]).await?;
-            let all = info["managers"].as_array().context("managers")?;
-            let voting = all.iter().filter(|manager| manager["votes"] == true).count();
-            ensure!(voting == votes, "{all:?}");
+            // Each manager's own view counts: one that hasn't heard of its vote yet wouldn't campaign.
+            for node in &self.nodes[..self.managers] {
+                let info = node.json(&["cluster", "info"]).await?;
+                let all = info["managers"].as_array().context("managers")?;
+                let voting = all.iter().filter(|manager| manager["votes"] == true).count();
+                ensure!(voting == votes, "{all:?}");
+            }
             Ok(())
         })
         .await

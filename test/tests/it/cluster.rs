@@ -51,8 +51,12 @@ pub(crate) async fn three_managers() -> anyhow::Result<Vec<Node>> {
     let first = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;
     let second = joined(&first, "manager", "m2").await?;
     let third = joined(&first, "manager", "m3").await?;
-    voters(&first, 3).await?;
-    Ok(vec![first, second, third])
+    let managers = vec![first, second, third];
+    // The leader counts a new voter before the voter itself has heard of it, and until then it wouldn't campaign.
+    for manager in &managers {
+        voters(manager, 3).await?;
+    }
+    Ok(managers)
 }
 
 /// Waits until so many managers vote, as `node` knows it.
