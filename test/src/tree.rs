@@ -41,7 +41,7 @@ pub fn root() -> PathBuf {
     test.parent().expect("the test crate lies in the root").to_path_buf()
 }
 
-/// All text files of the source tree, sorted by path. Build output and Git's folder are not included.
+/// All text files of the source tree, sorted by path. Build output, `.git` and the fuzz corpus are left out.
 ///
 /// # Panics
 /// A folder of the tree cannot be read.
@@ -54,7 +54,7 @@ pub fn files() -> Vec<File> {
             let entry = entry.expect("a folder entry is readable");
             let kind = entry.file_type().expect("an entry has a type");
             let name = entry.file_name();
-            if kind.is_dir() && name != "target" && name != ".git" {
+            if kind.is_dir() && !["target", ".git", "corpus"].iter().any(|other| name == *other) {
                 folders.push(entry.path());
             } else if kind.is_file()
                 && name != ".git"

@@ -188,4 +188,19 @@ mod tests {
             assert!(read(text).unwrap_err().starts_with(why), "{text}: {:?}", read(text));
         }
     }
+
+    #[test]
+    fn fuzz_env_file() {
+        warren_fuzz::check("env_file", |input| {
+            let Ok(Ok(variables)) = str::from_utf8(input).map(read) else { return };
+            let bytes: usize = variables.iter().map(|(_, value)| value.len()).sum();
+            assert!(bytes <= 1 << 20, "{} bytes expand to {bytes}", input.len());
+            for (_, value) in variables.into_iter().filter(|(_, value)| value.len() < 4096) {
+                let escaped = [("\\", "\\\\"), ("\"", "\\\""), ("$", "\\$"), ("\r", "\\r")]
+                    .iter()
+                    .fold(value.clone(), |text, (plain, escape)| text.replace(plain, escape));
+                assert_eq!(read(&format!("A=\"{escaped}\"")), Ok(vec![("A".to_owned(), value)]));
+            }
+        });
+    }
 }

@@ -557,3 +557,15 @@ fn the_reference_has_every_key() {
     }
     assert!(sections.len() > 20, "errors no longer list the keys: {sections:?}");
 }
+
+/// Whatever `apply` accepts, `inspect --output yaml` must print in a form that means the same.
+#[test]
+fn fuzz_manifest() {
+    warren_fuzz::check("manifest", |input| {
+        let Ok(Ok(specs)) = str::from_utf8(input).map(read) else { return };
+        for spec in specs {
+            let printed = crate::output::yaml(&Manifest::from(&spec)).unwrap();
+            assert_eq!(read(&printed), Ok(vec![spec]), "{printed}");
+        }
+    });
+}

@@ -232,4 +232,18 @@ mod tests {
             prop_assert_eq!(unquote(&text), Some((value, rest.as_str())));
         }
     }
+
+    #[test]
+    fn fuzz_metrics_exposition() {
+        let names = ["jobs_total", "a", "ttft_bucket"].map(str::to_owned).into();
+        warren_fuzz::check("metrics_exposition", |page| {
+            let read = |chunk_bytes| {
+                let mut exposition = Exposition::new(&names);
+                let read = page.chunks(chunk_bytes).try_for_each(|chunk| exposition.read(chunk));
+                // Compared as text, because NaN doesn't equal itself.
+                format!("{:?}", read.and_then(|()| exposition.finish()))
+            };
+            assert_eq!(read(usize::MAX), read(3), "the result depends on how the page is chunked");
+        });
+    }
 }

@@ -380,3 +380,62 @@ fn processes_are_reached_from_their_own_machine_only() {
     view.hosts.values_mut().for_each(|host| host.address = [127, 0, 0, 1].into());
     assert_eq!(tasks(&view), [1, 2, 3, 4], "two nodes on one machine");
 }
+
+/// The segments that a lenient upstream serves for `path`: it decodes every escape, takes a backslash for a slash,
+/// drops path parameters and resolves dot segments.
+fn resolved(path: &str) -> Vec<String> {
+    let mut pieces = path.split('%');
+    let mut decoded = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let digits = piece.get(..2).filter(|two| two.bytes().all(|one| one.is_ascii_hexdigit()));
+        match digits.map(|digits| u8::from_str_radix(digits, 16).unwrap()) {
+            Some(byte) => decoded.extend([char::from(byte)].into_iter().chain(piece[2..].chars())),
+            None => decoded.extend(['%'].into_iter().chain(piece.chars())),
+        }
+    }
+    let mut segments = Vec::new();
+    for segment in decoded.split(['/', '\\']) {
+        match segment.split(';').next().unwrap_or_default() {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            name => segments.push(name.to_owned()),
+        }
+    }
+    segments
+}
+
+/// The input is a hostname, a path and `Cookie` headers, one per line.
+#[test]
+fn fuzz_path_and_cookies() {
+    let staff = rule(RuleSource::cookie("team").unwrap(), "staff");
+    let rules = SplitRules { match_rules: vec![staff], sticky: Sticky::Cookie, mirror: 0 };
+    let mut view = with_rules(Some(500), rules);
+    let traffic = |place: &str| RouteTraffic {
+        route: Arc::new(place.parse().unwrap()),
+        app: AppProtocol::Http,
+        targets: vec![(OLD, 8080), (NEW, 8080)],
+    };
+    web(&mut view).routes = vec![traffic("x.test/api"), traffic("*.test/api")];
+    let routes = Routes::new(&view, NodeId(1), &BTreeSet::new());
+    warren_fuzz::check("path_and_cookies", |input| {
+        let input = String::from_utf8_lossy(input);
+        let lines: Vec<&str> = input.split('\n').collect();
+        let [host, path, cookies @ ..] = &lines[..] else { return };
+        let normal = url_path::normalize(path);
+        assert_eq!(url_path::normalize(&normal), normal);
+        let Some(route) = routes.find_host(host, path) else { return };
+        assert!(routes.knows_host(host));
+        assert_eq!(resolved(path).first().map(String::as_str), Some("api"), "path traversal");
+
+        let revision = |cookies: &[&str], turn| {
+            let headers: Vec<_> = cookies.iter().map(|cookie| ("cookie", *cookie)).collect();
+            asked(route, &headers, turn)
+        };
+        // No cookie, however malformed, may hide one that follows it.
+        let then = |last: &str| format!("{}; {last}", cookies.join("; "));
+        assert_eq!(revision(&[&then("team=staff")], 0), NEW);
+        let user = then(&format!("{}=7", STICKY_COOKIE));
+        assert_eq!(revision(&[&user], 0), revision(&[&user], 1));
+        revision(cookies, 0);
+    });
+}

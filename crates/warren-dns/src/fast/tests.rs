@@ -255,3 +255,23 @@ fn the_longest_name_is_answered() {
         assert_eq!(soa.count(), usize::from(kind == RecordType::AAAA));
     }
 }
+
+/// The slow path parses with hickory, so it's an independent check of whatever the fast path chooses to answer.
+#[test]
+fn fuzz_dns_query() {
+    let shared = shared();
+    warren_fuzz::check("dns_query", |packet| {
+        let mut out = [0; ANSWER_BYTES_MAX];
+        if let Some(length) = truncated(packet, &mut out) {
+            assert!(length <= packet.len(), "a rate-limited response must not amplify");
+            sane(packet, &out[..length], Transport::Udp).unwrap();
+        }
+        let Some(ours) = fast(&shared, packet, 1) else { return };
+        sane(packet, &ours, Transport::Udp).unwrap();
+        // The fast path skips EDNS options, so unlike hickory it doesn't notice malformed ones.
+        if Message::from_vec(packet).is_ok() {
+            let theirs = slow(&shared, packet, Transport::Udp, 1).unwrap();
+            assert_eq!(Message::from_vec(&ours).unwrap(), Message::from_vec(&theirs).unwrap());
+        }
+    });
+}

@@ -118,6 +118,8 @@ pub(super) fn header(client: SocketAddr, arrived: SocketAddr) -> Vec<u8> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
 
     fn address() -> impl Strategy<Value = SocketAddr> {
         any::<(IpAddr, u16)>().prop_map(|(ip, port)| SocketAddr::new(ip.to_canonical(), port))
@@ -158,5 +160,39 @@ mod tests {
         ] {
             assert_eq!(parse_line(line.as_bytes()), said, "{line}");
         }
+    }
+
+    /// Sends `input` over a real connection. Returns what `read` made of it, and the bytes that it left for the task.
+    async fn receive(listener: &TcpListener, input: &[u8]) -> (ParsedClient, Vec<u8>) {
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        // A reset leaves no socket in TIME_WAIT, or a fuzzer would run out of ports.
+        server.set_zero_linger().unwrap();
+        client.write_all(input).await.unwrap();
+        client.shutdown().await.unwrap();
+        let (parsed, mut rest) = (read(&mut server).await.ok(), Vec::new());
+        server.read_to_end(&mut rest).await.unwrap();
+        (parsed, rest)
+    }
+
+    #[test]
+    fn fuzz_proxy_header() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        warren_fuzz::check("proxy_header", |input| {
+            let (Some(client), rest) = runtime.block_on(receive(&listener, input)) else { return };
+            // Whatever follows the header belongs to the client, so it must arrive untouched.
+            let length = if input.starts_with(&SIGNATURE) {
+                16 + usize::from(u16::from_be_bytes([input[14], input[15]]))
+            } else {
+                assert!(input.starts_with(b"PROXY "));
+                input.iter().position(|byte| *byte == b'\n').unwrap() + 1
+            };
+            assert_eq!(rest, input[length..]);
+            let Some(client) = client else { return };
+            let sent = header(client, client);
+            let again = parse_addresses(sent[12], sent[13], &sent[16..]).unwrap().unwrap();
+            assert_eq!((again.ip(), again.port()), (client.ip().to_canonical(), client.port()));
+        });
     }
 }

@@ -10,6 +10,8 @@ fn every_crate_takes_the_workspace_lints() {
     let offences: Vec<String> = tree::files()
         .into_iter()
         .filter(|file| file.path.ends_with("/Cargo.toml"))
+        // It calls libFuzzer, and the workspace forbids unsafe code.
+        .filter(|file| file.path != "test/fuzz/Cargo.toml")
         .filter(|file| !file.text.contains("[lints]\nworkspace = true\n"))
         .map(|file| file.path)
         .collect();

@@ -232,3 +232,26 @@ proptest! {
         prop_assert!((0.0..=f64::from(most)).contains(&grown), "{grown}");
     }
 }
+
+/// The input is a query and two consecutive scrapes of a task, separated by `|`. Deployers choose the first, and tasks
+/// the others.
+#[test]
+fn fuzz_promql() {
+    warren_fuzz::check("promql", |input| {
+        let input = String::from_utf8_lossy(input);
+        let mut parts = input.rsplitn(3, '|');
+        let (Some(second), Some(first), Some(query)) = (parts.next(), parts.next(), parts.next())
+        else {
+            return;
+        };
+        if Expression::parse(query).is_err() {
+            return;
+        }
+        // NaN compares as false with every threshold, so it would pass them all.
+        if let Sample::Value(value) =
+            canary(query, &[(1, 0, first), (1, 60, second), (2, 60, first)])
+        {
+            assert!(value.is_finite(), "{value}");
+        }
+    });
+}

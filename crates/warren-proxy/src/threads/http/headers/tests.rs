@@ -220,3 +220,42 @@ fn only_harmless_ids_are_kept() {
     assert!(!known("") && !known("a b") && !known("a\tb"));
     assert!(known_id(&HeaderMap::new()).is_none());
 }
+
+/// A request from a target on the first line and `name:value` on the others, unless `http` rejects one of them.
+fn fuzzed_request(input: &[u8]) -> Option<Request<()>> {
+    let mut lines = input.split(|byte| *byte == b'\n');
+    let mut request = Request::builder().uri(lines.next()?);
+    for line in lines {
+        let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':')?);
+        request = request.header(name, &value[1..]);
+    }
+    request.body(()).ok().filter(is_sound)
+}
+
+#[test]
+fn fuzz_request_head() {
+    let (port, peer) = (port(&["10.0.0.0/8"]), HeaderValue::from_static("192.0.2.1"));
+    warren_fuzz::check("request_head", |input| {
+        let Some(mut request) = fuzzed_request(input) else { return };
+        // The hostname ends up in redirects, so it must not be able to carry a path or credentials.
+        let routed = host(&request);
+        assert!(!routed.contains(['/', '\\', '@', ':', '?', '#']), "{routed}");
+        let untrusted = "192.0.2.1".parse().unwrap();
+        assert_eq!(client_behind(&port, untrusted, request.headers()), untrusted);
+        client_behind(&port, "10.0.0.1".parse().unwrap(), request.headers());
+        known_id(request.headers());
+        is_for_all(request.headers());
+
+        to_origin_form(&mut request, "192.0.2.2:80".parse().unwrap());
+        assert_eq!(host(&request), routed, "the upstream sees another host than the router");
+        let headers = request.headers_mut();
+        join_cookies(headers);
+        assert!(headers.get_all(header::COOKIE).iter().count() <= 1);
+        remove_hop_by_hop(headers, false);
+        assert!(!HOP_BY_HOP.iter().any(|name| headers.contains_key(name)));
+        forward(headers, &peer, "http", None, false);
+        assert!(headers.get_all(&FORWARDED_FOR).iter().eq([&peer]), "a spoofed client address");
+        assert!(!says_https(headers));
+        let _ = to_http2_form(&mut request);
+    });
+}
