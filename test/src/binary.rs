@@ -84,7 +84,7 @@ fn remembered(
 }
 
 /// The folder in which cargo put the running test: `target/debug` or `target/release`.
-fn profile_folder() -> anyhow::Result<PathBuf> {
+pub(crate) fn profile_folder() -> anyhow::Result<PathBuf> {
     let test = std::env::current_exe()?;
     let folder = test.parent().context("a program lies in a folder")?;
     let folder = if folder.ends_with("deps") { folder.parent() } else { Some(folder) };

@@ -221,6 +221,7 @@ impl Node {
             // As a variable, so that a test's arguments and `make nightly` can override it.
             .env("WARREN_TIMINGS", std::env::var("WARREN_TIMINGS").as_deref().unwrap_or("short"))
             .env("WARREN_PROCESS_SUBNET", &self.process_subnet)
+            .env("DOCKER_CONFIG", self.docker_config())
             .envs(clock.map(Clock::environment).unwrap_or_default());
         let child = {
             let _inside = seat.map(|seat| seat.namespace.enter()).transpose()?;

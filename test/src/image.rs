@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use bollard::Docker;
 use bollard::query_parameters::{ImportImageOptions, ListImagesOptions, RemoveImageOptions};
 use futures::StreamExt as _;
@@ -54,7 +54,7 @@ pub async fn checked(docker: &Docker, version: &str) -> anyhow::Result<String> {
 pub async fn web_for_once(docker: &Docker, version: &str) -> anyhow::Result<String> {
     let program = std::fs::read(binary::web()?)?;
     let name = format!("{REPOSITORY}:{version}");
-    load(docker, archive(&program, &name, version, None)).await.with_context(|| name.clone())?;
+    load_web(docker, &program, &name, version, None).await?;
     Ok(name)
 }
 
@@ -66,22 +66,35 @@ async fn made(
 ) -> anyhow::Result<String> {
     let path = binary::web()?;
     let program = std::fs::read(path)?;
-    let hash = hex(&program)[..12].to_owned();
+    let hash = sha256(&program)[..12].to_owned();
     let name = format!("{REPOSITORY}:{hash}-{tag}");
     if docker.inspect_image(&name).await.is_err() {
-        let archive = archive(&program, &name, version, check);
-        load(docker, archive).await.with_context(|| name.clone())?;
+        load_web(docker, &program, &name, version, check).await?;
         forget_earlier(docker, path, &hash).await?;
     }
     Ok(name)
 }
 
-async fn load(docker: &Docker, archive: Vec<u8>) -> anyhow::Result<()> {
-    let body = bollard::body_full(archive.into());
+/// Loads an image from its configuration and its layers, in the archive format of `docker save`.
+pub(crate) async fn load(
+    docker: &Docker,
+    name: &str,
+    config: &str,
+    layers: &[Vec<u8>],
+) -> anyhow::Result<()> {
+    let names: Vec<String> = (0..layers.len()).map(|index| format!("{index}.tar")).collect();
+    let manifest =
+        json!([{ "Config": "config.json", "RepoTags": [name], "Layers": names }]).to_string();
+    let mut files = vec![
+        ("config.json", 0o644, config.as_bytes()),
+        ("manifest.json", 0o644, manifest.as_bytes()),
+    ];
+    files.extend(names.iter().zip(layers).map(|(name, layer)| (&**name, 0o644, &**layer)));
+    let body = bollard::body_full(tar(&files).into());
     let mut answers = docker.import_image(ImportImageOptions::default(), body, None);
     while let Some(answer) = answers.next().await {
         if let Some(error) = answer?.error_detail.and_then(|error| error.message) {
-            bail!("the engine refuses the image: {error}");
+            bail!("the engine rejects {name}: {error}");
         }
     }
     Ok(())
@@ -135,32 +148,35 @@ pub async fn untag(docker: &Docker, prefix: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds the archive that `docker save` would create for an image of one layer with one file.
-fn archive(program: &[u8], name: &str, version: &str, check: Option<Value>) -> Vec<u8> {
+async fn load_web(
+    docker: &Docker,
+    program: &[u8],
+    name: &str,
+    version: &str,
+    check: Option<Value>,
+) -> anyhow::Result<()> {
     let layer = tar(&[("web", 0o755, program)]);
-    let config = json!({
-        "architecture": match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        },
-        "os": "linux",
-        "config": {
-            "Entrypoint": ["/web"],
-            "Env": ["PATH=/", format!("VERSION={version}")],
-            "ExposedPorts": { "8080/tcp": {} },
-            "Labels": { "org.opencontainers.image.version": version },
-            "Healthcheck": check,
-        },
-        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", hex(&layer))] },
+    let container = json!({
+        "Entrypoint": ["/web"],
+        "Env": ["PATH=/", format!("VERSION={version}")],
+        "ExposedPorts": { "8080/tcp": {} },
+        "Labels": { "org.opencontainers.image.version": version },
+        "Healthcheck": check,
     });
-    let manifest =
-        json!([{ "Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"] }]);
-    tar(&[
-        ("config.json", 0o644, config.to_string().as_bytes()),
-        ("layer.tar", 0o644, &layer),
-        ("manifest.json", 0o644, manifest.to_string().as_bytes()),
-    ])
+    let config = config(&container, &[format!("sha256:{}", sha256(&layer))]);
+    load(docker, name, &config, &[layer]).await
+}
+
+/// The OCI configuration of an image for this machine, from the defaults of its containers and its layers' digests.
+pub(crate) fn config(container: &Value, layers: &[String]) -> String {
+    let architecture = match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    };
+    let rootfs = json!({ "type": "layers", "diff_ids": layers });
+    json!({ "architecture": architecture, "os": "linux", "config": container, "rootfs": rootfs })
+        .to_string()
 }
 
 /// Builds a `ustar` archive of plain files. It has no owners and times, so the same content gives the same bytes.
@@ -193,6 +209,6 @@ fn tar(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
     archive
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn sha256(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -15,6 +15,7 @@ pub mod gate;
 pub mod history;
 pub mod http;
 pub mod image;
+pub mod images;
 pub mod leaders;
 pub mod load;
 pub mod names;

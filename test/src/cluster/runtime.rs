@@ -1,11 +1,18 @@
 //! What runs the tasks of a node: its name in commands, and its images.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::Runtime;
+use super::{Node, Runtime};
 use crate::binary;
+
+impl Node {
+    /// Where the node looks for registry credentials, instead of in those of whoever runs the tests.
+    pub fn docker_config(&self) -> PathBuf {
+        self.scratch("docker")
+    }
+}
 
 impl Runtime {
     /// The value of the command-line flag.

@@ -109,7 +109,7 @@ impl PortLoad {
             follow(Stream::Events(next()?), seen.clone()).boxed(),
         ];
         for _ in 0..asking {
-            clients.push(ask(next()?, pause, seen.clone()).boxed());
+            clients.push(ask(next()?, "/", pause, seen.clone()).boxed());
         }
         for _ in 0..sockets {
             clients.push(follow(Stream::Socket(next()?), seen.clone()).boxed());
@@ -124,6 +124,29 @@ impl PortLoad {
         // Requests that failed before the port was open do not count.
         lock(&load.seen).requests = Tally::default();
         Ok(load)
+    }
+
+    /// Starts a client for each path at each site, for a service that only serves plain requests. Each response must
+    /// be JSON with a `version`.
+    ///
+    /// # Errors
+    /// The clients' runtime doesn't start.
+    pub fn browse(
+        name: &str,
+        sites: &[Site],
+        paths: &[&'static str],
+        pause: Duration,
+    ) -> anyhow::Result<Self> {
+        let seen = Arc::<Mutex<Seen>>::default();
+        let pairs = sites.iter().flat_map(|site| paths.iter().map(move |path| (site, *path)));
+        let clients = pairs.map(|(site, path)| ask(site.clone(), path, pause, seen.clone()));
+        let stop = run_apart(None, clients.collect())?;
+        Ok(Self { name: name.to_owned(), drain: Duration::ZERO, streams: 0, seen, _stop: stop })
+    }
+
+    /// Returns the requests since the last check, whether or not they failed, and resets the counts.
+    pub fn take(&self) -> Tally {
+        std::mem::take(&mut lock(&self.seen).requests)
     }
 
     /// Waits until all streams are open, at the start or after a downtime.
@@ -200,19 +223,19 @@ impl Seen {
 }
 
 /// Sends short requests on one connection.
-async fn ask(site: Site, pause: Duration, seen: Arc<Mutex<Seen>>) {
+async fn ask(site: Site, path: &str, pause: Duration, seen: Arc<Mutex<Seen>>) {
     let mut client = Client::new(site);
     loop {
         sleep(pause).await;
         let began = Instant::now();
-        let answer = who(&mut client).await;
+        let answer = who(&mut client, path).await;
         lock(&seen).count(began, answer);
     }
 }
 
 /// Asks for the version and the name of the task that answers.
-async fn who(client: &mut Client) -> anyhow::Result<(String, String)> {
-    let answer = client.send(Request::get("/").body(http::no_body())?).await?;
+async fn who(client: &mut Client, path: &str) -> anyhow::Result<(String, String)> {
+    let answer = client.send(Request::get(path).body(http::no_body())?).await?;
     let (_, text) = http::read(with_status(answer, 200).await?).await?;
     let who: Value = serde_json::from_str(&text)?;
     let [version, task] = ["version", "task"].map(|key| who[key].as_str().unwrap_or_default());

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use bollard::{API_DEFAULT_VERSION, Docker};
 
 use super::namespace::Namespace;
-use super::{NotHere, processes, tool};
+use super::{HUB, NotHere, processes, tool};
 use crate::program::Program;
 use crate::wait;
 
@@ -41,9 +41,9 @@ impl Engine {
     ) -> anyhow::Result<Self> {
         tool::find("dockerd")?;
         std::fs::create_dir_all(&folder)?;
-        // An empty configuration. With the configuration of this machine, the engine would use the same files as the
-        // machine's own engine.
-        std::fs::write(folder.join("daemon.json"), "{}")?;
+        // With this machine's configuration, the engine would share its files with the machine's own engine.
+        let config = serde_json::json!({ "insecure-registries": [format!("{HUB}/32")] });
+        std::fs::write(folder.join("daemon.json"), config.to_string())?;
         let mut engine = Self { namespace, folder, live_restore, child: None };
         engine.resume().await.map_err(|error| NotHere(format!("no engine starts: {error:#}")))?;
         Ok(engine)

@@ -22,7 +22,7 @@ mod ground;
 mod namespace;
 pub(crate) mod processes;
 pub mod pump;
-mod tool;
+pub(crate) mod tool;
 mod wireguard;
 mod wiretap;
 

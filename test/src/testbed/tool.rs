@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use super::NotHere;
 
 /// Whether a program is installed.
-pub(super) fn find(program: &str) -> Result<(), NotHere> {
+pub(crate) fn find(program: &str) -> Result<(), NotHere> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
     found.then_some(()).ok_or_else(|| NotHere(format!("`{program}` is not installed")))

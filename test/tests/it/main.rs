@@ -1,5 +1,6 @@
 //! The end-to-end and tidy tests: one binary, so that a change links once.
 
+mod apps;
 mod attack;
 mod chaos;
 mod cluster;
