@@ -1,12 +1,14 @@
 # Every way to build, check and try Warren. `make help` explains each.
 .DEFAULT_GOAL := help
-.PHONY: help demo build example verify fix reference test coverage sim sim-long mutants screenshots e2e bench kernel torture dist testbed-up testbed-shell testbed-down
+.PHONY: help demo build example check lint fix reference test nightly fuzz coverage sim sim-long mutants screenshots e2e bench kernel torture dist testbed-up testbed-shell testbed-down
 
 CARGO ?= cargo
 # Which random history `make sim` lives through, and where `make sim-long` begins and ends.
 SEED ?= 1
 FIRST ?= 1000000
 STEPS ?= 1000000
+# How many seconds `make fuzz` spends on each target.
+TIME ?= 600
 
 help: ## show this list
 	@printf 'Warren. Needs the Rust toolchain; Docker is used where it answers.\n\n'
@@ -21,19 +23,28 @@ build: ## build the warren binary for use: target/release/warren
 example: ## build the web server of the README's tour: images web:v1 to web:v3, and programs in target/example
 	@./test/run example
 
-verify: ## check format, lints and the rules of the tree; changes nothing
-	@./test/run verify
+check: ## quick feedback: unit tests, a short simulation and the tidy rules
+	@./test/run check
+
+lint: ## check formatting and run clippy; changes nothing
+	@./test/run lint
 
 fix: ## format, apply what clippy can mend, write the generated pages again
 	$(CARGO) fmt
-	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged --quiet
+	$(CARGO) clippy --workspace --all-targets --features warren-test/tools --fix --allow-dirty --allow-staged --quiet
 	$(MAKE) --no-print-directory reference
 
 reference: ## write the generated pages of docs/reference again
 	@./test/run reference
 
-test: ## everything CI runs: verify, then every test, also those with real containers
+test: ## what CI runs: install missing test programs, lint, and run every test (needs root)
 	@./test/run test
+
+nightly: ## what takes hours: real timings, long simulations, torture, fuzzing, mutants and coverage
+	@./test/run nightly
+
+fuzz: ## fuzz the parsers of untrusted input: make fuzz [TIME=600] [TARGETS=manifest]
+	@./test/run fuzz $(TIME) $(TARGETS)
 
 coverage: ## measure how many lines of the crates without clusters their tests run: more than 80 %
 	@./test/run coverage
@@ -45,13 +56,13 @@ sim-long: ## a million steps of such histories: make sim-long STEPS=1000000 FIRS
 	@./test/run sim-long $(STEPS) $(FIRST) $(MANAGERS)
 
 mutants: ## make bugs in core on purpose, one at a time, and say which test sees each (half an hour)
-	@./test/mutants/run $(MUTANTS)
+	@./test/run mutants $(MUTANTS)
 
 screenshots: ## pictures of the dashboard: all pages in target/tmp/dashboard, and those of the guide
 	@./test/run screenshots
 
-e2e: ## only the tests that start real clusters
-	@./test/run e2e
+e2e: ## only the tests that start real clusters: make e2e [ONLY=apps::shop]
+	@./test/run e2e '$(value ONLY)'
 
 bench: ## measure Warren beside its peers; ratios of one run
 	@./test/run bench

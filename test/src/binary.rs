@@ -35,13 +35,17 @@ pub fn warren() -> anyhow::Result<&'static Path> {
     })
 }
 
-/// The path of the demo workload. It is a static binary, so it runs in an image without any other file.
+/// The path of the demo workload: the one in `WARREN_WEB_BIN`, or one built from this tree. It is a static binary, so
+/// it runs in an image without any other file.
 ///
 /// # Errors
 /// The same as for [`warren`].
 pub fn web() -> anyhow::Result<&'static Path> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     remembered(&BUILT, || {
+        if let Some(path) = std::env::var_os("WARREN_WEB_BIN") {
+            return Ok(path.into());
+        }
         let folder = profile_folder()?.with_file_name("release");
         let mut cargo = cargo();
         // The same command as in `make example`, so the program is built once.

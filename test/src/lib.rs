@@ -1,7 +1,7 @@
 //! Shared code of the tests: the source tree as text, the reference pages, and real clusters.
 //!
-//! Nothing here is part of the product. A test that cannot run on this machine calls [`skip`], so that `make test` can
-//! count it at the end.
+//! Nothing here is part of the product. A test that cannot run on this machine calls [`skip`], which fails
+//! `make test` unless `test/skips` lists it.
 
 pub mod acme;
 pub mod api;
@@ -42,15 +42,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// Reports that a test did not run here, or a part of it, and why. The message goes to standard error and to the file
-/// named by `WARREN_SKIPS`, whose content `make test` prints at its end. The caller must not run that part.
+/// named by `WARREN_SKIPS`, which `make test` checks against `test/skips`. The caller must not run that part.
+///
+/// # Panics
+/// The file can't be written, which would make the skip a silent one.
 pub fn skip(test: &str, why: &str) {
     let line = format!("skipped {test}: {why}\n");
     say(line.trim_end());
     if let Some(path) = std::env::var_os("WARREN_SKIPS") {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
-        if let Ok(mut file) = file {
-            let _ = file.write_all(line.as_bytes());
-        }
+        file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the skip is recorded");
     }
 }
 

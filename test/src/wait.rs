@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-/// The wait between two checks. It is short compared with the wait as a whole, and long compared with a check.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The pause between two polls grows from the first to the second with the time waited so far. Many polls start a CLI
+/// process, and at the shortest pause a few waiting tests would saturate a core.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Repeats `look` until it returns a value. After `deadline`, fails with the name of the condition and the last error.
 ///
@@ -22,7 +24,7 @@ where
             Err(why) if start.elapsed() > deadline => {
                 bail!("{what}: not within {deadline:?}; last seen: {why:#}")
             }
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(_) => tokio::time::sleep((start.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX)).await,
         }
     }
 }

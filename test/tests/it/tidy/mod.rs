@@ -15,6 +15,7 @@ mod messages;
 mod metrics;
 mod mutants;
 mod paths;
+mod report;
 mod requirements;
 mod spawns;
 mod unfinished;

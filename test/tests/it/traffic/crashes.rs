@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use futures::future::try_join_all;
 use nix::unistd::geteuid;
 use warren_test::cluster::{Node, Runtime};
@@ -14,8 +14,6 @@ use crate::node::{SOON, create_web};
 
 /// How long a port may be silent after the data plane was killed.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// A machine that is busy with other tests may need another try.
-const TRIES: usize = 3;
 /// Clients that connect while there is no data plane.
 const CLIENTS: usize = 50;
 
@@ -74,18 +72,14 @@ fn has_no_rights(node: &Node) -> anyhow::Result<()> {
 
 /// Kills the data plane. The kernel keeps new connections until the next one accepts them.
 async fn crash_data_plane(node: &Node) -> anyhow::Result<()> {
-    for _ in 0..TRIES {
-        node.crash_data_plane()?;
-        let begun = Instant::now();
-        let clients = (0..CLIENTS).map(|_| http::get(node.published(PORT), "/"));
-        for (status, text) in try_join_all(clients).await? {
-            ensure!(status == 200, "{status}: {text}");
-        }
-        let silence = begun.elapsed();
-        warren_test::say(&format!("the port was silent for {silence:?}"));
-        if silence < SILENCE_MAX {
-            return Ok(());
-        }
+    node.crash_data_plane()?;
+    let begun = Instant::now();
+    let clients = (0..CLIENTS).map(|_| http::get(node.published(PORT), "/"));
+    for (status, text) in try_join_all(clients).await? {
+        ensure!(status == 200, "{status}: {text}");
     }
-    bail!("a port was silent for longer than {SILENCE_MAX:?} each time")
+    let silence = begun.elapsed();
+    warren_test::say(&format!("the port was silent for {silence:?}"));
+    ensure!(silence < SILENCE_MAX, "the port was silent for {silence:?}");
+    Ok(())
 }
