@@ -154,19 +154,3 @@ fn every_import_is_an_edge_of_the_table() {
         &offences,
     );
 }
-
-#[test]
-fn one_tls_provider_and_no_c_toolchain() {
-    let lock =
-        std::fs::read_to_string(tree::root().join("Cargo.lock")).expect("Cargo.lock is committed");
-    let offences: Vec<String> = ["aws-lc-sys", "openssl-sys", "native-tls"]
-        .iter()
-        .filter(|name| lock.contains(&format!("name = \"{name}\"")))
-        .map(|name| format!("Cargo.lock has {name}: `cargo tree -i {name}` says who pulls it"))
-        .collect();
-    refuse(
-        "a second TLS provider came in",
-        "turn off the default features of the crate that pulls it; ring is our only provider",
-        &offences,
-    );
-}

@@ -9,6 +9,7 @@ pub(crate) mod dashboards;
 mod imports;
 mod layers;
 mod layout;
+mod linters;
 mod logs;
 mod matches;
 mod messages;

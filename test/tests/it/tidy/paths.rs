@@ -9,7 +9,10 @@ use super::refuse;
 /// checks what a node says about an image.
 fn is_the_default_registry(file: &tree::File, place: &str) -> bool {
     let knows = ["crates/warren-drivers/src/", "crates/warren-manager/src/images.rs"];
-    place == ["docker", ".io"].concat() && knows.iter().any(|known| file.path.starts_with(known))
+    // Debian's package of Docker has the same name.
+    let is_package = file.path == "test/setup";
+    place == ["docker", ".io"].concat()
+        && (is_package || knows.iter().any(|known| file.path.starts_with(known)))
 }
 
 #[test]

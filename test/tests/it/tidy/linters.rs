@@ -1,0 +1,60 @@
+//! Linters for what isn't Rust: dependencies, the CI workflow and shell scripts. `test/setup` installs them.
+
+use std::io::ErrorKind;
+use std::process::{Command, Output};
+
+use warren_test::{skip, tree};
+
+const DENY_CONFIG: &str = "--config=.config/deny.toml";
+
+/// Runs a linter in the root of the repository, or skips the test if it isn't installed.
+fn run(test: &str, linter: &str, arguments: &[&str]) -> Option<Output> {
+    match Command::new(linter).args(arguments).current_dir(tree::root()).output() {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            skip(test, &format!("`{linter}` is not installed"));
+            None
+        }
+        output => Some(output.expect(linter)),
+    }
+}
+
+#[track_caller]
+fn passes(test: &str, linter: &str, arguments: &[&str]) {
+    let Some(Output { status, stdout, stderr }) = run(test, linter, arguments) else { return };
+    assert!(status.success(), "{}", String::from_utf8_lossy(&[stdout, stderr].concat()));
+}
+
+#[test]
+fn dependencies_follow_the_license_and_ban_lists() {
+    let test = concat!(module_path!(), "::dependencies_follow_the_license_and_ban_lists");
+    passes(test, "cargo-deny", &["--locked", "check", DENY_CONFIG, "licenses", "bans", "sources"]);
+}
+
+#[test]
+fn dependencies_have_no_advisories() {
+    let test = concat!(module_path!(), "::dependencies_have_no_advisories");
+    let Some(fetched) = run(test, "cargo-deny", &["fetch", DENY_CONFIG, "db"]) else { return };
+    if !fetched.status.success() {
+        let error = String::from_utf8_lossy(&fetched.stderr);
+        assert!(error.contains("failed to fetch advisory database"), "{error}");
+        return skip(test, "the advisory database is unreachable");
+    }
+    passes(test, "cargo-deny", &["--locked", "check", DENY_CONFIG, "advisories"]);
+}
+
+#[test]
+fn workflow_passes_actionlint() {
+    let test = concat!(module_path!(), "::workflow_passes_actionlint");
+    passes(test, "actionlint", &[".github/workflows/ci.yml"]);
+}
+
+#[test]
+fn scripts_pass_shellcheck() {
+    let files = tree::files();
+    let is_script = |file: &&tree::File| {
+        ["#!/bin/sh\n", "#!/usr/bin/env bash\n"].iter().any(|line| file.text.starts_with(line))
+    };
+    let mut arguments = vec!["--severity=warning"];
+    arguments.extend(files.iter().filter(is_script).map(|file| file.path.as_str()));
+    passes(concat!(module_path!(), "::scripts_pass_shellcheck"), "shellcheck", &arguments);
+}
