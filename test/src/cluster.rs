@@ -3,6 +3,7 @@
 mod copied;
 pub mod dashboard;
 mod data_plane;
+mod log;
 mod metric;
 mod runtime;
 
@@ -458,31 +459,19 @@ impl Node {
         self.cluster.as_deref()
     }
 
-    /// The last lines of its log.
-    pub fn log_end(&self) -> String {
-        const LINES: usize = 40;
-        let log = std::fs::read_to_string(self.log_file()).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        let end = &lines[lines.len().saturating_sub(LINES)..];
-        format!("the end of its log:\n{}", end.join("\n"))
-    }
-
     /// The path of the file that [`Self::run`] reads.
     #[must_use]
     pub fn run_file(&self) -> PathBuf {
         self.data_dir().join("run.json")
-    }
-
-    fn log_file(&self) -> PathBuf {
-        self.folder.path().join("warren.log")
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            use std::io::Write as _;
-            let _ = writeln!(std::io::stderr(), "{}", self.log_end());
+            crate::say(&self.log_end());
+        } else {
+            self.print_notable_lines();
         }
         self.child = None;
         sweep::processes_below(self.folder.path());
