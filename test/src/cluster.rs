@@ -34,7 +34,7 @@ pub const PORT: u16 = 8080;
 /// The argument of `warren up` for a test of how long things take, or of the judge. Other clusters have short timings.
 pub const REAL_TIMINGS: &str = "--timings=standard";
 /// The `nice` value of a node in a testbed. It gets the CPU before other programs on this machine.
-const AHEAD: &str = "-10";
+const AHEAD: &str = "-5";
 /// The timeout for the start of a node. A cluster of one node needs less than a second, but a busy machine takes
 /// longer.
 const READY_TIME_MAX: Duration = Duration::from_secs(60);

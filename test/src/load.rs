@@ -36,8 +36,12 @@ use crate::{http, lock, wait};
 const CLIENTS: usize = 3;
 /// The wait between two requests of a client.
 const PACE: Duration = Duration::from_millis(25);
-/// The nice value of the threads of clients, which is the highest priority.
-const PRIORITY: i32 = -20;
+/// The shortest time between two requests of all clients of a [`Load`] together. Each costs a connection and a thread
+/// of the workload, so a test of many services would otherwise saturate a core.
+const TOTAL_PACE: Duration = Duration::from_millis(5);
+/// The nice value of the clients' threads, which gives them three times the usual share of the CPU. At -20 they would
+/// get 87 times as much, and stall the nodes under test for seconds on a busy machine.
+const PRIORITY: i32 = -5;
 /// How many failures are kept as text. The others are only counted.
 const WORDS_MAX: usize = 8;
 /// The timeout for the first answer, and for an answer of an expected version.
@@ -99,6 +103,7 @@ impl Load {
     /// The same as for [`Self::start`], or there is no such process.
     pub async fn start_from(from: &Resolver, suffix: &str, names: &[&str]) -> anyhow::Result<Self> {
         let (mut tallies, mut clients) = (BTreeMap::new(), Vec::new());
+        let pace = PACE.max(TOTAL_PACE * u32::try_from(CLIENTS * names.len())?);
         for name in names {
             let tally = Arc::new(Mutex::new(Tally::default()));
             for number in 0..CLIENTS {
@@ -109,7 +114,7 @@ impl Load {
                     expire: Instant::now(),
                     turn: number,
                 };
-                clients.push(client.run(Arc::clone(&tally)));
+                clients.push(client.run(pace, Arc::clone(&tally)));
             }
             tallies.insert((*name).to_owned(), tally);
         }
@@ -243,8 +248,10 @@ struct Client {
 }
 
 impl Client {
-    async fn run(mut self, tally: Arc<Mutex<Tally>>) {
-        let mut pace = tokio::time::interval(PACE);
+    async fn run(mut self, pace: Duration, tally: Arc<Mutex<Tally>>) {
+        // The clients of a name take turns, so that together they notice even a short outage.
+        tokio::time::sleep(pace.mul_f64(self.turn as f64 / CLIENTS as f64)).await;
+        let mut pace = tokio::time::interval(pace);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             pace.tick().await;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use tonic::{Code, Response, Status};
 use warren_wire::v1::health_check::Probe;
 use warren_wire::v1::service_spec::Mode;
 use warren_wire::v1::{
@@ -21,8 +22,12 @@ use crate::{dns, wait};
 
 /// The timeout of a rollout. Its steps last seconds, but a slow engine may need seconds to start each container.
 const ROLLOUT_TIME_MAX: Duration = Duration::from_secs(180);
-/// The interval of the health checks. It is the shortest that Warren accepts.
-const PROBED_EVERY_MS: u64 = 100;
+/// The interval of the health checks. Warren probes a starting task more often anyway.
+const PROBED_EVERY_MS: u64 = 1_000;
+/// A probe may take as long as the request of any other client in a test.
+const PROBE_TIMEOUT_MS: u64 = 10_000;
+/// How long a call is repeated while the managers elect a leader.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A service that runs the demo workload.
 #[derive(Clone)]
@@ -73,6 +78,20 @@ pub fn steps(steps: &[(u32, u64)]) -> Vec<Step> {
         ..Step::default()
     };
     steps.iter().map(step).collect()
+}
+
+/// Makes an API call, and like the CLI repeats it on `UNAVAILABLE`, which promises that nothing was changed. On a busy
+/// machine, a late heartbeat can cause an election at any time.
+async fn call<T>(rpc: impl AsyncFn() -> Result<Response<T>, Status>) -> anyhow::Result<T> {
+    let result =
+        wait::until("a leader answers", ELECTION_TIME_MAX, async || match Box::pin(rpc()).await {
+            Err(status) if status.code() == Code::Unavailable => {
+                crate::say(&format!("repeating a call: {}", status.message()));
+                Err(status.into())
+            }
+            result => Ok(result),
+        });
+    Ok(result.await??.into_inner())
 }
 
 impl Web {
@@ -154,9 +173,9 @@ impl Web {
         web.start(spec, replicas).await
     }
 
-    async fn start(mut self, spec: ServiceSpec, replicas: u32) -> anyhow::Result<Self> {
+    async fn start(self, spec: ServiceSpec, replicas: u32) -> anyhow::Result<Self> {
         let request = CreateServiceRequest { spec: Some(spec), skip_resolve: false };
-        self.api.services.create_service(request).await?;
+        call(async || self.api.services.clone().create_service(request.clone()).await).await?;
         wait::until(&format!("{} runs", self.name), ROLLOUT_TIME_MAX, async || {
             let service = self.service().await?;
             ensure!(service.stable_revision == 1 && service.ready() == replicas, "{service:?}");
@@ -181,6 +200,7 @@ impl Web {
         let probe = |path: &str| HealthCheck {
             probe: Some(get(path)),
             interval_ms: Some(PROBED_EVERY_MS),
+            timeout_ms: Some(PROBE_TIMEOUT_MS),
             ..HealthCheck::default()
         };
         let template = TaskTemplate {
@@ -206,7 +226,8 @@ impl Web {
     /// No manager answers.
     pub async fn service(&self) -> anyhow::Result<warren_wire::v1::Service> {
         let asked = GetServiceRequest { service_id: self.name.clone() };
-        let answer = self.api.services.clone().get_service(asked).await?.into_inner();
+        let answer =
+            call(async || self.api.services.clone().get_service(asked.clone()).await).await?;
         answer.service.context("a service")
     }
 
@@ -216,7 +237,8 @@ impl Web {
     /// The same as for [`Self::service`].
     pub async fn tasks(&self) -> anyhow::Result<BTreeMap<String, Task>> {
         let asked = GetServiceRequest { service_id: self.name.clone() };
-        let answer = self.api.services.clone().get_service(asked).await?.into_inner();
+        let answer =
+            call(async || self.api.services.clone().get_service(asked.clone()).await).await?;
         let ended = ["completed", "failed", "rejected", "stopped", "lost"];
         let live = answer.tasks.into_iter().filter(|task| !ended.contains(&task.phase.as_str()));
         Ok(live.map(|task| (task.id.clone(), task)).collect())
@@ -244,7 +266,8 @@ impl Web {
             reason: format!("to {}", change.version),
             ..UpdateServiceRequest::default()
         };
-        let answer = self.api.services.clone().update_service(request).await?.into_inner();
+        let answer =
+            call(async || self.api.services.clone().update_service(request.clone()).await).await?;
         ensure!(answer.changed, "{} is no change", change.version);
         Ok(())
     }
@@ -264,7 +287,8 @@ impl Web {
     /// Warren refuses the rollback.
     pub async fn roll_back(&self) -> anyhow::Result<Rollout> {
         let asked = RollbackServiceRequest { service_id: self.name.clone(), ..Default::default() };
-        let answer = self.api.rollouts.clone().rollback_service(asked).await?.into_inner();
+        let answer =
+            call(async || self.api.rollouts.clone().rollback_service(asked.clone()).await).await?;
         answer.rollout.context("a rollout")
     }
 
@@ -289,7 +313,7 @@ impl Web {
     /// The rollout does not wait for an approval.
     pub async fn approve(&self) -> anyhow::Result<()> {
         let asked = ApproveRolloutRequest { service_id: self.name.clone(), ..Default::default() };
-        self.api.rollouts.clone().approve_rollout(asked).await?;
+        call(async || self.api.rollouts.clone().approve_rollout(asked.clone()).await).await?;
         Ok(())
     }
 
@@ -300,7 +324,7 @@ impl Web {
     pub async fn scale(&self, replicas: u32) -> anyhow::Result<()> {
         let service_id = self.name.clone();
         let asked = ScaleServiceRequest { service_id, replicas, ..Default::default() };
-        self.api.services.clone().scale_service(asked).await?;
+        call(async || self.api.services.clone().scale_service(asked.clone()).await).await?;
         Ok(())
     }
 
@@ -310,7 +334,9 @@ impl Web {
     /// The same as for [`Self::service`].
     pub async fn rollouts(&self) -> anyhow::Result<Vec<Rollout>> {
         let asked = ListRolloutsRequest { service_id: self.name.clone() };
-        Ok(self.api.rollouts.clone().list_rollouts(asked).await?.into_inner().rollouts)
+        Ok(call(async || self.api.rollouts.clone().list_rollouts(asked.clone()).await)
+            .await?
+            .rollouts)
     }
 
     /// The current rollout. If there is none, the last one.
@@ -319,7 +345,8 @@ impl Web {
     /// There was no rollout yet, or no manager answers.
     pub async fn rollout(&self) -> anyhow::Result<Rollout> {
         let asked = GetRolloutRequest { service_id: self.name.clone() };
-        let answer = self.api.rollouts.clone().get_rollout(asked).await?.into_inner();
+        let answer =
+            call(async || self.api.rollouts.clone().get_rollout(asked.clone()).await).await?;
         answer.rollout.context("a rollout")
     }
 

@@ -195,7 +195,7 @@ fn a_debian_package_has_what_a_node_needs_and_installs() -> anyhow::Result<()> {
 /// Makes the package of a binary and checks its checksums.
 fn packaged(program: &Path, folder: &Path) -> anyhow::Result<std::path::PathBuf> {
     let script = warren_test::tree::root().join("test/package");
-    let said = Command::new(script).arg(program).arg(folder).output()?;
+    let said = Command::new(script).env("GZIP_LEVEL", "1").arg(program).arg(folder).output()?;
     ensure!(said.status.success(), "{said:?}");
     let sums =
         Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(folder).output()?;

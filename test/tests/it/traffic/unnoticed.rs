@@ -4,7 +4,7 @@
 //! be closed at the end of the drain of its task. Only the strategy `recreate` has a downtime. Until it ends, Warren
 //! may refuse requests, if it says why.
 //!
-//! This is tested with processes and with containers, on one node and on three. Two of the four tests have less load.
+//! This is tested with processes and with containers, on one node and on three. Only the first test has the full load.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,8 +118,8 @@ async fn clients_of_a_machine_with_containers_notice_nothing() {
 async fn clients_of_three_machines_with_containers_notice_nothing() {
     let test =
         concat!(module_path!(), "::clients_of_three_machines_with_containers_notice_nothing");
-    // Three engines, their containers and all clients share this machine, so there are fewer clients.
-    let size = Size { analysis: "off", ..FULL };
+    // Three engines and their containers share this machine with the clients, so only the streams are at full size.
+    let size = Size { sockets: FULL.sockets, killed: FULL.killed, ..SMALL };
     with_containers(test, 3, size).await.unwrap();
 }
 

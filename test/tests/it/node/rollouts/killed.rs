@@ -29,46 +29,62 @@ const PHASES: [&str; 9] = [
 ];
 /// The timeout for all rollouts. A rollout that starts over after each kill does not end in time.
 const TIME_MAX: Duration = Duration::from_secs(240);
+/// Much shorter than any of those phases.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How exactly a killed leader's clock is known to the next: what had been committed last.
 const CLOCK_STEP_MS: u64 = 1500;
 
 // req: A27, B33, B43, C31, C32
 async fn a_manager_that_is_killed_in_any_phase_goes_on(runtime: Runtime) -> anyhow::Result<()> {
     let mut stage = Stage::set(runtime, 2, &["rolling", "canary", "blue", "bad"]).await?;
-    try_join_all(stage.webs.iter().map(|web| async move { web.update(&change(&web.name)).await }))
-        .await?;
-    let (mut killed, start) = (BTreeSet::new(), Instant::now());
+    let mut killed = BTreeSet::new();
+    // A short phase can pass while the manager restarts after the previous kill. The next update then aims at it alone.
+    for (revision, version) in (2..).zip(["v2", "v3", "v4", "v5"]) {
+        roll_out(&mut stage, version, &mut killed).await?;
+        warren_test::say(&format!("killed while {killed:?}"));
+        for web in &stage.webs {
+            let (outcome, revision) =
+                if web.name == "bad" { ("rolled-back", 1) } else { ("completed", revision) };
+            let ended = web.end().await?;
+            ensure!(ended.outcome == outcome, "{ended:#?}");
+            // The agent may still be reconnecting after the last kill.
+            wait::until("one revision runs", SOON, async || web.runs_only(revision).await).await?;
+            stage.load.all_answered(&web.name, "with a manager killed in each phase")?;
+        }
+        if PHASES.iter().all(|phase| killed.contains(*phase)) {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("killed while {killed:?} only, and not in each of {PHASES:?}")
+}
+
+/// Updates all services, and kills the manager in each phase that isn't in `killed` yet.
+async fn roll_out(
+    stage: &mut Stage,
+    version: &'static str,
+    killed: &mut BTreeSet<String>,
+) -> anyhow::Result<()> {
+    let update = async |web: &Web| web.update(&change(&web.name, version)).await;
+    try_join_all(stage.webs.iter().map(update)).await?;
+    let start = Instant::now();
     loop {
         let rollouts = look(&stage.webs).await?;
         let here: BTreeSet<String> = running(&rollouts).map(|r| r.phase.clone()).collect();
         if here.is_empty() {
-            break;
+            return Ok(());
         }
         ensure!(start.elapsed() < TIME_MAX, "not over in time: {rollouts:#?}");
-        approve(&stage, &rollouts, &killed).await?;
-        if here.is_subset(&killed) {
-            tokio::task::yield_now().await;
-            continue;
+        approve(stage, &rollouts, killed).await?;
+        if here.is_subset(killed) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        } else {
+            kill(stage, &rollouts).await?;
+            killed.extend(here);
         }
-        kill(&mut stage, &rollouts).await?;
-        killed.extend(here);
     }
-    warren_test::say(&format!("killed while {killed:?}"));
-    for phase in PHASES {
-        ensure!(killed.contains(phase), "never killed while {phase}: {killed:?}");
-    }
-    for web in &stage.webs {
-        let (outcome, revision) =
-            if web.name == "bad" { ("rolled-back", 1) } else { ("completed", 2) };
-        let ended = web.end().await?;
-        ensure!(ended.outcome == outcome, "{ended:#?}");
-        web.runs_only(revision).await?;
-        stage.load.all_answered(&web.name, "with a manager killed in each phase")?;
-    }
-    Ok(())
 }
 
-fn change(name: &str) -> Change {
+fn change(name: &str, version: &'static str) -> Change {
     let slow = UpdateConfig { min_ready_ms: Some(1500), ..UpdateConfig::default() };
     let mut stepping = steps(&[(50, 2500), (100, 2000)]);
     stepping[0].approve = Some(ApprovalRule { roles: vec![], min: 1 });
@@ -90,7 +106,7 @@ fn change(name: &str) -> Change {
             (DeploymentStrategy::Canary, config, vec![("NEVER_READY", "1")])
         }
     };
-    Change { version: "v2", faults, strategy, config, ..Change::default() }
+    Change { version, faults, strategy, config, ..Change::default() }
 }
 
 async fn look(webs: &[Web]) -> anyhow::Result<Vec<Rollout>> {
