@@ -1,6 +1,10 @@
 //! Environment files, in the format of Docker Compose: `export`, quotes, values with several lines, comments and
 //! variables.
 
+/// The largest file, and the most that all its values together may expand to: a few lines of `A=$A$A` would otherwise
+/// fill the memory (a "billion laughs" attack). A service's environment has at most 128 KiB.
+pub const BYTES_MAX: usize = 1024 * 1024;
+
 /// Finds the value of a variable that the file does not set.
 type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -11,6 +15,7 @@ type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// What is wrong in the first line that is not valid, with its number.
 pub fn parse(text: &str, lookup: Lookup<'_>) -> Result<Vec<(String, String)>, String> {
     let mut found: Vec<(String, String)> = Vec::new();
+    let mut room = BYTES_MAX;
     // Editors on Windows put a byte order mark in front, which would become part of the first name.
     let mut lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
     while let Some((number, line)) = lines.next() {
@@ -40,11 +45,12 @@ pub fn parse(text: &str, lookup: Lookup<'_>) -> Result<Vec<(String, String)>, St
         let value = if let Some(rest) = value.strip_prefix('\'') {
             quoted(rest, '\'', &mut lines)
         } else if let Some(rest) = value.strip_prefix('"') {
-            quoted(rest, '"', &mut lines).and_then(|value| expand(&value, true, &known))
+            quoted(rest, '"', &mut lines).and_then(|value| expand(&value, true, &known, room))
         } else {
-            expand(without_comment(value), false, &known)
+            expand(without_comment(value), false, &known, room)
         };
         let value = value.map_err(at)?;
+        room = room.checked_sub(value.len()).ok_or_else(|| at(too_large()))?;
         found.push((key.to_owned(), value));
     }
     Ok(found)
@@ -89,8 +95,14 @@ fn quoted<'t>(
     }
 }
 
-/// Replaces variables and, if `escapes`, characters after a backslash.
-fn expand(raw: &str, escapes: bool, lookup: Lookup<'_>) -> Result<String, String> {
+fn too_large() -> String {
+    format!(
+        "the values expand to more than {BYTES_MAX} bytes: check for variables that repeat each other"
+    )
+}
+
+/// Replaces variables and, if `escapes`, characters after a backslash. Gives up once the result exceeds `room` bytes.
+fn expand(raw: &str, escapes: bool, lookup: Lookup<'_>, room: usize) -> Result<String, String> {
     let (mut value, mut rest) = (String::new(), raw.chars());
     while let Some(letter) = rest.next() {
         match letter {
@@ -104,6 +116,9 @@ fn expand(raw: &str, escapes: bool, lookup: Lookup<'_>) -> Result<String, String
             '$' => {
                 let (text, after) = variable(rest.as_str(), lookup)?;
                 value.push_str(&text);
+                if value.len() > room {
+                    return Err(too_large());
+                }
                 rest = after.chars();
             }
             other => value.push(other),
@@ -190,11 +205,25 @@ mod tests {
     }
 
     #[test]
+    fn expansion_is_bounded() {
+        let doubling = format!("A=xy\n{}", "A=$A$A\n".repeat(64));
+        assert!(
+            read(&doubling).unwrap_err().starts_with("line 20: the values expand to more than")
+        );
+        let one_line = format!("A={}\nB={}", "x".repeat(500_000), "$A".repeat(200_000));
+        assert!(read(&one_line).unwrap_err().starts_with("line 2: the values expand"));
+    }
+
+    #[test]
     fn fuzz_env_file() {
         warren_fuzz::check("env_file", |input| {
             let Ok(Ok(variables)) = str::from_utf8(input).map(read) else { return };
             let bytes: usize = variables.iter().map(|(_, value)| value.len()).sum();
-            assert!(bytes <= 1 << 20, "{} bytes expand to {bytes}", input.len());
+            assert!(
+                bytes <= super::BYTES_MAX + 4 * input.len(),
+                "{} bytes expand to {bytes}",
+                input.len()
+            );
             for (_, value) in variables.into_iter().filter(|(_, value)| value.len() < 4096) {
                 let escaped = [("\\", "\\\\"), ("\"", "\\\""), ("$", "\\$"), ("\r", "\\r")]
                     .iter()

@@ -145,12 +145,8 @@ impl GateFlags {
 /// The key in a file, without the newline at its end.
 fn read_key(path: &Path) -> Result<HookKey> {
     let refuse = |why: String| Error::usage(format!("--hook-key-file {}: {why}", path.display()));
-    let size = std::fs::metadata(path).map_err(|error| refuse(error.to_string()))?.len();
     // Two more bytes for the line ending.
-    if size > HOOK_KEY_BYTES_MAX as u64 + 2 {
-        return Err(refuse(format!("{size} bytes are more than {HOOK_KEY_BYTES_MAX}")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
+    let text = parse::file(path, HOOK_KEY_BYTES_MAX + 2).map_err(refuse)?;
     let key = text.trim_end_matches(['\r', '\n']);
     if key.is_empty() || key.len() > HOOK_KEY_BYTES_MAX {
         return Err(refuse(format!("write 1 to {HOOK_KEY_BYTES_MAX} bytes into it")));

@@ -38,9 +38,6 @@ use warren_core::units::{Bytes, MilliCpu};
 use warren_wire::convert;
 use warren_wire::v1;
 
-/// The largest file that `--env-file` reads. A service's environment has at most 128 KiB; the rest is for comments.
-const ENV_FILE_BYTES_MAX: u64 = 1024 * 1024;
-
 /// What a service runs and how.
 #[derive(Args, Clone, Debug, Default)]
 pub struct SpecFlags {
@@ -350,11 +347,7 @@ fn add_port(ports: &mut Vec<Port>, port: &Port) {
 
 fn read_env(path: &Path) -> Result<Vec<(String, String)>> {
     let refuse = |why: String| Error::usage(format!("--env-file {}: {why}", path.display()));
-    let size = std::fs::metadata(path).map_err(|e| refuse(e.to_string()))?.len();
-    if size > ENV_FILE_BYTES_MAX {
-        return Err(refuse(format!("{size} bytes are more than {ENV_FILE_BYTES_MAX}")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|e| refuse(e.to_string()))?;
+    let text = parse::file(path, env_file::BYTES_MAX).map_err(refuse)?;
     env_file::parse(&text, &|name| std::env::var(name).ok()).map_err(refuse)
 }
 

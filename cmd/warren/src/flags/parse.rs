@@ -2,6 +2,9 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 use warren_core::spec::{
@@ -241,6 +244,20 @@ pub fn command_line(text: &str) -> Result<Vec<String>, String> {
     if words.is_empty() { Err("the command is empty".into()) } else { Ok(words) }
 }
 
+/// The text of a file of at most `bytes_max` bytes. This counts what it reads, because pipes and devices have no size.
+///
+/// # Errors
+/// The file can't be read, is too large, or isn't UTF-8.
+pub fn file(path: &Path, bytes_max: usize) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read =
+        File::open(path).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? > bytes_max {
+        return Err(format!("the file is larger than {bytes_max} bytes"));
+    }
+    String::from_utf8(bytes).map_err(|_| "the file is not UTF-8".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -326,5 +343,11 @@ mod tests {
         assert!(duration("soon").unwrap_err().contains("is not a duration"));
         assert!(pair("=x").unwrap_err().contains("has no key"));
         assert!(pair("x").unwrap_err().contains("has no value"));
+    }
+
+    #[test]
+    fn endless_file_is_rejected() {
+        let error = file(Path::new("/dev/zero"), 10).unwrap_err();
+        assert_eq!(error, "the file is larger than 10 bytes");
     }
 }
