@@ -31,6 +31,8 @@ use crate::{binary, http, pool, sweep, wait};
 pub const WIDE_POOL: &str = "10.210.0.0/16";
 /// The port of the demo workload.
 pub const PORT: u16 = 8080;
+/// Benchmarks and the demo have to show the timings that users get.
+const TIMINGS: &str = if cfg!(feature = "tools") { "standard" } else { "short" };
 /// The argument of `warren up` for a test of how long things take, or of the judge. Other clusters have short timings.
 pub const REAL_TIMINGS: &str = "--timings=standard";
 /// The `nice` value of a node in a testbed. It gets the CPU before other programs on this machine.
@@ -220,7 +222,7 @@ impl Node {
             .args(self.publish_flag())
             .args(&self.arguments)
             // As a variable, so that a test's arguments and `make nightly` can override it.
-            .env("WARREN_TIMINGS", std::env::var("WARREN_TIMINGS").as_deref().unwrap_or("short"))
+            .env("WARREN_TIMINGS", std::env::var("WARREN_TIMINGS").as_deref().unwrap_or(TIMINGS))
             .env("WARREN_PROCESS_SUBNET", &self.process_subnet)
             .env("DOCKER_CONFIG", self.docker_config())
             .envs(clock.map(Clock::environment).unwrap_or_default());

@@ -48,7 +48,13 @@ pub(crate) async fn joined(node: &Node, role: &str, name: &str) -> anyhow::Resul
 
 /// Three managers that all vote.
 pub(crate) async fn three_managers() -> anyhow::Result<Vec<Node>> {
-    let first = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;
+    three_managers_with(&[]).await
+}
+
+/// Like [`three_managers`], with more arguments of `warren up` for the one that creates the cluster.
+async fn three_managers_with(arguments: &[&str]) -> anyhow::Result<Vec<Node>> {
+    let arguments = [&["--hostname", "m1"], arguments].concat();
+    let first = Node::start_with(Runtime::Process, &arguments).await?;
     let second = joined(&first, "manager", "m2").await?;
     let third = joined(&first, "manager", "m3").await?;
     let managers = vec![first, second, third];

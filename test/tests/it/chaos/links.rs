@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use warren_test::cluster::REAL_TIMINGS;
 use warren_test::fleet::{Fleet, Ledger};
 use warren_test::rollout::Change;
 use warren_test::testbed::{self, Plan, Testbed};
 
-use super::{all, of_processes, others, runs, serving};
+use super::{all, of_processes, or_skip, others, runs, serving};
 
 /// The leader is not heard, or hears nobody: either way somebody who hears and is heard has to lead, and writes
 /// continue through those who hear each other.
@@ -74,7 +75,8 @@ async fn flap(fleet: &Fleet) -> anyhow::Result<()> {
 #[tokio::test]
 async fn links_that_come_and_go_move_no_task() {
     let test = "links_that_come_and_go_move_no_task";
-    let Some(fleet) = of_processes(test, 4, 3).await else { return };
+    let built = Fleet::build(Plan::machines(4), 3, &[REAL_TIMINGS]).await;
+    let Some(fleet) = or_skip(test, built) else { return };
     flap(&fleet).await.unwrap();
 }
 

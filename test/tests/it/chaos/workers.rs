@@ -2,11 +2,13 @@
 
 use anyhow::{Context as _, ensure};
 use std::time::{Duration, Instant};
+use warren_test::cluster::REAL_TIMINGS;
 use warren_test::dns;
 use warren_test::fleet::{Fleet, Ledger};
+use warren_test::testbed::{Engines, Plan};
 use warren_test::wait;
 
-use super::{all, clients, none_fails_any_more, of_containers, of_processes, runs, serving};
+use super::{all, clients, none_fails_any_more, of_processes, or_skip, runs, serving};
 
 async fn cut_off(fleet: &Fleet) -> anyhow::Result<()> {
     const CUT: usize = 2;
@@ -56,7 +58,8 @@ async fn runs_of(fleet: &Fleet, these: &[usize]) -> anyhow::Result<Vec<warren_te
 #[tokio::test]
 async fn a_worker_cut_from_all_is_replaced_and_sorted_out() {
     let test = "a_worker_cut_from_all_is_replaced_and_sorted_out";
-    let Some(fleet) = of_containers(test, 3, 1).await else { return };
+    let plan = Plan { engines: Engines::LiveRestore, ..Plan::machines(3) };
+    let Some(fleet) = or_skip(test, Fleet::build(plan, 1, &[REAL_TIMINGS]).await) else { return };
     cut_off(&fleet).await.unwrap();
 }
 

@@ -8,13 +8,13 @@ use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
-use warren_test::cluster::{Node, Runtime};
+use warren_test::cluster::{Node, REAL_TIMINGS, Runtime};
 use warren_test::leaders::{BAD, ended_well, killed_in_each_phase};
 use warren_test::load::Load;
 use warren_test::rollout::Web;
 use warren_test::{binary, wait};
 
-use super::{SOON, joined, three_managers};
+use super::{SOON, joined, three_managers_with};
 
 /// Three tasks on average on each of the four nodes.
 const REPLICAS: u32 = 3;
@@ -26,7 +26,7 @@ async fn rollouts_go_on_under_the_next_leader_and_no_request_fails() {
 }
 
 async fn leaders_killed() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[REAL_TIMINGS]).await?;
     let names = ["rolling", "canary", "blue", BAD];
     // Clients ask a resolver that nobody stops: one that hangs has nothing to say, and its clients no way to go.
     let worker = joined(&managers[0], "worker", "w1").await?;

@@ -1,7 +1,7 @@
 //! Good versions: each strategy brings one in.
 
 use anyhow::ensure;
-use warren_test::cluster::Runtime;
+use warren_test::cluster::{REAL_TIMINGS, Runtime};
 use warren_test::rollout::{Change, Web, steps};
 use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Step, UpdateConfig};
 
@@ -12,7 +12,10 @@ on_each_runtime!(no_strategy_but_recreate_loses_a_request);
 
 // req: A1, A3, A6, A8, A18, A26, A40, B1, B2, B9, B10, B32, C33, E2, E24
 async fn no_strategy_but_recreate_loses_a_request(runtime: Runtime) -> anyhow::Result<()> {
-    let stage = Stage::set(runtime, 4, &["rolling", "canary", "blue", "recreate"]).await?;
+    // With the real TTL, clients still have records cached from before the rollout.
+    let stage =
+        Stage::set_with(runtime, 4, &["rolling", "canary", "blue", "recreate"], &[REAL_TIMINGS])
+            .await?;
     let [rolling, canary, blue, recreate] = &stage.webs[..] else { unreachable!() };
     tokio::try_join!(
         roll(&stage, rolling, runtime),

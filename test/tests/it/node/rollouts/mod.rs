@@ -29,7 +29,17 @@ struct Stage {
 
 impl Stage {
     async fn set(runtime: Runtime, replicas: u32, names: &[&str]) -> anyhow::Result<Self> {
-        let node = Node::start_with(runtime, HERE).await?;
+        Self::set_with(runtime, replicas, names, &[]).await
+    }
+
+    /// Like [`Self::set`], with more arguments of `warren up`.
+    async fn set_with(
+        runtime: Runtime,
+        replicas: u32,
+        names: &[&str],
+        arguments: &[&str],
+    ) -> anyhow::Result<Self> {
+        let node = Node::start_with(runtime, &[HERE, arguments].concat()).await?;
         let webs = names.iter().map(|name| Web::create(&node, runtime, name, replicas));
         let webs = try_join_all(webs).await?;
         let load = Load::start(&node, names).await?;
