@@ -41,10 +41,10 @@ pub fn parse(text: &str, lookup: Lookup<'_>) -> Result<Vec<(String, String)>, St
             let earlier = found.iter().rev().find(|(key, _)| key == name);
             lookup(name).or_else(|| earlier.map(|(_, value)| value.clone()))
         };
-        let value = value.trim_start();
-        let value = if let Some(rest) = value.strip_prefix('\'') {
+        let trimmed = value.trim_start();
+        let value = if let Some(rest) = trimmed.strip_prefix('\'') {
             quoted(rest, '\'', &mut lines)
-        } else if let Some(rest) = value.strip_prefix('"') {
+        } else if let Some(rest) = trimmed.strip_prefix('"') {
             quoted(rest, '"', &mut lines).and_then(|value| expand(&value, true, &known, room))
         } else {
             expand(without_comment(value), false, &known, room)
@@ -63,10 +63,8 @@ fn is_name(letter: char) -> bool {
 
 /// A value without quotes ends before a `#` that follows a space.
 fn without_comment(value: &str) -> &str {
-    let comment = value.match_indices('#').find(|(at, _)| {
-        value.get(..*at).is_some_and(|before| before.is_empty() || before.ends_with([' ', '\t']))
-    });
-    comment.and_then(|(at, _)| value.get(..at)).unwrap_or(value).trim_end()
+    let starts_comment = |(at, _): &(usize, &str)| value[..*at].ends_with([' ', '\t']);
+    value.match_indices('#').find(starts_comment).map_or(value, |(at, _)| &value[..at]).trim()
 }
 
 /// Reads up to the closing quote, which may be in a later line. `line` begins after the opening one.
@@ -134,10 +132,15 @@ fn variable<'t>(text: &'t str, lookup: Lookup<'_>) -> Result<(String, &'t str), 
     }
     let (name, default, after) = if let Some(inner) = text.strip_prefix('{') {
         let (inner, after) = inner.split_once('}').ok_or("`${` without `}`")?;
-        match (inner.split_once(":-"), inner.split_once('-')) {
-            (Some((name, default)), _) => (name, Some((default, true)), after),
-            (None, Some((name, default))) => (name, Some((default, false)), after),
-            (None, None) => (inner, None, after),
+        match inner.split_once('-') {
+            Some((_, default)) if default.contains('$') => {
+                return Err("a default can't contain `$`: write the value itself".to_owned());
+            }
+            Some((name, default)) => {
+                let plain = name.strip_suffix(':');
+                (plain.unwrap_or(name), Some((default, plain.is_some())), after)
+            }
+            None => (inner, None, after),
         }
     } else {
         let after = text.trim_start_matches(is_name);
@@ -174,6 +177,7 @@ mod tests {
             "\u{feff}export A=1\n# second\nHOME # of the caller\nNO\n\n",
             "B = x=y\nC=two words # a comment\nD=a#b\nE='$A \\n' # literal\n",
             "F=\"a\\tb \\\"q\\\" ${HOME}\"\nG=\"-----BEGIN\nKEY-----\"\nH=$A/${NO:-none}/${NO-}$$5 $\nI=\n",
+            "J=#fff\nK= # nothing\nL=${NO-a:-b}\n",
         );
         let wanted = [
             ("A", "1"),
@@ -186,6 +190,9 @@ mod tests {
             ("G", "-----BEGIN\nKEY-----"),
             ("H", "1/none/$5 $"),
             ("I", ""),
+            ("J", "#fff"),
+            ("K", ""),
+            ("L", "a:-b"),
         ];
         assert_eq!(read(text).unwrap(), wanted.map(|(key, value)| (key.into(), value.into())));
     }
@@ -197,6 +204,7 @@ mod tests {
             ("\nA B=1", "line 2: `A B` is not the name of a variable"),
             ("A='x\ny\n", "line 1: the quote ' is not closed"),
             ("A=\"x\"y", "line 1: `y` follows the closing quote"),
+            ("A=${NO:-${HOME}}", "line 1: a default can't contain `$`"),
             ("A=$NO", "line 1: $NO is not set"),
             ("A=${NO:?why}", "line 1: `${NO:?why}`: write ${NAME}"),
         ] {
