@@ -59,7 +59,8 @@ const ID_MAX: usize = 128;
 /// `Transfer-Encoding`.
 pub(super) fn is_sound<B>(request: &Request<B>) -> bool {
     let mut hosts = request.headers().get_all(header::HOST).iter();
-    let has_host = hosts.next().is_some() || request.uri().authority().is_some();
+    let host = hosts.next();
+    let has_host = host.is_some() || request.uri().authority().is_some();
     let mut encodings = request.headers().get_all(header::TRANSFER_ENCODING).iter();
     let is_chunked = |encoding: &HeaderValue| encoding.as_bytes().eq_ignore_ascii_case(b"chunked");
     // Only HTTP/2 can carry a value with spaces around it, and forbids it (RFC 9113, section 8.2.1).
@@ -68,14 +69,35 @@ pub(super) fn is_sound<B>(request: &Request<B>) -> bool {
         && request.headers().values().all(is_trimmed)
         && (has_host || request.version() < Version::HTTP_11)
         && hosts.next().is_none()
+        && host.is_none_or(|host| is_host_and_port(host.as_bytes()))
+        && target_host(request).is_none_or(|host| is_host_and_port(host.as_bytes()))
         && encodings.next().is_none_or(is_chunked)
         && encodings.next().is_none()
 }
 
+/// Whether `text` is `host[:port]` (RFC 9110, section 7.2). Routing ignores the port, so anything else after the colon
+/// would reach the upstream unchecked: it takes `shop.example:80@evil.example` for a link to `evil.example`.
+fn is_host_and_port(text: &[u8]) -> bool {
+    let (host, port) = match text {
+        [b'[', rest @ ..] => match rest.iter().position(|byte| *byte == b']') {
+            Some(end) => (&rest[..end], &rest[end + 1..]),
+            None => return false,
+        },
+        _ => text.split_at(text.iter().position(|byte| *byte == b':').unwrap_or(text.len())),
+    };
+    let is_port = |digits: &[u8]| digits.iter().all(u8::is_ascii_digit);
+    host.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%:".contains(byte))
+        && (port.is_empty() || port.strip_prefix(b":").is_some_and(is_port))
+}
+
+/// The host and port in an absolute request target, without userinfo.
+fn target_host<B>(request: &Request<B>) -> Option<&str> {
+    request.uri().authority()?.as_str().rsplit('@').next()
+}
+
 /// Prepares a request for a task: the path alone as its address, and one host.
 pub(super) fn to_origin_form<B>(request: &mut Request<B>, arrived: SocketAddr) {
-    let host = request.uri().authority().and_then(|address| address.as_str().rsplit('@').next());
-    if let Some(host) = host.map(str::to_owned) {
+    if let Some(host) = target_host(request).map(str::to_owned) {
         // Whatever `Host` says, the address counts (RFC 9112, section 3.2.2).
         if let Ok(host) = HeaderValue::try_from(host) {
             request.headers_mut().insert(header::HOST, host);

@@ -44,6 +44,21 @@ fn ambiguous_requests_are_refused() {
 }
 
 #[test]
+fn host_must_be_a_name_and_a_port() {
+    let accepts = |target: &str, host| {
+        is_sound(&Request::builder().uri(target).header("host", host).body(()).unwrap())
+    };
+    for host in ["", "shop.example.", "my_app:8080", "shop:", "192.0.2.1:80", "[2001:db8::1]:443"] {
+        assert!(accepts("/", host), "{host}");
+    }
+    for host in ["shop:80@evil", "shop:x/evil", "shop:80, evil", "evil/.shop", "[::1]evil", "[::1"]
+    {
+        assert!(!accepts("/", host), "{host}");
+    }
+    assert!(!accepts("http://shop:80,evil/", "shop"));
+}
+
+#[test]
 fn a_task_gets_the_path_and_one_host() {
     let arrived = "192.0.2.1:80".parse().unwrap();
     for (address, host, path, told) in [
@@ -249,6 +264,8 @@ fn fuzz_request_head() {
         to_origin_form(&mut request, "192.0.2.2:80".parse().unwrap());
         assert_eq!(host(&request), routed, "the upstream sees another host than the router");
         let headers = request.headers_mut();
+        let forwarded = headers[header::HOST].to_str().unwrap();
+        assert!(!forwarded.contains(['/', '\\', '@', '?', '#', ',', ' ']), "{forwarded}");
         join_cookies(headers);
         assert!(headers.get_all(header::COOKIE).iter().count() <= 1);
         remove_hop_by_hop(headers, false);
