@@ -218,9 +218,11 @@ async fn forward(
 async fn choose(exchange: &Exchange, headers: &HeaderMap) -> Result<Choice, Reason> {
     let worker = &exchange.client.worker;
     let values = |name: &str| -> Vec<_> {
-        // One cookie in another encoding must not hide the others.
-        let parts = headers.get_all(name).iter().flat_map(|value| value.as_bytes().utf8_chunks());
-        parts.map(|part| part.valid()).collect()
+        // One cookie in another encoding must not hide the others, so each is decoded on its own.
+        let is_separator = |byte: &u8| name == "cookie" && *byte == b';';
+        let values = headers.get_all(name).iter().map(HeaderValue::as_bytes);
+        let parts = values.flat_map(|value| value.split(is_separator));
+        parts.filter_map(|part| str::from_utf8(part).ok()).collect()
     };
     let (address, new_id) = (exchange.address, Some(worker.random()));
     let caller = Caller { address, headers: &values, new_id };

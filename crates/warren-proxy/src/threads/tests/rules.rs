@@ -52,6 +52,11 @@ async fn a_new_user_gets_a_cookie_and_then_always_the_same_version() {
             assert!(again.ends_with(version) && !again.contains("set-cookie"), "{again}");
         }
     }
+    // An invalid byte doesn't start a new cookie.
+    let request = get(&format!("cookie: a=OTHER{STICKY_COOKIE}=1"));
+    let (before, after) = request.split_once("OTHER").unwrap();
+    let response = engine.ask([before.as_bytes(), b"\xe6", after.as_bytes()].concat()).await;
+    assert!(response.contains("set-cookie"), "{response}");
 }
 
 #[tokio::test]
