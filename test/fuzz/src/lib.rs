@@ -12,25 +12,26 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 /// Calls `target` with every input in the corpus `name`, or with libFuzzer's inputs under `make fuzz`. A target reports
-/// a bug by panicking.
+/// a bug by panicking, and returns whether the parser accepted the input.
 ///
 /// # Panics
-/// If `target` does, or if the corpus is missing, empty or malformed.
-pub fn check(name: &str, mut target: impl FnMut(&[u8])) {
+/// If `target` does, if the corpus is missing or malformed, or if the parser accepts none of it.
+pub fn check(name: &str, mut target: impl FnMut(&[u8]) -> bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("corpus/{name}.txt"));
     let corpus = std::fs::read_to_string(&path).expect("the target has a corpus");
     let parse = |line| unescape(line).unwrap_or_else(|| panic!("bad escape in {line}"));
     let inputs: Vec<Vec<u8>> = corpus.lines().map(parse).collect();
-    assert!(!inputs.is_empty(), "{} has no inputs", path.display());
 
     #[cfg(feature = "libfuzzer")]
-    if libfuzzer::run(&path, &inputs, &mut target) {
+    if libfuzzer::run(&path, &inputs, &mut |input| _ = target(input)) {
         return;
     }
+    let mut accepted = false;
     for (line, input) in (1..).zip(&inputs) {
-        let passed = catch_unwind(AssertUnwindSafe(|| target(input))).is_ok();
-        assert!(passed, "{}:{line}: {}", path.display(), input.escape_ascii());
+        accepted |= catch_unwind(AssertUnwindSafe(|| target(input)))
+            .unwrap_or_else(|_| panic!("{}:{line}: {}", path.display(), input.escape_ascii()));
     }
+    assert!(accepted, "no input in {} reaches the target's assertions", path.display());
 }
 
 /// The inverse of `<[u8]>::escape_ascii`.

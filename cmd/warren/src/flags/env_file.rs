@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn fuzz_env_file() {
         warren_fuzz::check("env_file", |input| {
-            let Ok(Ok(variables)) = str::from_utf8(input).map(read) else { return };
+            let Ok(Ok(variables)) = str::from_utf8(input).map(read) else { return false };
             let bytes: usize = variables.iter().map(|(_, value)| value.len()).sum();
             assert!(
                 bytes <= super::BYTES_MAX + 4 * input.len(),
@@ -238,6 +238,7 @@ mod tests {
                     .fold(value.clone(), |text, (plain, escape)| text.replace(plain, escape));
                 assert_eq!(read(&format!("A=\"{escaped}\"")), Ok(vec![("A".to_owned(), value)]));
             }
+            true
         });
     }
 }

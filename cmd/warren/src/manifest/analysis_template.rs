@@ -102,4 +102,16 @@ mod tests {
         assert!(other.contains("write it as in\n    args: {queue: \"\"}"), "{other}");
         assert!(parse("empty", b"").unwrap_err().to_string().contains("there is no template"));
     }
+
+    #[test]
+    fn fuzz_analysis_template() {
+        warren_fuzz::check("analysis_template", |input| {
+            let Ok(templates) = parse("fuzzed", input) else { return false };
+            for template in templates {
+                let printed = yaml(&template).unwrap();
+                assert_eq!(parse("printed", printed.as_bytes()).unwrap(), [template], "{printed}");
+            }
+            true
+        });
+    }
 }

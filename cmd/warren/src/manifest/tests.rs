@@ -562,10 +562,11 @@ fn the_reference_has_every_key() {
 #[test]
 fn fuzz_manifest() {
     warren_fuzz::check("manifest", |input| {
-        let Ok(Ok(specs)) = str::from_utf8(input).map(read) else { return };
+        let Ok(Ok(specs)) = str::from_utf8(input).map(read) else { return false };
         for spec in specs {
             let printed = crate::output::yaml(&Manifest::from(&spec)).unwrap();
             assert_eq!(read(&printed), Ok(vec![spec]), "{printed}");
         }
+        true
     });
 }

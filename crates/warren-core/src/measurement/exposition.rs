@@ -244,6 +244,7 @@ mod tests {
                 format!("{:?}", read.and_then(|()| exposition.finish()))
             };
             assert_eq!(read(usize::MAX), read(3), "the result depends on how the page is chunked");
+            read(usize::MAX).starts_with("Ok([(")
         });
     }
 }

@@ -420,10 +420,10 @@ fn fuzz_path_and_cookies() {
     warren_fuzz::check("path_and_cookies", |input| {
         let input = String::from_utf8_lossy(input);
         let lines: Vec<&str> = input.split('\n').collect();
-        let [host, path, cookies @ ..] = &lines[..] else { return };
+        let [host, path, cookies @ ..] = &lines[..] else { return false };
         let normal = url_path::normalize(path);
         assert_eq!(url_path::normalize(&normal), normal);
-        let Some(route) = routes.find_host(host, path) else { return };
+        let Some(route) = routes.find_host(host, path) else { return false };
         assert!(routes.knows_host(host));
         assert_eq!(resolved(path).first().map(String::as_str), Some("api"), "path traversal");
 
@@ -437,5 +437,6 @@ fn fuzz_path_and_cookies() {
         let user = then(&format!("{}=7", STICKY_COOKIE));
         assert_eq!(revision(&[&user], 0), revision(&[&user], 1));
         revision(cookies, 0);
+        true
     });
 }

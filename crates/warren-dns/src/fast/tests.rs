@@ -266,12 +266,13 @@ fn fuzz_dns_query() {
             assert!(length <= packet.len(), "a rate-limited response must not amplify");
             sane(packet, &out[..length], Transport::Udp).unwrap();
         }
-        let Some(ours) = fast(&shared, packet, 1) else { return };
+        let Some(ours) = fast(&shared, packet, 1) else { return false };
         sane(packet, &ours, Transport::Udp).unwrap();
         // The fast path skips EDNS options, so unlike hickory it doesn't notice malformed ones.
         if Message::from_vec(packet).is_ok() {
             let theirs = slow(&shared, packet, Transport::Udp, 1).unwrap();
             assert_eq!(Message::from_vec(&ours).unwrap(), Message::from_vec(&theirs).unwrap());
         }
+        true
     });
 }

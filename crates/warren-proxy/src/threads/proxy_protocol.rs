@@ -180,7 +180,9 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         warren_fuzz::check("proxy_header", |input| {
-            let (Some(client), rest) = runtime.block_on(receive(&listener, input)) else { return };
+            let (Some(client), rest) = runtime.block_on(receive(&listener, input)) else {
+                return false;
+            };
             // Whatever follows the header belongs to the client, so it must arrive untouched.
             let length = if input.starts_with(&SIGNATURE) {
                 16 + usize::from(u16::from_be_bytes([input[14], input[15]]))
@@ -189,10 +191,11 @@ mod tests {
                 input.iter().position(|byte| *byte == b'\n').unwrap() + 1
             };
             assert_eq!(rest, input[length..]);
-            let Some(client) = client else { return };
+            let Some(client) = client else { return false };
             let sent = header(client, client);
             let again = parse_addresses(sent[12], sent[13], &sent[16..]).unwrap().unwrap();
             assert_eq!((again.ip(), again.port()), (client.ip().to_canonical(), client.port()));
+            true
         });
     }
 }

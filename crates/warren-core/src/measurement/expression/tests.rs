@@ -242,10 +242,10 @@ fn fuzz_promql() {
         let mut parts = input.rsplitn(3, '|');
         let (Some(second), Some(first), Some(query)) = (parts.next(), parts.next(), parts.next())
         else {
-            return;
+            return false;
         };
         if Expression::parse(query).is_err() {
-            return;
+            return false;
         }
         // NaN compares as false with every threshold, so it would pass them all.
         if let Sample::Value(value) =
@@ -253,5 +253,6 @@ fn fuzz_promql() {
         {
             assert!(value.is_finite(), "{value}");
         }
+        true
     });
 }

@@ -251,7 +251,7 @@ fn fuzzed_request(input: &[u8]) -> Option<Request<()>> {
 fn fuzz_request_head() {
     let (port, peer) = (port(&["10.0.0.0/8"]), HeaderValue::from_static("192.0.2.1"));
     warren_fuzz::check("request_head", |input| {
-        let Some(mut request) = fuzzed_request(input) else { return };
+        let Some(mut request) = fuzzed_request(input) else { return false };
         // The hostname ends up in redirects, so it must not be able to carry a path or credentials.
         let routed = host(&request);
         assert!(!routed.contains(['/', '\\', '@', ':', '?', '#']), "{routed}");
@@ -274,5 +274,6 @@ fn fuzz_request_head() {
         assert!(headers.get_all(&FORWARDED_FOR).iter().eq([&peer]), "a spoofed client address");
         assert!(!says_https(headers));
         let _ = to_http2_form(&mut request);
+        true
     });
 }
