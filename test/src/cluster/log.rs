@@ -8,7 +8,7 @@ use super::Node;
 const LINES: usize = 40;
 /// Marks the lines that usually explain a test that fails only now and then.
 const NOTABLE: [&str; 5] =
-    [" WARN ", " ERROR ", "status=Failing", "status=Unhealthy", "leadership changed"];
+    [" WARN warren", " ERROR ", "status=Failing", "status=Unhealthy", "leadership changed"];
 
 impl Node {
     /// The last lines of its log.

@@ -63,7 +63,7 @@ async fn run() -> anyhow::Result<()> {
     let update = shop.update(v4).await?;
     ensure!(update.code == Some(ROLLED_BACK), "{}", update.talk);
     warren_test::say(&update.talk);
-    let logs = shop.node().ok(&["service", "logs", "web", "--tail", "200"]).await?;
+    let logs = shop.node().command(&["service", "logs", "web", "--tail", "200"]).await?.talk;
     ensure!(logs.contains("UndefinedColumn"), "it failed for another reason: {logs}");
     let during = customers.take();
     warren_test::say(&format!("web: a forgotten migration: {during}"));
