@@ -51,6 +51,8 @@ async fn drained_by_a_deadline() -> anyhow::Result<()> {
     ensure!(on(&first, "w1").await? == 1, "it has time");
     let status = first.ok(&["status"]).await?;
     ensure!(status.contains("w1: 1 task to go"), "{status}");
+    // Cluster time resumes at the last committed entry, so commit one that's later than `left`.
+    first.ok(&["node", "label", "m1", "checkpoint=yes"]).await?;
     // The deadline is agreed, so it outlives who leads.
     first.crash()?;
     first.resume().await?;
