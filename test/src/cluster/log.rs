@@ -9,6 +9,8 @@ const LINES: usize = 40;
 /// Marks the lines that usually explain a test that fails only now and then.
 const NOTABLE: [&str; 5] =
     [" WARN warren", " ERROR ", "status=Failing", "status=Unhealthy", "leadership changed"];
+/// Warnings that nearly every node of a test logs.
+const EXPECTED: [&str; 3] = ["short timings", "the configured pool", "the pool has no effect"];
 
 impl Node {
     /// The last lines of its log.
@@ -19,7 +21,8 @@ impl Node {
     /// Prints the node's warnings, failed health checks and elections. A test that returns an error has dropped its
     /// nodes before it panics, so this can't depend on the outcome; nextest only shows it if the test fails.
     pub(super) fn print_notable_lines(&self) {
-        let lines = self.last_lines(|line| NOTABLE.iter().any(|mark| line.contains(mark)));
+        let has = |line: &str, marks: &[&str]| marks.iter().any(|mark| line.contains(mark));
+        let lines = self.last_lines(|line| has(line, &NOTABLE) && !has(line, &EXPECTED));
         if !lines.is_empty() && std::env::var_os("NEXTEST").is_some() {
             crate::say(&format!("from the log of the node at {}:\n{lines}", self.listen()));
         }
