@@ -37,7 +37,8 @@ async fn the_tasks_of_a_lost_node_run_elsewhere_and_it_may_come_back() {
     let mut gone = back;
     gone.until("it is told all", |agent| agent.snapshots.len() == 1).await;
     assert_eq!(gone.agent.snapshots[0].stop_allowance, Some(u32::MAX), "its tasks were given up");
-    assert!(site.state().node(id).unwrap().up);
+    let up = site.until("it is up", |state| state.node(id).unwrap().up);
+    gone.during("it is up", up).await;
     site.stop().await;
 }
 
