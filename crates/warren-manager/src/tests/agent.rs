@@ -16,7 +16,7 @@ use warren_core::node::NodeFacts;
 use warren_core::spec::HostName;
 use warren_core::task::{TaskEnd, TaskPhase};
 use warren_core::traffic::TrafficView;
-use warren_wire::channel::{Target, connect};
+use warren_wire::channel::{STREAM_WINDOW_BYTES, Target, endpoint};
 use warren_wire::convert;
 use warren_wire::v1::agent_message::Message as FromAgent;
 use warren_wire::v1::manager_message::Message as ToAgent;
@@ -34,6 +34,8 @@ pub(super) struct Agent {
     pub(super) view: TrafficView,
     pub(super) seq: u64,
     pub(super) acked: u64,
+    /// The HTTP/2 window of its stream, if that isn't the usual one.
+    pub(super) window_bytes: Option<u32>,
     /// Messages that came, by kind.
     pub(super) snapshots: Vec<v1::AssignmentSnapshot>,
     pub(super) deltas: usize,
@@ -85,6 +87,7 @@ impl Agent {
             view: TrafficView::default(),
             seq: 0,
             acked: 0,
+            window_bytes: None,
             snapshots: Vec::new(),
             deltas: 0,
             probes: Vec::new(),
@@ -136,7 +139,9 @@ impl Agent {
         site: &Site,
     ) -> (mpsc::Sender<AgentMessage>, SessionsClient<Channel>, Answer) {
         let target = Target::Unix(site.socket().to_owned());
-        let channel = connect(&target).await.unwrap();
+        let window = self.window_bytes.unwrap_or(STREAM_WINDOW_BYTES);
+        let endpoint = endpoint(&target).unwrap().initial_stream_window_size(window);
+        let channel = endpoint.connect().await.unwrap();
         let (outbound, queue) = mpsc::channel(64);
         let hello = FromAgent::Hello(self.hello.clone());
         outbound.send(AgentMessage { message: Some(hello) }).await.unwrap();

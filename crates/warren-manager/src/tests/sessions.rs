@@ -171,6 +171,8 @@ async fn a_second_hello_ends_the_session() {
 async fn an_agent_that_does_not_drain_loses_its_session_and_nobody_else_does() {
     let (_home, site, mut good) = with_node("good").await;
     let mut agent = Agent::new("stuck");
+    // Heartbeats are rate-limited, so their acknowledgements would take over 30s to fill the usual window.
+    agent.window_bytes = Some(1024);
     agent.obeys = false;
     let stuck = agent.attach_silently(&site).await.unwrap();
     let id: NodeId = stuck.welcome.node_id.parse().unwrap();
