@@ -1,5 +1,6 @@
 //! A real node: a `warren up` process with its own directory, ports and tasks, all removed when the test ends.
 
+mod command;
 mod copied;
 pub mod dashboard;
 mod data_plane;
@@ -11,21 +12,22 @@ use std::fs::Permissions;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use self::command::Said;
 use self::runtime::path_text;
 use crate::program::Program;
 use crate::testbed::Namespace;
 use crate::testbed::clock::Clock;
-use crate::{binary, http, pool, sweep, wait};
+use crate::{http, pool, sweep, wait};
 
 /// The address pool of a cluster in a testbed. It has a subnet for each of 256 machines.
 pub const WIDE_POOL: &str = "10.210.0.0/16";
@@ -41,8 +43,6 @@ const AHEAD: &str = "-5";
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 /// A node's shutdown timeout. Warren itself stops within 20s or forces an exit.
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
-/// The command timeout. The slowest commands wait for a rollout, which watches the new version for a minute.
-const COMMAND_TIME_MAX: Duration = Duration::from_secs(240);
 
 /// What runs the tasks of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,17 +80,6 @@ pub struct Node {
     publish_address: Ipv4Addr,
     /// The binary to start instead of the one under test.
     program: Option<PathBuf>,
-}
-
-/// The result of a command.
-#[derive(Debug)]
-pub struct Said {
-    /// The exit code, or `None` if a signal killed the command.
-    pub code: Option<i32>,
-    /// Standard output, which contains the data.
-    pub out: String,
-    /// Standard error, which contains the messages.
-    pub talk: String,
 }
 
 impl Node {
@@ -306,88 +295,6 @@ impl Node {
         let run = self.run()?;
         let text = run.get(key).and_then(Value::as_str);
         Ok(text.with_context(|| format!("run.json has no {key}: {run}"))?.parse()?)
-    }
-
-    /// Runs a command against this node. Returns the result, whatever the exit code is.
-    ///
-    /// # Errors
-    /// The command does not end in time.
-    pub async fn command(&self, arguments: &[&str]) -> anyhow::Result<Said> {
-        self.command_with_input(arguments, "").await
-    }
-
-    /// Like [`Self::command`], with `input` as standard input.
-    ///
-    /// # Errors
-    /// The same as for [`Self::command`].
-    pub async fn command_with_input(
-        &self,
-        arguments: &[&str],
-        input: &str,
-    ) -> anyhow::Result<Said> {
-        use tokio::io::AsyncWriteExt as _;
-        let mut child = self.spawn(arguments)?;
-        if let Some(mut stdin) = child.stdin.take() {
-            // A command that doesn't read its input may close it.
-            let _ = stdin.write_all(input.as_bytes()).await;
-        }
-        let output = tokio::time::timeout(COMMAND_TIME_MAX, child.wait_with_output())
-            .await
-            .with_context(|| format!("warren {} did not end", arguments.join(" ")))??;
-        Ok(Said {
-            code: output.status.code(),
-            out: String::from_utf8_lossy(&output.stdout).into_owned(),
-            talk: String::from_utf8_lossy(&output.stderr).into_owned(),
-        })
-    }
-
-    fn spawn(&self, arguments: &[&str]) -> anyhow::Result<tokio::process::Child> {
-        Ok(tokio::process::Command::new(binary::warren()?)
-            .args(arguments)
-            .env("WARREN_DATA_DIR", self.data_dir())
-            // No command may open a browser on the screen of whoever runs the tests.
-            .envs([("NO_COLOR", "1"), ("DISPLAY", ""), ("WAYLAND_DISPLAY", "")])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?)
-    }
-
-    /// Runs a command that doesn't exit by itself, returns its first line, and stops it.
-    ///
-    /// # Errors
-    /// The command prints nothing in time, or ends without output.
-    pub async fn glimpse(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        use tokio::io::{AsyncBufReadExt as _, BufReader};
-        let mut child = self.spawn(arguments)?;
-        let out = child.stdout.take().context("it has an output")?;
-        let mut lines = BufReader::new(out).lines();
-        let line = tokio::time::timeout(COMMAND_TIME_MAX, lines.next_line()).await;
-        let line = line.with_context(|| format!("warren {} is silent", arguments.join(" ")))??;
-        child.kill().await?;
-        line.with_context(|| format!("warren {} said nothing", arguments.join(" ")))
-    }
-
-    /// Runs a command that must succeed. Returns its standard output.
-    ///
-    /// # Errors
-    /// The command fails. The message contains its output.
-    pub async fn ok(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let said = self.command(arguments).await?;
-        if said.code == Some(0) {
-            return Ok(said.out);
-        }
-        bail!("warren {} failed: {said:#?}\n{}", arguments.join(" "), self.log_end())
-    }
-
-    /// Like [`Self::ok`], with `--output json`. Returns the parsed output.
-    ///
-    /// # Errors
-    /// The same as for [`Self::ok`], or the output is not JSON.
-    pub async fn json(&self, arguments: &[&str]) -> anyhow::Result<Value> {
-        let text = self.ok(&[arguments, &["--output", "json"]].concat()).await?;
-        serde_json::from_str(&text).with_context(|| format!("no JSON: {text}"))
     }
 
     /// Kills the node to simulate a crash. Its tasks keep running.
