@@ -6,6 +6,7 @@ mod chaos;
 mod cluster;
 mod compose;
 mod dashboard;
+mod formats;
 mod install;
 mod network;
 mod node;

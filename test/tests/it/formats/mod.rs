@@ -2,10 +2,9 @@
 //!
 //! A failure means that this build can't read what the last one wrote, writes what the last one can't read, or reaches
 //! another state from the same log. `docs/adr/0031-storage-by-name.md` explains how to avoid that. If the change is
-//! intended, run `UPDATE_EXPECT=1 cargo test -p warren-core --test golden` and review the diff of `state.txt`.
+//! intended, run `UPDATE_EXPECT=1 make e2e ONLY=formats::` and review the diff of `state.txt`.
 
 #![cfg(test)]
-#![expect(clippy::disallowed_methods, reason = "core does no I/O, but this test reads files")]
 
 mod script;
 
@@ -23,13 +22,34 @@ fn log_and_snapshot_replay_to_the_golden_state() {
         std::fs::write(path("log.msgpack"), &log).unwrap();
         std::fs::write(path("snapshot.msgpack"), &snapshot).unwrap();
     }
-    let (log, snapshot): (Vec<Entry>, State) = (round_trip(&log), round_trip(&snapshot));
+    expect_test::expect_file![path("state.txt")].assert_eq(&final_state(&log, &snapshot));
+}
+
+/// `released` has a copy of the three files from each release. Nothing ever rewrites those.
+#[test]
+fn released_logs_and_snapshots_replay_as_they_did() {
+    let releases: Vec<_> = std::fs::read_dir(path("released")).unwrap().collect();
+    assert!(!releases.is_empty());
+    for release in releases {
+        let directory = release.unwrap().path();
+        let read = |name| std::fs::read(directory.join(name)).unwrap();
+        let state = final_state(&read("log.msgpack"), &read("snapshot.msgpack"));
+        assert!(
+            state.as_bytes() == read("state.txt"),
+            "{} now yields:\n{state}",
+            directory.display()
+        );
+    }
+}
+
+/// The state after the log, as text. Starting from the snapshot must yield the same one.
+fn final_state(log: &[u8], snapshot: &[u8]) -> String {
+    let (log, snapshot): (Vec<Entry>, State) = (round_trip(log), round_trip(snapshot));
     let state = replay(State::default(), &log);
     assert!(replay(snapshot, &log) == state, "the snapshot and the log yield different states");
-
     let mut text = String::new();
     print(&mut text, 0, &value(&codec::encode(&state).unwrap()));
-    expect_test::expect_file![path("state.txt")].assert_eq(&format!("{}\n", text.trim_start()));
+    format!("{}\n", text.trim_start())
 }
 
 #[test]
@@ -59,7 +79,7 @@ fn is_update() -> bool {
 }
 
 fn path(name: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "tests/golden", name].iter().collect()
+    [env!("CARGO_MANIFEST_DIR"), "tests/it/formats", name].iter().collect()
 }
 
 /// The encoded log and snapshot.
