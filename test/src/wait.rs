@@ -7,7 +7,7 @@ use anyhow::bail;
 /// The pause between two polls grows from the first to the second with the time waited so far. Many polls start a CLI
 /// process, and at the shortest pause a few waiting tests would saturate a core.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Polls `look` until it returns a value. After `deadline`, fails with the condition's name and the last error.
 ///
@@ -24,7 +24,7 @@ where
             Err(why) if start.elapsed() > deadline => {
                 bail!("{what}: not within {deadline:?}; last seen: {why:#}")
             }
-            Err(_) => tokio::time::sleep((start.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX)).await,
+            Err(_) => tokio::time::sleep((start.elapsed() / 4).clamp(PAUSE_MIN, PAUSE_MAX)).await,
         }
     }
 }

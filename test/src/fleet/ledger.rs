@@ -21,7 +21,7 @@ const KEYS: u64 = 16;
 /// The write timeout. After it, the writer doesn't know whether the write was applied.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause between writes.
-const PACE: Duration = Duration::from_millis(20);
+const PACE: Duration = Duration::from_millis(60);
 
 /// One writer per manager, all on one thread. Each writes increasing numbers to its own keys.
 pub struct Ledger {

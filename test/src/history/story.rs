@@ -36,7 +36,7 @@ const ELEMENT: &str = "e";
 /// The number of parallel clients.
 const CLIENTS: usize = 5;
 /// The pause between a client's calls.
-const PACE: Duration = Duration::from_millis(60);
+const PACE: Duration = Duration::from_millis(100);
 /// How many calls a client makes at that pace. Then it slows down, for two reasons: the managers keep only 2,000
 /// events, and the check must finish within a second.
 const BRISK: usize = 250;

@@ -35,10 +35,10 @@ use crate::{http, lock, wait};
 /// The number of clients per name. With this many, some are always using a stale DNS answer.
 const CLIENTS: usize = 3;
 /// The pause between a client's requests.
-const PACE: Duration = Duration::from_millis(25);
+const PACE: Duration = Duration::from_millis(40);
 /// The shortest time between two requests of all clients of a [`Load`] together. Each costs a connection and a thread
 /// of the workload, so a test of many services would otherwise saturate a core.
-const TOTAL_PACE: Duration = Duration::from_millis(5);
+const TOTAL_PACE: Duration = Duration::from_millis(10);
 /// The nice value of the clients' threads, which gives them three times the usual share of the CPU. At -20 they would
 /// get 87 times as much, and stall the nodes under test for seconds on a busy machine.
 const PRIORITY: i32 = -5;

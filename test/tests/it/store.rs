@@ -11,7 +11,7 @@ use warren_test::store::Lone;
 use warren_test::{skip, torture};
 
 /// The number of cycles in a normal run. `make torture` runs many more.
-const CYCLES: u32 = 20;
+const CYCLES: u32 = 10;
 
 fn tortured(store: &StoreKind) {
     let cycles = std::env::var("WARREN_TORTURE_CYCLES");

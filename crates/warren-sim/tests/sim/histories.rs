@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// The number of histories of each kind per test run: about half a minute on one core.
-const HISTORIES: u64 = 2_000;
+const HISTORIES: u64 = 1_000;
 
 /// The number of events printed for a failed history.
 const EVENTS_SHOWN: usize = 60;

@@ -1,7 +1,8 @@
 //! A Django shop behind nginx, with PostgreSQL, Redis and a worker, on three machines that pull from a private
 //! registry.
 //!
-//! The cluster and the updates use Warren's default timings and settings, so this is what a new user gets.
+//! The cluster has Warren's default timings. With the default settings too, the healthy update waits for 600 requests,
+//! which takes three to ten minutes, so only the nightly variant does that.
 
 use std::time::Duration;
 
@@ -35,10 +36,18 @@ struct Shop {
 #[tokio::test]
 async fn shop_survives_an_update_and_a_forgotten_migration() {
     let test = concat!(module_path!(), "::shop_survives_an_update_and_a_forgotten_migration");
-    testbed::or_skip(test, Box::pin(run()).await);
+    testbed::or_skip(test, Box::pin(run(&["--analysis=observe", "--monitor=1s"])).await);
 }
 
-async fn run() -> anyhow::Result<()> {
+mod nightly {
+    #[tokio::test]
+    async fn shop_passes_the_default_analysis() {
+        let test = concat!(module_path!(), "::shop_passes_the_default_analysis");
+        super::testbed::or_skip(test, Box::pin(super::run(&[])).await);
+    }
+}
+
+async fn run(healthy_update: &[&str]) -> anyhow::Result<()> {
     let mut images = Vec::new();
     for name in ["postgres:v1", "redis:v1", "nginx:v1", "musl:v1", "shop:v1", "shop:v2", "shop:v4"]
     {
@@ -65,7 +74,7 @@ async fn run() -> anyhow::Result<()> {
     let customers = PortLoad::browse("web", &shop.sites(), &PAGES, PAUSE)?;
     customers.answered(100).await?;
     let update = tokio::select! {
-        update = shop.update(v2, &[]) => update?,
+        update = shop.update(v2, healthy_update) => update?,
         failed = shop.load_pages() => return failed,
     };
     ensure!(update.code == Some(0), "{}", update.talk);

@@ -6,7 +6,7 @@ use warren_test::tree::{self, File};
 
 use super::on_each_runtime;
 
-on_each_runtime!(every_example_is_applied);
+on_each_runtime!(nightly: every_example_is_applied);
 
 fn examples() -> anyhow::Result<Vec<File>> {
     let found = files_in("docs/examples/");

@@ -41,9 +41,13 @@ use warren_test::{dns, wait};
 /// A generous timeout for anything that a single node does.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 
-/// Generates two tests from each `async fn(Runtime) -> anyhow::Result<()>`.
+/// Generates two tests from each `async fn(Runtime) -> anyhow::Result<()>`. After `nightly:`, only `make nightly` runs
+/// the one with Docker. That's for scenarios that start dozens of containers to test decisions of the leader.
 macro_rules! on_each_runtime {
     ($($name:ident),* $(,)?) => {
+        crate::node::on_each_runtime!(docker: $($name),*);
+    };
+    ($docker:ident: $($name:ident),* $(,)?) => {
         mod process {
             $(#[tokio::test]
             async fn $name() {
@@ -51,7 +55,7 @@ macro_rules! on_each_runtime {
                 super::$name(runtime).await.unwrap();
             })*
         }
-        mod docker {
+        mod $docker {
             $(#[tokio::test]
             async fn $name() {
                 if warren_test::image::docker().await.is_none() {

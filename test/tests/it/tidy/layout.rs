@@ -36,11 +36,11 @@ fn files_fit_the_length_limit() {
 fn lines_fit_the_width_limit() {
     let mut offences = Vec::new();
     for file in tree::rust_files() {
-        let code = tree::code_only(&file.text);
+        let (code, before_tests) = (tree::code_only(&file.text), file.lines_before_tests());
         for (index, (line, code)) in file.text.lines().zip(code.lines()).enumerate() {
             let (columns, code_columns) = (line.chars().count(), code.trim_end().chars().count());
             // rustfmt doesn't format inside the property test macros.
-            let test = file.is_test() || index >= file.lines_before_tests();
+            let test = file.is_test() || index >= before_tests;
             let wide = columns > COMMENT_COLUMNS_MAX || (code_columns > COLUMNS_MAX && !test);
             // Long strings may stay on one line so that they can be grepped.
             if wide && !line.contains('"') {

@@ -27,6 +27,9 @@ use warren_core::units::Weight;
 use warren_manifest::{Shape, document};
 
 proptest! {
+    // Generating a spec is slow.
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
     fn specs_survive_the_api_and_storage(spec in strategies::service_spec()) {
         let bytes = prost::Message::encode_to_vec(&spec::render::<v1::ServiceSpec>(&spec));

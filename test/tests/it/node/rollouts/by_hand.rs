@@ -11,6 +11,7 @@ use super::Stage;
 use crate::node::{SOON, on_each_runtime};
 
 on_each_runtime!(
+    nightly:
     a_rollout_can_be_rolled_back_in_each_phase,
     a_rollout_can_be_rolled_back_while_traffic_moves,
 );

@@ -13,7 +13,7 @@ use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Rollout};
 use super::Stage;
 use crate::node::{SOON, on_each_runtime};
 
-on_each_runtime!(rollout_resumes_after_a_manager_kill_in_any_phase);
+on_each_runtime!(nightly: rollout_resumes_after_a_manager_kill_in_any_phase);
 
 /// The phases in which the manager must be killed. Shifting takes milliseconds on one node and is hit only by chance.
 const PHASES: [&str; 9] = [

@@ -8,7 +8,7 @@ use warren_wire::v1::DeploymentStrategy;
 use super::Stage;
 use crate::node::on_each_runtime;
 
-on_each_runtime!(changes_during_a_rollout_lose_no_request);
+on_each_runtime!(nightly: changes_during_a_rollout_lose_no_request);
 
 // req: A19, B1, B33, E3, E13
 async fn changes_during_a_rollout_lose_no_request(runtime: Runtime) -> anyhow::Result<()> {
