@@ -156,6 +156,14 @@ impl TestCluster {
             first.add_learner(NodeId(id), &format!("n{id}")).await.unwrap();
         }
         first.set_voters(&(1..=count).map(NodeId).collect()).await.unwrap();
+        // That only needed a majority. A manager that was cut off now might still think that it's a learner.
+        let has_joined = |manager: &Manager| {
+            let status = manager.raft.status();
+            status.learners.is_empty()
+                && status.changing.is_none()
+                && status.voters.len() == site.managers.len()
+        };
+        until("all know the voters", || site.managers.values().all(has_joined).then_some(())).await;
         site
     }
 
