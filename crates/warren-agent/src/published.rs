@@ -44,8 +44,8 @@ pub struct Published {
     pub draining: watch::Receiver<bool>,
     /// The managers and the CA, as the leader last sent them.
     pub managers: watch::Receiver<Option<Managers>>,
-    /// The services for which the leader wants request counts. Empty without a session.
-    pub count_requests: watch::Receiver<Vec<ServiceName>>,
+    /// The services for which the leader wants request counts, as in `CountRequests`. Empty without a session.
+    pub count_requests: watch::Receiver<BTreeMap<ServiceName, u64>>,
     /// The certificates and ACME challenges for the node's proxy. Empty if the node is not an entry point.
     pub certificates: watch::Receiver<Arc<Certificates>>,
     /// The channel to the leader, for requests outside of the session. Absent without a session.
@@ -68,7 +68,7 @@ pub(crate) struct Publisher {
     pub(crate) role: watch::Sender<Option<Role>>,
     pub(crate) draining: watch::Sender<bool>,
     pub(crate) managers: watch::Sender<Option<Managers>>,
-    pub(crate) count_requests: watch::Sender<Vec<ServiceName>>,
+    pub(crate) count_requests: watch::Sender<BTreeMap<ServiceName, u64>>,
     pub(crate) certificates: watch::Sender<Arc<Certificates>>,
     pub(crate) leader: watch::Sender<Option<Channel>>,
 }

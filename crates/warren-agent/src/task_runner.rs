@@ -258,7 +258,7 @@ fn progress_text(progress: PullProgress) -> String {
         0 => format!("pulling, {} of {} layers", progress.layers_done, progress.layers),
         all => {
             let percent = progress.bytes_done.saturating_mul(100) / all;
-            format!("pulling {percent} % of {} MiB", mib(all))
+            format!("pulling {percent}% of {} MiB", mib(all))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::history::Histories;
 use crate::threads::{Endpoints, TaskReport, Usage};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use warren_core::analysis::judge::History;
 use warren_core::analysis::request_counts::{Counts, TaskCounts};
 use warren_core::id::{RevisionNumber, TaskId};
@@ -33,7 +33,7 @@ impl Totals {
         counted: Counted,
         mut endpoints: Endpoints,
         view: &TrafficView,
-        wanted: &BTreeSet<ServiceName>,
+        wanted: &BTreeMap<ServiceName, u64>,
     ) -> BTreeMap<ServiceName, Vec<TaskRequests>> {
         let mut news: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let unknown = Usage::default();
@@ -50,7 +50,7 @@ impl Totals {
                 if is_news {
                     self.histories.add(name, task, &counts, stable == Some(revision));
                 }
-                if wanted.contains(name) && (is_news || in_flight > 0) {
+                if wanted.contains_key(name) && (is_news || in_flight > 0) {
                     let endpoints = endpoints.remove(&task).unwrap_or_default();
                     let counts = TaskCounts { task, revision, in_flight, counts, endpoints };
                     news.entry(name.clone()).or_default().push(render(&counts));
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn leader_gets_deltas_and_prometheus_gets_totals() {
         let mut totals = Totals::default();
-        let (view, wanted) = (view(&[1, 2]), [web()].into());
+        let (view, wanted) = (view(&[1, 2]), [(web(), 0)].into());
         let new = |news: &BTreeMap<ServiceName, Vec<TaskRequests>>| -> Vec<(u64, u64, u32)> {
             let tasks = news.values().flatten();
             tasks.map(|one| (one.task, one.outcomes[0], one.counts.iter().sum())).collect()
@@ -140,7 +140,7 @@ mod tests {
             counted(&[(1, 9), (2, 2)]),
             Endpoints::default(),
             &view,
-            &BTreeSet::new(),
+            &BTreeMap::new(),
         );
         assert!(third.is_empty(), "nobody asked");
         let sums = |total: &Usage| (total.outcomes[0], total.counts().latency.total());
@@ -151,7 +151,7 @@ mod tests {
     fn a_revision_is_forgotten_after_its_last_task() {
         let mut totals = Totals::default();
         let mut after = |tasks: &[(u32, u32)], view: TrafficView| -> Vec<(u32, u64)> {
-            totals.update(counted(tasks), Endpoints::default(), &view, &BTreeSet::new());
+            totals.update(counted(tasks), Endpoints::default(), &view, &BTreeMap::new());
             let known = totals.revisions.iter();
             known.map(|((_, revision), usage)| (revision.0, usage.outcomes[0])).collect()
         };
@@ -171,9 +171,9 @@ mod tests {
             view
         };
         let (both, old) = (rollout(&[1, 2]), rollout(&[1]));
-        totals.update(counted(&[(1, 5), (2, 1)]), Endpoints::default(), &both, &BTreeSet::new());
+        totals.update(counted(&[(1, 5), (2, 1)]), Endpoints::default(), &both, &BTreeMap::new());
         assert!(totals.history(&web(), &both).is_none(), "the new version has had a request");
-        totals.update(counted(&[(1, 5), (2, 1)]), Endpoints::default(), &old, &BTreeSet::new());
+        totals.update(counted(&[(1, 5), (2, 1)]), Endpoints::default(), &old, &BTreeMap::new());
         assert!(totals.history(&web(), &old).is_some());
     }
 }

@@ -6,7 +6,7 @@ use crate::drained::Tasks;
 use crate::metrics;
 use crate::problems::Problems;
 use crate::threads::{Endpoints, Mirrored, Refusals, Report, RouteUsage};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 use warren_core::id::TaskId;
@@ -29,7 +29,7 @@ pub(crate) struct Reports {
     routes: RouteUsage,
     refused: Refusals,
     /// The services for which the leader wants request counts.
-    wanted: BTreeSet<ServiceName>,
+    wanted: BTreeMap<ServiceName, u64>,
     counted_at: Instant,
     problems: Problems,
     /// The problems last reported to the node process, or `None` if it hasn't been told yet.
@@ -46,7 +46,7 @@ impl Reports {
             mirrored: BTreeMap::new(),
             routes: RouteUsage::new(),
             refused: Refusals::new(),
-            wanted: BTreeSet::new(),
+            wanted: BTreeMap::new(),
             counted_at: now,
             problems: Problems::default(),
             told: Some(Vec::new()),
@@ -70,7 +70,7 @@ impl Reports {
         self.told = self.told.take().filter(Vec::is_empty);
     }
 
-    /// Sets the services to report on. Returns a history message for each newly added one.
+    /// Sets the services to report on. Returns a history message for each one whose number is new, and not 0.
     ///
     /// # Errors
     /// There are too many services, or a name is invalid.
@@ -82,13 +82,15 @@ impl Reports {
             let problem = format!("more than {SERVICES_MAX} services");
             return Err(FieldError::new("count_requests.services", problem));
         }
-        let names = wanted.services.iter().map(|name| text("count_requests.services", name));
-        let names = names.collect::<Result<BTreeSet<ServiceName>, _>>()?;
-        let histories = names.difference(&self.wanted).map(|service| {
+        let mut names = BTreeMap::new();
+        for (name, number) in &wanted.services {
+            names.insert(text::<ServiceName>("count_requests.services", name)?, *number);
+        }
+        let asked = names.iter().filter(|&(it, new)| *new != 0 && self.wanted.get(it) != Some(new));
+        let histories = asked.map(|(service, _)| {
             let history = self.totals.history(service, &self.view);
             Message::Counts(internal::RequestCounts {
                 service: service.to_string(),
-                // A leader that predates histories reads this as an empty report.
                 span_ms: 1,
                 history: Some(history.map(request_counts::render_history).unwrap_or_default()),
                 ..internal::RequestCounts::default()
@@ -135,7 +137,7 @@ impl Reports {
         (self.connections, self.mirrored) = (report.connections, report.mirrored);
         (self.routes, self.refused) = (report.routes, report.refused);
         let mut news = self.totals.update(report.services, endpoints, &self.view, &self.wanted);
-        if let Some(service) = self.wanted.first().filter(|_| news.is_empty()) {
+        if let Some(service) = self.wanted.keys().next().filter(|_| news.is_empty()) {
             news.insert(service.clone(), Vec::new());
         }
         let messages = news.into_iter().flat_map(|(service, tasks)| {
@@ -192,7 +194,11 @@ mod tests {
 
     /// Requests the history, and returns the request count of each cell.
     fn asked(reports: &mut Reports) -> Vec<u32> {
-        let wanted = internal::CountRequests { services: vec!["web".to_owned()] };
+        asked_with(reports, 1)
+    }
+
+    fn asked_with(reports: &mut Reports, number: u64) -> Vec<u32> {
+        let wanted = internal::CountRequests { services: [("web".to_owned(), number)].into() };
         let messages = reports.count(&wanted).unwrap();
         let cells = messages.into_iter().flat_map(|message| match message {
             Message::Counts(counts) => counts.history.unwrap().cells,
@@ -212,7 +218,9 @@ mod tests {
                 "nobody has asked"
             );
         }
-        assert_eq!(asked(&mut reports), [5, 2, 0]);
+        assert_eq!(asked_with(&mut reports, 0), [0_u32; 0], "only counts are wanted");
+        assert_eq!(asked_with(&mut reports, 9), [5, 2, 0]);
+        assert_eq!(asked(&mut reports), [5, 2, 0], "a rollout starts while somebody watches");
         assert_eq!(asked(&mut reports), [0_u32; 0], "it has been sent");
         let news = reports.counted(report(1, 10), Endpoints::default(), now);
         let [Message::Counts(counts)] = &news[..] else { panic!("{news:?}") };

@@ -274,7 +274,7 @@ impl LeaderSession {
         self.indirect_probe.clear();
         self.task_meter.clear();
         self.partial_view = None;
-        self.count_requests(&[]);
+        self.count_requests(&BTreeMap::new());
         self.publish.connected.send_replace(false);
     }
 
@@ -337,8 +337,9 @@ impl LeaderSession {
     }
 
     /// Publishes the services whose requests the node's proxy has to count.
-    fn count_requests(&self, services: &[String]) {
-        let named = services.iter().take(SERVICES_MAX).filter_map(|name| name.parse().ok());
+    fn count_requests(&self, services: &BTreeMap<String, u64>) {
+        let named = services.iter().take(SERVICES_MAX);
+        let named = named.filter_map(|(name, number)| Some((name.parse().ok()?, *number)));
         publish(&self.publish.count_requests, named.collect());
     }
 

@@ -4,7 +4,7 @@ use super::manager::{Session, told, welcome};
 use super::sim::is_running;
 use super::{Machine, check, options, task, with, within};
 use crate::{Acked, Options, assigned_tasks, remove_tasks};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -41,7 +41,7 @@ async fn tasks_start_stop_and_are_removed() {
     session.until_ready(3).await;
     let stopped = session.until_status(1, "a task stops", |status| status.end.is_some()).await;
     assert_eq!((stopped.phase.as_str(), stopped.ready), ("stopped", false));
-    assert_eq!(stopped.end.unwrap().message, "stopped: ended by signal 15");
+    assert_eq!(stopped.end.unwrap().message, "stopped: killed by signal 15");
     assert_eq!(machine.sim.running(), BTreeSet::from([2, 3]));
 
     session.change(6, &next, &next[1..]).await;
@@ -194,7 +194,7 @@ async fn pull_is_canceled_when_the_task_is_stopped() {
     let (_manager, _agent, mut session) = machine.up().await;
     session.snapshot(1, &[task(1, 5)], None).await;
     let pulling = session
-        .until_status(1, "progress is reported", |status| status.detail.contains("50 %"))
+        .until_status(1, "progress is reported", |status| status.detail.contains("50%"))
         .await;
     assert_eq!(pulling.phase, "preparing");
     session.change(1, &[task(1, 5)], &[with(task(1, 5), Want::Stop)]).await;
@@ -213,7 +213,7 @@ async fn a_task_restarts_while_the_images_of_others_are_pulled() {
     machine.sim.change(|world| world.pull_hangs = true);
     session.change(1, &tasks[..1], &tasks).await;
     // This is the last task that fits within the start limit.
-    session.until_status(9, "its image is pulled", |task| task.detail.contains("50 %")).await;
+    session.until_status(9, "its image is pulled", |task| task.detail.contains("50%")).await;
     machine.sim.crash(1, 1, true);
     machine.sim.until("it runs again", |world| world.starts[&TaskId(1)] == 2).await;
 }
@@ -384,11 +384,11 @@ async fn request_counts_only_go_to_the_leader_that_asked() {
     let (proxy, counts) = mpsc::channel(1);
     let mut agent = machine.agent_with(|agent| agent.with_counts(counts));
     let mut session = manager.welcome().await;
-    let services = vec!["web".to_owned(), "No name".to_owned()];
+    let services = [("web".to_owned(), 7), ("No name".to_owned(), 7)].into();
     session.send(ToAgent::CountRequests(internal::CountRequests { services })).await;
     let asked = agent.published.count_requests.wait_for(|services| !services.is_empty());
     let asked = within("the leader asks", asked).await.unwrap().clone();
-    assert_eq!(asked, [ServiceName::parse("web").unwrap()]);
+    assert_eq!(asked, [(ServiceName::parse("web").unwrap(), 7)].into());
     let counted = |task| {
         let tasks = vec![internal::TaskRequests { task, ..Default::default() }];
         internal::RequestCounts { service: "web".to_owned(), tasks, ..Default::default() }
@@ -398,7 +398,7 @@ async fn request_counts_only_go_to_the_leader_that_asked() {
     assert_eq!(session.counts, [counted(1)]);
 
     drop(session);
-    let none = agent.published.count_requests.wait_for(Vec::is_empty);
+    let none = agent.published.count_requests.wait_for(BTreeMap::is_empty);
     within("nobody asks", none).await.unwrap();
     // There is room for the third one as soon as the agent has taken the second one.
     proxy.send(counted(2)).await.unwrap();

@@ -19,7 +19,7 @@ pub(super) fn removed_cause() -> Cause {
 
 pub(super) fn code_message(code: i32) -> String {
     match code {
-        129..=192 => format!("ended by signal {}", code - 128),
+        129..=192 => format!("killed by signal {}", code - 128),
         126 => "exit code 126: the command cannot be run".to_owned(),
         127 => "exit code 127: the command was not found".to_owned(),
         _ => format!("exit code {code}"),

@@ -60,6 +60,7 @@ pub(crate) use read::OR_OLDER;
 pub use router::{REQUESTS_PER_CONNECTION_MAX, Served, router, server};
 
 use crate::access::scope;
+use crate::dispatcher::watched::Watched;
 use crate::leader::ManagerHandle;
 use crate::leader::term::Published;
 use crate::managers;
@@ -129,6 +130,7 @@ struct Look {
     state: Arc<State>,
     raft: warren_raft::Status,
     published: Option<Arc<Published>>,
+    watched: Watched,
     nothing: (Observed, Report),
     now: ClusterTime,
     /// Whether the caller has permission to deploy.
@@ -225,9 +227,15 @@ impl Look {
         suspect.or_else(|| managers::silence(&self.raft, node.id)).filter(|_| node.up)
     }
 
+    /// Adds its traffic to a rendered service.
+    fn with_traffic(&self, id: ServiceId, service: v1::Service) -> v1::Service {
+        v1::Service { traffic: self.watched.recent().services.get(&id, self.now), ..service }
+    }
+
     /// Renders one node.
     fn node(&self, node: &Node) -> v1::Node {
         let mut shown = self.sources().node(node, managers::leader(&self.raft));
+        shown.traffic = self.watched.recent().nodes.get(&node.id, self.now);
         if let Some(silence) = self.silence(node) {
             "suspect".clone_into(&mut shown.status);
             shown.problems.insert(0, silence);
@@ -323,6 +331,7 @@ impl Api {
             state: scope::restrict(scope::current().as_deref(), self.state()),
             raft: self.manager.raft.status(),
             published: self.manager.published.borrow().clone(),
+            watched: self.manager.watched.clone(),
             nothing: (Observed::default(), Report::default()),
             now: self.manager.raft.now(),
             deploys: false,

@@ -102,7 +102,7 @@ impl Services for Api {
             let service = lookup::service(&look.state, &asked.service_id)?;
             let sources = look.sources();
             Ok(v1::GetServiceResponse {
-                service: Some(sources.service(&service)),
+                service: Some(look.with_traffic(service.id, sources.service(&service))),
                 tasks: sources.tasks_of(&service),
                 waits: sources.waits(&service),
             })
@@ -118,8 +118,9 @@ impl Services for Api {
             let sources = look.sources();
             let mut services: Vec<_> = look.state.services().collect();
             services.sort_by_key(|service| &service.spec.name);
-            let services = services.into_iter().map(|service| sources.service(service)).collect();
-            Ok(v1::ListServicesResponse { services })
+            let services =
+                services.into_iter().map(|it| look.with_traffic(it.id, sources.service(it)));
+            Ok(v1::ListServicesResponse { services: services.collect() })
         })
         .await
     }

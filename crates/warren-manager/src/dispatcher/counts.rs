@@ -17,6 +17,10 @@ use warren_wire::internal::manager_message::Message as ToAgent;
 
 /// Maximum rollouts analyzed at once. Nodes count a few more services than this, for live traffic watchers.
 const ANALYSED_MAX: usize = SERVICES_MAX - WATCHED_MAX;
+/// How many services are counted at all times, for the dashboard, and in clusters of up to how many nodes. Each costs
+/// the leader a message per node every two seconds. The others are counted while someone watches them.
+const CHARTED_MAX: usize = 50;
+const CHARTED_NODES_MAX: usize = 100;
 
 impl Dispatcher {
     /// Chooses the services whose requests nodes count, and broadcasts the list if it changed.
@@ -27,30 +31,38 @@ impl Dispatcher {
             |service: &&Arc<Service>| service.spec.is_proxied() && service.released(now).is_some();
         let counted = analysed.chain(state.services().filter(is_released)).take(ANALYSED_MAX);
         let counted = counted.map(|service| service.spec.name.to_string());
-        let names: BTreeSet<String> =
-            self.outputs.watched.names().into_iter().chain(counted).collect();
-        // Nodes send a service's history when it's added to their list, and each rollout needs that.
+        let mut asked = BTreeMap::new();
+        // The time makes a number that no earlier leader has used.
+        let fresh = self.asked.values().fold(now.as_ms(), |fresh, old| fresh.max(*old)) + 1;
+        for name in self.outputs.watched.names().into_iter().chain(counted) {
+            let number = self.asked.get(&name).copied().filter(|number| *number != 0);
+            asked.insert(name, number.unwrap_or(fresh));
+        }
+        // Each rollout needs the history as of its start.
         let before = std::mem::take(&mut self.analysed);
-        let mut kept = self.asked.clone();
         for service in state.services() {
             let Some(live) = service.analysed() else { continue };
             self.analysed.insert(live.id);
             if !before.contains(&live.id) {
-                kept.remove(service.spec.name.as_str());
+                asked.entry(service.spec.name.to_string()).and_modify(|number| *number = fresh);
             }
         }
-        for names in [kept, names] {
-            if names != self.asked {
-                self.asked = names;
-                let nodes: Vec<NodeId> = self.sessions.keys().copied().collect();
-                nodes.into_iter().for_each(|node| self.ask_for_counts(node));
+        if state.nodes().nth(CHARTED_NODES_MAX).is_none() {
+            let charted = state.services().filter(|service| service.spec.is_proxied());
+            for service in charted.take(CHARTED_MAX.min(SERVICES_MAX - asked.len())) {
+                asked.entry(service.spec.name.to_string()).or_insert(0);
             }
+        }
+        if asked != self.asked {
+            self.asked = asked;
+            let nodes: Vec<NodeId> = self.sessions.keys().copied().collect();
+            nodes.into_iter().for_each(|node| self.ask_for_counts(node));
         }
     }
 
     /// Tells a node which services' requests to report.
     pub(super) fn ask_for_counts(&mut self, node: NodeId) {
-        let services = self.asked.iter().cloned().collect();
+        let services = self.asked.clone();
         self.send(node, ToAgent::CountRequests(internal::CountRequests { services }));
     }
 
@@ -92,6 +104,7 @@ impl Dispatcher {
             })
         });
         self.outputs.watched.add(node, &counts, self.raft.now());
+        self.outputs.watched.recent().add(&self.state, &counts, self.raft.now());
         self.observer.counted(&self.state, node, counts, self.raft.now());
     }
 

@@ -1,5 +1,4 @@
-//! The dispatcher: the leader's loop that owns the sessions with agents. It knows what agents reported and what they
-//! were sent. It lives for one term of leadership.
+//! The dispatcher: the leader's loop that owns the sessions with agents. It lives for one term of leadership.
 //!
 //! [`Dispatcher::next`] only waits; [`Dispatcher::handle`] and [`Dispatcher::perform`] are synchronous. Proposals run
 //! as child tasks and return as events, so a slow disk does not stop the dispatcher from receiving messages.
@@ -10,6 +9,7 @@ pub(crate) mod metric_client;
 mod probes;
 mod questions;
 mod reader;
+mod recent_traffic;
 mod reports;
 mod session;
 pub(crate) mod status_batcher;
@@ -160,8 +160,8 @@ pub(crate) struct Dispatcher {
     work: JoinSet<Done>,
     /// Fires when someone starts or stops watching a service.
     watchers: watch::Receiver<Services>,
-    /// The services whose requests all nodes count.
-    asked: BTreeSet<String>,
+    /// The services whose requests all nodes count, as in `CountRequests`.
+    asked: BTreeMap<String, u64>,
     /// The rollouts that the counts were requested for.
     analysed: BTreeSet<RolloutId>,
     /// When these counts were last judged.
@@ -230,7 +230,7 @@ impl Dispatcher {
             readers: JoinSet::new(),
             work: JoinSet::new(),
             watchers: outputs.watched.subscribe(),
-            asked: BTreeSet::new(),
+            asked: BTreeMap::new(),
             analysed: BTreeSet::new(),
             judged: Instant::now(),
             questions,

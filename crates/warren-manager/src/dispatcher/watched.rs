@@ -1,9 +1,9 @@
-//! The services whose live traffic is being watched. The leader asks all nodes to count requests for these services,
-//! and for no others.
+//! The services whose live traffic is being watched. The leader asks all nodes to count requests for these services.
 
+use crate::dispatcher::recent_traffic::RecentTraffic;
 use crate::dispatcher::traffic_history::TrafficHistory;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -25,6 +25,7 @@ const PAST_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Watched {
     services: watch::Sender<Services>,
     history: Arc<Mutex<TrafficHistory>>,
+    recent: Arc<Mutex<RecentTraffic>>,
 }
 
 /// The watched services, by name.
@@ -84,6 +85,11 @@ impl Watched {
             }
             false
         });
+    }
+
+    /// The last minute's traffic of all services and nodes.
+    pub(crate) fn recent(&self) -> MutexGuard<'_, RecentTraffic> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The traffic of a service in the last half hour, oldest first.

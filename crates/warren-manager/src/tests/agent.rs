@@ -190,7 +190,7 @@ impl Agent {
                 Vec::new()
             }
             ToAgent::CountRequests(asked) => {
-                self.counted = asked.services;
+                self.counted = asked.services.into_keys().collect();
                 Vec::new()
             }
             ToAgent::Certificates(certificates) => {

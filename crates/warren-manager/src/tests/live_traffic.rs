@@ -1,10 +1,12 @@
 //! Live traffic, from the nodes' proxies to a watcher.
 
 use super::agent::Agent;
-use super::site::with_node;
+use super::site::{service, with_node};
 use tokio::task::yield_now;
+use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
-use warren_core::spec::ServiceName;
+use warren_core::objects::service::Actor;
+use warren_core::spec::{ServiceName, ServiceSpec};
 use warren_wire::internal;
 use warren_wire::internal::agent_message::Message as FromAgent;
 
@@ -55,5 +57,16 @@ async fn nodes_count_watched_services_and_unknown_tasks_are_dropped() {
     other.until("a new session is asked as well", |agent| agent.counted == ["web"]).await;
     drop(watcher);
     node.until("nobody watches", |agent| agent.counted.is_empty()).await;
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn published_services_are_counted_without_a_watcher() {
+    let (_home, site, mut node) = with_node("a").await;
+    site.create("inside", 0).await;
+    let spec = ServiceSpec { publish: vec!["8080:80".parse().unwrap()], ..service("web", 0) };
+    let create = Command::CreateService { spec: Box::new(spec), by: Actor::named("test") };
+    site.apply(create).await.unwrap();
+    node.until("the leader asks", |agent| agent.counted == ["web"]).await;
     site.stop().await;
 }

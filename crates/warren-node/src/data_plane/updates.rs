@@ -30,7 +30,7 @@ pub(super) struct Updates {
     /// Until when the traffic view is valid without news from the leader.
     pub(super) lease: watch::Receiver<Option<Instant>>,
     /// The services whose requests the leader wants counted.
-    pub(super) counted_services: watch::Receiver<Vec<ServiceName>>,
+    pub(super) counted_services: watch::Receiver<BTreeMap<ServiceName, u64>>,
     /// Changes whenever the metrics are requested.
     pub(super) metrics_requests: watch::Receiver<u64>,
     /// The certificates and ACME challenges of routes.
@@ -112,7 +112,7 @@ impl PendingUpdates {
             return Some(Message::Lease(internal::TrafficLease { until_ns: monotonic(until) }));
         }
         if let Some(services) = unread(&mut self.updates.counted_services) {
-            let services = services.iter().map(ToString::to_string).collect();
+            let services = services.iter().map(|(name, it)| (name.to_string(), *it)).collect();
             return Some(Message::CountRequests(internal::CountRequests { services }));
         }
         let is_asked = unread(&mut self.updates.metrics_requests).is_some();
@@ -218,7 +218,7 @@ mod tests {
     struct Senders {
         readiness: watch::Sender<Arc<BTreeMap<TaskId, bool>>>,
         lease: watch::Sender<Option<Instant>>,
-        counted_services: watch::Sender<Vec<ServiceName>>,
+        counted_services: watch::Sender<BTreeMap<ServiceName, u64>>,
         metrics_requests: watch::Sender<u64>,
         certificates: watch::Sender<Arc<internal::Certificates>>,
         traffic: watch::Sender<Arc<TrafficView>>,

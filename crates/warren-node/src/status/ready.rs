@@ -147,7 +147,7 @@ mod tests {
             role: last(None),
             draining: last(draining),
             managers: last(None),
-            count_requests: last(Vec::new()),
+            count_requests: last([].into()),
             certificates: last(Arc::default()),
             leader: last(None),
         };

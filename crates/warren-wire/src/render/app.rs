@@ -1,6 +1,6 @@
 //! Apps and their releases.
 
-use super::Sources;
+use super::{Sources, image_name};
 use crate::v1;
 use warren_core::objects::app::{App, Progress, Release, Step};
 use warren_core::spec::{IngressRoute, RouteTls};
@@ -76,9 +76,9 @@ impl Sources<'_> {
                 old_image: step
                     .before
                     .as_ref()
-                    .map(|old| old.template.image.to_string())
+                    .map(|old| image_name(&old.template.image, old.template.pinned.as_ref()))
                     .unwrap_or_default(),
-                image: spec.template.image.to_string(),
+                image: image_name(&spec.template.image, spec.template.pinned.as_ref()),
                 revision: step.revision.map_or(0, |number| number.0),
                 rollout_id: step.rollout.map(|id| id.to_string()).unwrap_or_default(),
                 run: step.run.unwrap_or_default(),

@@ -17,7 +17,7 @@ use warren_core::objects::task::{Desired, Task, TaskPhase};
 use warren_core::objects::volume::{self, Volume};
 use warren_core::observed::Observed;
 use warren_core::report::{Report, ServiceReport, ServiceStatus, Wait, WaitReason};
-use warren_core::spec::{AddressMode, Mode, Signal, Template};
+use warren_core::spec::{AddressMode, Image, Mode, PinnedImage, Signal, Template};
 use warren_core::time::{ClusterTime, millis};
 
 /// The data that the API's messages are built from.
@@ -77,6 +77,7 @@ impl Sources<'_> {
                 .and_then(|latest| latest.alert.clone())
                 .unwrap_or_default(),
             deployment_labels: service.deployment_labels(service.current).into_iter().collect(),
+            traffic: None,
             usage: Some(self.observed.total_usage(self.state.all_tasks_of(service.id)).into()),
             autoscaling: self
                 .observed
@@ -255,6 +256,7 @@ impl Sources<'_> {
             tasks: u32::try_from(live.len()).unwrap_or(u32::MAX),
             leader: leader == Some(node.id),
             drain_left_ms: node.drain_until.map(|until| millis(until.since(self.now))),
+            traffic: None,
             usage: Some(heard.map(|heard| heard.usage).unwrap_or_default().into()),
             problems: heard.map(|heard| heard.problems.clone()).unwrap_or_default(),
         }
@@ -360,6 +362,13 @@ const fn desired_word(task: &Task) -> &'static str {
         Desired::Drain { .. } => "drain",
         Desired::Stop { .. } => "stop",
     }
+}
+
+/// An image's name. Each build of a project is pushed under the same one, so those include their digest.
+fn image_name(image: &Image, pinned: Option<&PinnedImage>) -> String {
+    pinned
+        .filter(|_| image.is_pushed())
+        .map_or_else(|| image.to_string(), |it| format!("{image}@{it}"))
 }
 
 #[cfg(test)]

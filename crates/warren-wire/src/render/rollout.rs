@@ -21,6 +21,10 @@ use warren_core::time::millis;
 use warren_core::traffic::unacked;
 use warren_core::units::Weight;
 
+/// The commands that a wait may suggest.
+const COMMANDS: [&str; 5] =
+    ["rollout approve", "rollout promote", "rollout resume", "rollout retry", "service rollback"];
+
 impl Sources<'_> {
     fn step(&self, step: &Step) -> v1::RolloutStep {
         let mut run = step.run.clone();
@@ -218,7 +222,10 @@ impl Sources<'_> {
                 let left = hold_of(live).saturating_sub(held);
                 RolloutWait::Hold { phase: *phase, left }.to_string()
             }
-            _ => wait.to_string(),
+            // The commands that it suggests should work as they're printed.
+            _ => COMMANDS.iter().fold(wait.to_string(), |text, command| {
+                text.replace(&format!("{command}`"), &format!("{command} {}`", service.spec.name))
+            }),
         }
     }
 
@@ -327,7 +334,7 @@ fn images(resolved: Option<&ResolvedImage>) -> (String, String) {
         return (String::new(), String::new());
     };
     let digest = pinned.as_ref().map(ToString::to_string).unwrap_or_default();
-    (image.to_string(), digest)
+    (super::image_name(image, pinned.as_ref()), digest)
 }
 
 fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::RequestAnalysis {

@@ -73,7 +73,7 @@ fn agent() -> (watch::Sender<bool>, Published) {
         role: fixed(None),
         draining: fixed(false),
         managers: fixed(None),
-        count_requests: fixed(Vec::new()),
+        count_requests: fixed([].into()),
         certificates: fixed(Arc::default()),
         leader: fixed(None),
     };

@@ -126,8 +126,8 @@ impl Agent {
         shared: Arc<Shared>,
         number: usize,
         attempt: usize,
+        key: &NodeKey,
     ) -> anyhow::Result<Self> {
-        let key = NodeKey::generate()?;
         let mut hello = internal::Hello {
             key: key.fingerprint().to_string(),
             boot: u64::from_le_bytes(random()?),
@@ -335,7 +335,7 @@ impl Agent {
                 None
             }
             Some(What::CountRequests(wanted)) => {
-                self.counted = wanted.services;
+                self.counted = wanted.services.into_keys().collect();
                 None
             }
             Some(What::MeasureTasks(wanted)) => {

@@ -158,10 +158,11 @@ async fn next(queue: &tokio::sync::Mutex<mpsc::Receiver<usize>>) -> Option<usize
 }
 
 async fn join_one(shared: &Arc<Shared>, number: usize) -> anyhow::Result<Agent> {
-    let mut tried = 0;
+    // Like a real node, it keeps its key. A join that timed out may still have been committed.
+    let (key, mut tried) = (warren_wire::pki::NodeKey::generate()?, 0);
     loop {
         tried += 1;
-        match Agent::join(Arc::clone(shared), number, tried).await {
+        match Agent::join(Arc::clone(shared), number, tried, &key).await {
             Ok(agent) => return Ok(agent),
             Err(error) if tried == JOIN_TRIES => return Err(error.context("a join failed")),
             Err(error) => {
