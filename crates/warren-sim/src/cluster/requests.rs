@@ -61,7 +61,8 @@ impl Cluster {
         self.counts = false;
         (0..self.managers.len()).for_each(|manager| self.judge(manager));
         let analysed = self.analysed();
-        let new: Vec<ServiceName> = analysed.difference(&self.asked).cloned().collect();
+        let new = analysed.difference(&self.asked).filter(|_| self.world.requests.are_remembered);
+        let new: Vec<ServiceName> = new.cloned().collect();
         if self.world.now % millis(READ_EVERY) < millis(CELL) {
             for (node, read) in self.world.read_metrics() {
                 self.send_up(node, ToLeader::Metrics(read));
@@ -70,9 +71,8 @@ impl Cluster {
         let nodes: Vec<NodeId> = self.world.nodes.keys().copied().collect();
         for node in nodes {
             for service in &new {
-                if let Some(history) = self.world.history(node, service).cloned() {
-                    self.send_up(node, ToLeader::History(service.clone(), Box::new(history)));
-                }
+                let history = self.world.history(node, service).cloned().unwrap_or_default();
+                self.send_up(node, ToLeader::History(service.clone(), Box::new(history)));
             }
             for counts in self.world.count_requests(node) {
                 if !self.world.requests.are_lost {

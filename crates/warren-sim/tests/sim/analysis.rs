@@ -130,6 +130,20 @@ fn threshold_that_needs_no_requests_does_not_wait_for_them() {
 }
 
 #[test]
+fn only_a_service_with_recent_requests_waits_for_more() {
+    let update = |before: u32| {
+        play(&format!(
+            "> cluster 3\n> remember\n> requests {before}\n> create web --replicas 3 --image web:1 --publish 8080:80\n\
+             > wait web completed\n> advance 1m\n> requests 0\n> advance 1m\n> update web --image web:2\n\
+             > wait web holding\n> advance 3s\n"
+        ))
+    };
+    let (idle, used) = (update(0), update(5));
+    assert!(idle.contains("step 3: updating"), "{idle}");
+    assert!(!used.contains("step 3"), "{used}");
+}
+
+#[test]
 fn gate_without_requests_pauses_the_rollout() {
     let canary = "--strategy canary --canary-steps 25:1m,100:1m --analyze";
     let seen = roll_out(

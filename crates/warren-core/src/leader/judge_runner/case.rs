@@ -66,6 +66,8 @@ pub(super) struct Case {
     began: Option<ClusterTime>,
     /// How long all nodes have reported since then.
     watched: Duration,
+    /// Whether no node remembers a request from before the rollout.
+    pub(super) was_idle: bool,
     /// The requests since then, including those that earlier leaders saw.
     requests: Sides,
     /// All requests that this leader has seen, including those to the stable version before then.
@@ -360,14 +362,17 @@ impl Case {
             evidence,
             finding: self.finding.clone(),
             warning: self.warning.clone(),
-            is_quiet: self.is_quiet(),
+            is_quiet: self.is_quiet(scene),
         }
     }
 
-    /// Whether all nodes have reported for a while, and none has seen a request.
-    fn is_quiet(&self) -> bool {
+    /// Whether all nodes have reported for a while, and none has seen a request. For an idle service, it's enough to
+    /// wait for the report with the last requests before the rollout, which the history lacks.
+    fn is_quiet(&self, scene: &Scene<'_>) -> bool {
         let Sides { new, stable } = self.requests;
-        self.watched >= QUIET_AFTER && new.all + stable.all + self.all.stable.total() == 0
+        let is_idle = self.was_idle && scene.now > scene.live.started.after(CELL);
+        let enough = if is_idle { CELL } else { QUIET_AFTER };
+        self.watched >= enough && new.all + stable.all + self.all.stable.total() == 0
     }
 
     /// Whether the new version has clearly more bad requests than the stable one, which may still be chance.
@@ -410,8 +415,8 @@ impl Case {
         }
         // Don't keep users waiting for the fix of an outage.
         let is_fix = have >= REQUESTS_MIN && self.repaired() >= FIX;
-        let needs_more = have < ENOUGH && self.watched < limit && !is_fix && !self.is_quiet();
-        needs_more.then_some(Pending::Requests { need: ENOUGH })
+        let needs_more = have < ENOUGH && self.watched < limit && !is_fix;
+        (needs_more && !self.is_quiet(scene)).then_some(Pending::Requests { need: ENOUGH })
     }
 
     /// What got worse or wasn't checked, without being a reason to roll back.

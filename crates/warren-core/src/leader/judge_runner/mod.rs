@@ -157,6 +157,10 @@ impl Judges {
                 let sample = stable_tasks(view, service, live).into_iter();
                 let is_warm = sample.filter_map(|task| view.state.task(task)).all(is_old);
                 case.remember(&collected.history, is_warm);
+                // Without a ready task, requests are rejected rather than counted.
+                case.was_idle = tasks.values().any(|judged| !judged.is_new)
+                    && collected.history.cells().all(|cell| cell.requests == 0)
+                    && view.state.nodes().all(|it| !it.up || collected.nodes.contains(&it.id));
             }
             let reports = reports.remove(&service.spec.name).unwrap_or_default();
             case.end_cell(&scene, &reports);
