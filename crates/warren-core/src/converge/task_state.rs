@@ -285,6 +285,8 @@ impl TaskState {
                 return;
             }
             Some(ContainerState::Exited(exit)) => {
+                // It has run and has logs, even if it was too quick to be seen running.
+                self.advance(TaskPhase::Running);
                 self.open = false;
                 let new = self.counted.replace(exit.at) != Some(exit.at);
                 self.oom_kills += u32::from(new && exit.out_of_memory);
@@ -363,7 +365,7 @@ impl TaskState {
             (true, _, _) => format!("unhealthy: {}", self.detail),
             (_, true, _) => "killed for using more memory than its limit".to_owned(),
             (_, _, Some(code)) => code_message(code),
-            (_, _, None) => "ended with an unknown exit code".to_owned(),
+            (_, _, None) => "exited with an unknown code".to_owned(),
         };
         Cause {
             code: exit.code,
