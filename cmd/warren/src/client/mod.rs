@@ -10,6 +10,7 @@ mod watch;
 pub use stale::StaleArgs;
 pub use watch::Update;
 
+use crate::config::file::{CONFIG_FILE, data_dir_in};
 use crate::error::{Error, Exit, Result};
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -91,9 +92,10 @@ fn directory_parser() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 impl ClientArgs {
-    /// The data directory.
+    /// The data directory, from the same sources as for `warren up`.
     pub fn data_dir(&self) -> PathBuf {
-        self.data_dir.clone().unwrap_or_else(|| DATA_DIR.into())
+        let configured = || data_dir_in(Path::new(CONFIG_FILE));
+        self.data_dir.clone().or_else(configured).unwrap_or_else(|| DATA_DIR.into())
     }
 
     /// The socket.

@@ -1,6 +1,7 @@
 //! The settings of a node, from defaults, its last start, a file, the environment and flags. Later sources take
 //! precedence. Warren reads all of them once, before it opens any port.
 
+pub mod file;
 mod keys;
 mod node;
 mod saved;
@@ -10,20 +11,15 @@ pub use node::node_config;
 pub use saved::setting_changes;
 
 use crate::client::{ClientArgs, suggest};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::output;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use file::{CONFIG_FILE, read_table, refused};
 use keys::Key;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
-
-/// The default configuration file. It is read if it exists and no other file is given.
-pub const CONFIG_FILE: &str = "/etc/warren/warren.toml";
-
-/// The maximum size of the configuration file. It has room for every key a thousand times.
-const CONFIG_BYTES_MAX: u64 = 256 * 1024;
 
 /// The source of a value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -177,20 +173,6 @@ fn read_token() -> Result<String> {
 
 fn read_file(path: &Path) -> Result<Vec<(&'static str, Setting)>> {
     settings_of(path, read_table(path)?)
-}
-
-fn refused(path: &Path, why: impl std::fmt::Display) -> Error {
-    Error::usage(format!("{}: {why}", path.display()))
-}
-
-fn read_table(path: &Path) -> Result<toml::Table> {
-    let refuse = |why: String| refused(path, why);
-    let size = std::fs::metadata(path).map_err(|e| refuse(e.to_string()))?.len();
-    if size > CONFIG_BYTES_MAX {
-        return Err(refuse(format!("it has {size} bytes, and the limit is {CONFIG_BYTES_MAX}")));
-    }
-    let text = std::fs::read_to_string(path).map_err(|e| refuse(e.to_string()))?;
-    text.parse().map_err(|e: toml::de::Error| refuse(e.to_string()))
 }
 
 fn settings_of(path: &Path, table: toml::Table) -> Result<Vec<(&'static str, Setting)>> {
