@@ -24,7 +24,10 @@ main() {
     "Linux x86_64" | "Linux aarch64") archive=warren-@VERSION@-linux-$(uname -m).tar.gz ;;
     *) fail "Warren runs on Linux with x86_64 or arm64, but this is $(uname -s) $(uname -m)" ;;
     esac
-    [ -d "$directory" ] && [ -w "$directory" ] ||
+    for tool in awk curl gzip sha256sum tar; do
+        command -v "$tool" >/dev/null || fail "$tool is not installed"
+    done
+    mkdir -p "$directory" && [ -w "$directory" ] ||
         fail "cannot write to $directory; run this as root, or set WARREN_INSTALL_DIR"
     # On the same file system, so that the last step is an atomic rename, even over a running binary.
     work=$(mktemp -d "$directory/.warren.XXXXXX")
@@ -34,7 +37,8 @@ main() {
     download "$archive"
     expected=$(awk -v name="$archive" '$2 == name { print $1 }' "$work/SHA256SUMS")
     actual=$(sha256sum <"$work/$archive" | cut -d' ' -f1)
-    [ "$actual" = "$expected" ] || fail "$archive doesn't match its checksum in SHA256SUMS; nothing was installed"
+    [ -n "$actual" ] && [ "$actual" = "$expected" ] ||
+        fail "$archive doesn't match its checksum in SHA256SUMS; nothing was installed"
     tar --extract --gzip --no-same-owner --file "$work/$archive" --directory "$work" warren
     version=$("$work/warren" --version) || fail "the binary doesn't run on this machine; nothing was installed"
     mv -f "$work/warren" "$directory/warren"

@@ -57,6 +57,8 @@ impl Machine {
             "--env",
             "container=docker",
             "--cap-add",
+            "SYS_PTRACE",
+            "--cap-add",
             "SYS_ADMIN",
             "--cap-add",
             "NET_ADMIN",

@@ -79,6 +79,15 @@ async fn upgraded(machine: &Machine, tasks: &[String]) -> anyhow::Result<()> {
     machine.ok(&["/tmp/newer", "install"]).await?;
     ensure!(main_pid(machine).await? != before, "it was not restarted");
     machine.ok(&["cmp", "/tmp/newer", WARREN]).await?;
+    let before = main_pid(machine).await?;
+    machine.ok(&[WARREN, "install"]).await?;
+    ensure!(main_pid(machine).await? == before, "it was restarted without a change");
+    // The install script replaces the binary itself.
+    machine
+        .ok(&["sh", "-c", &format!("cp /opt/warren {WARREN}.new; mv {WARREN}.new {WARREN}")])
+        .await?;
+    machine.ok(&[WARREN, "install"]).await?;
+    ensure!(main_pid(machine).await? != before, "it still runs the replaced binary");
     goes_on(machine, tasks).await
 }
 
@@ -186,6 +195,10 @@ fn debian_package_is_complete_and_installs() -> anyhow::Result<()> {
     }
     let unit = std::fs::read_to_string(root.join("lib/systemd/system/warren.service"))?;
     ensure!(unit.contains("ExecStart=/usr/bin/warren up\n"), "{unit}");
+    std::fs::create_dir_all(root.join("usr/local/bin"))?;
+    std::fs::write(root.join("usr/local/bin/warren"), "an earlier installation")?;
+    let said = Command::new(&program).args(["install", "--root"]).arg(&root).output()?;
+    ensure!(String::from_utf8_lossy(&said.stderr).contains("installed twice"), "{said:?}");
     std::fs::create_dir_all(root.join("var/lib/warren"))?;
     dpkg(&root, &["--purge", "warren"])?;
     ensure!(!root.join("usr/bin/warren").exists() && !root.join("var/lib/warren").exists());

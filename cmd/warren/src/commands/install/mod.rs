@@ -69,6 +69,16 @@ impl Install {
         let places = Places::below(&self.root);
         let start = places.live() && !self.no_start;
         check_prerequisites(&places, start)?;
+        if places.packaged() && places.binary().exists() {
+            let (binary, unit) = (places.binary(), places.unit());
+            let why =
+                format!("Warren is installed twice: by a package, and as {}", binary.display());
+            let hint = format!(
+                "remove the package, or delete that file and {}; then try again",
+                unit.display()
+            );
+            return Err(Error::new(Exit::Failed, why).hint(hint));
+        }
         // Do not install settings that the node would refuse.
         let given = settings(&self.node, client, |name| std::env::var(name).ok())?;
         node_config(&given)?;
@@ -128,7 +138,7 @@ fn start_node(changed: bool) -> Result {
     systemd::ask(&["daemon-reload"])?;
     let was_active = systemd::is_active()?;
     systemd::ask(&["enable", "--now", "warren"])?;
-    if was_active && changed {
+    if was_active && (changed || systemd::runs_replaced_binary()?) {
         output::say("restarting the node; its tasks keep running");
         systemd::ask(&["restart", "warren"])?;
     }

@@ -31,6 +31,17 @@ pub fn is_active() -> Result<bool> {
     Ok(run(&["is-active", "--quiet", "warren"])?.status.success())
 }
 
+/// Whether the node's binary has been replaced since it started, as the install script does. If that
+/// can't be checked, it may have been.
+///
+/// # Errors
+/// `systemctl` is not installed.
+pub fn runs_replaced_binary() -> Result<bool> {
+    let pid = run(&["show", "--property=MainPID", "--value", "warren"])?.stdout;
+    let binary = std::fs::read_link(format!("/proc/{}/exe", String::from_utf8_lossy(&pid).trim()));
+    Ok(binary.ok().is_none_or(|binary| binary.to_string_lossy().ends_with(" (deleted)")))
+}
+
 fn run(words: &[&str]) -> Result<Output> {
     Command::new("systemctl").args(words).output().map_err(|error| {
         Error::new(Exit::Failed, format!("cannot run systemctl: {error}"))

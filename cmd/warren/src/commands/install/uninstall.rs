@@ -57,12 +57,11 @@ impl Uninstall {
         };
         if places.packaged() {
             output::say("a package installed the binary and its unit: remove the package as well");
-        } else {
-            take(places.unit())?;
-            take(places.binary())?;
-            for (name, _) in manual(tree)? {
-                files::remove(&places.manual(&name))?;
-            }
+        }
+        take(places.unit())?;
+        take(places.binary())?;
+        for (name, _) in manual(tree)? {
+            files::remove(&places.manual(&name))?;
         }
         if self.purge {
             take(places.config())?;
