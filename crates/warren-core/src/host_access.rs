@@ -41,7 +41,7 @@ impl FromStr for OpenPath {
                 Ok(Self { path: path.to_owned(), read_only })
             }
             _ => Err(format!(
-                "{text:?} is not a folder that services may mount: write an absolute path below '/', as in \
+                "{text:?} is not a directory that services may mount: write an absolute path below '/', as in \
                  /srv/media or /srv/media:ro"
             )),
         }
@@ -59,7 +59,7 @@ pub fn check_open(open: &[OpenPath]) -> Result<(), String> {
         };
         if let Some(inner) = open.iter().find(below) {
             return Err(format!(
-                "{} is below {}, which tasks can write to: they could replace it by a link to any other folder. Add \
+                "{} is below {}, which tasks can write to: they could replace it with a symlink to any other directory. Add \
                  \":ro\" to {}, or leave one out",
                 inner.path, outer.path, outer.path
             ));

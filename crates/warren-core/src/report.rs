@@ -267,7 +267,7 @@ impl fmt::Display for WaitReason {
                 }
                 if detail.is_empty() { Ok(()) } else { write!(f, ": {detail}") }
             }
-            Self::MinReady { task } => write!(f, "{task} is ready and must stay so"),
+            Self::MinReady { task } => write!(f, "{task} is ready and being watched"),
             Self::Replacing { left, revision, limit } => {
                 let tasks = counted(*left, "task");
                 write!(f, "{tasks} still to be replaced by {revision} ({limit})")

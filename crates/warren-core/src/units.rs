@@ -81,7 +81,9 @@ impl std::str::FromStr for Weight {
             Self::from_per_mille(whole.checked_mul(10)?.checked_add(tenth)?)
         };
         read().ok_or_else(|| {
-            format!("{text:?} is not a share of traffic: write a percentage from 0 to 100, as in 5 or 2.5")
+            format!(
+                "{text:?} is not a traffic weight: write a percentage from 0 to 100, as in 5 or 2.5"
+            )
         })
     }
 }

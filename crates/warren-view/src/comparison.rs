@@ -118,10 +118,7 @@ pub fn failed(rollout: &v1::Rollout) -> Option<String> {
         0 => String::new(),
         requests => format!(", and {} of {requests} to v{old}", seen.stable_errors),
     };
-    Some(format!(
-        "Since the new version gets requests, {} of {} to v{new} have failed{stable}.",
-        seen.new_errors, seen.new_requests
-    ))
+    Some(format!("{} of {} requests to v{new} failed{stable}.", seen.new_errors, seen.new_requests))
 }
 
 /// Describes whether all nodes have applied the traffic split, and the share of requests the new version actually got.
@@ -129,9 +126,9 @@ pub fn failed(rollout: &v1::Rollout) -> Option<String> {
 pub fn traffic(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> String {
     let behind = &rollout.nodes_behind;
     let mut text = if !rollout.outcome.is_empty() {
-        "The shares are final.".to_owned()
+        "The weights are final.".to_owned()
     } else if behind.is_empty() {
-        "All nodes use these shares.".to_owned()
+        "All nodes use these weights.".to_owned()
     } else {
         format!("{} still to change: {}.", counted(behind.len(), "node"), behind.join(", "))
     };
@@ -189,10 +186,10 @@ mod tests {
     #[test]
     fn old_samples_are_not_the_current_traffic() {
         let mut samples = samples();
-        let share = "All nodes use these shares. v2 got 24.8% of the last requests.";
+        let share = "All nodes use these weights. v2 got 24.8% of the last requests.";
         assert_eq!(traffic(&canary(), &samples), share);
         samples.iter_mut().for_each(|sample| sample.ago_ms += CURRENT_MS);
-        assert_eq!(traffic(&canary(), &samples), "All nodes use these shares.");
+        assert_eq!(traffic(&canary(), &samples), "All nodes use these weights.");
         let rows = rows(&canary(), &samples);
         let (tasks, metrics) = rows.split_first().unwrap();
         assert_eq!([&*tasks.old, &*tasks.new], ["4 of 4", "2 of 2"]);

@@ -247,7 +247,7 @@ mod tests {
                 action_needed: action.into(),
                 approval_wanted: "step 2 needs 1 approval by approver, and has 0".into(),
                 pauses: vec!["by ann: lunch".into()],
-                waits: vec!["a person is needed: no node fits".into()],
+                waits: vec!["needs your attention: no node fits".into()],
                 ..canary()
             };
             let summary = Summary::of(&rollout);
@@ -257,7 +257,7 @@ mod tests {
         let approve = "Approve or roll back: step 2 needs 1 approval by approver, and has 0.";
         assert_eq!(of("approve"), approve);
         assert_eq!(of("resume"), "Resume or roll back: the rollout is paused by ann: lunch.");
-        assert_eq!(of("repair"), "Look into it: a person is needed: no node fits.");
+        assert_eq!(of("repair"), "Look into it: needs your attention: no node fits.");
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
             Err(error) => why = error.to_string(),
         }
     }
-    Err(Error::new(Exit::Unreachable, format!("no manager of the cluster answers: {why}"))
+    Err(Error::new(Exit::Unreachable, format!("no manager is reachable: {why}"))
         .hint("`warren context ls` shows their last addresses; if they have moved, log in again"))
 }
 

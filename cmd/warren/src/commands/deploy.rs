@@ -250,9 +250,8 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
                 );
                 let has_new_image = old.template.image == new.template.image
                     && !old.template.has_image_of(&new.template);
-                details.extend(
-                    has_new_image.then(|| format!("{} is another image now", new.template.image)),
-                );
+                details
+                    .extend(has_new_image.then(|| format!("new image for {}", new.template.image)));
                 let is_late = service.action == "advance-later";
                 details.extend(is_late.then(|| crate::flags::ACCEPTED.to_owned()));
                 ('~', how(&old, &new))

@@ -91,8 +91,8 @@ pub async fn wait_gone(dir: &Path, pid: u32) -> Result {
         }
     }
     let time = output::duration(STOP_TIMEOUT);
-    Err(Error::new(Exit::Unfinished, format!("process {pid} has not ended after {time}")).hint(
-        format!("its log says what it is waiting for; `kill -9 {pid}` ends it but not its tasks"),
+    Err(Error::new(Exit::Unfinished, format!("process {pid} hasn't exited after {time}")).hint(
+        format!("its log says what it is waiting for; `kill -9 {pid}` kills it but not its tasks"),
     ))
 }
 
@@ -112,7 +112,7 @@ fn left_running(dir: &Path, tasks: usize) -> Result {
 
 fn nothing_left(dir: &Path) -> Result {
     let Some(problem) = warren_node::down_problem(dir) else { return Ok(()) };
-    Err(Error::new(Exit::Failed, format!("the node has ended, but {problem}"))
+    Err(Error::new(Exit::Failed, format!("the node has stopped, but {problem}"))
         .hint("run `warren up`, then `warren down` again"))
 }
 

@@ -185,7 +185,7 @@ shop.example  /cart  shop     8080  auto  1/2
             service: "shop".into(),
             route: "shop.example/cart".into(),
             revisions: vec![revision(1, 900), revision(2, 100)],
-            reason: "by their shares of traffic".into(),
+            reason: "by traffic weight".into(),
             tls: "off".into(),
         };
         assert_eq!(
@@ -194,7 +194,7 @@ shop.example  /cart  shop     8080  auto  1/2
 service: shop
 route:   shop.example/cart
 version: v1 (90%) or v2 (10%)
-why:     by their shares of traffic
+why:     by traffic weight
 "
         );
         let one = v1::ExplainRouteResponse { revisions: vec![revision(2, 1000)], ..answer };

@@ -39,7 +39,7 @@ pub struct Set {
 fn share(text: &str) -> Result<(u32, Weight), String> {
     let (number, weight) = text
         .split_once('=')
-        .ok_or_else(|| format!("{text:?} has no share: write VERSION=PERCENT, as in v1=100"))?;
+        .ok_or_else(|| format!("{text:?} has no weight: write VERSION=PERCENT, as in v1=100"))?;
     Ok((version(number)?, weight.parse()?))
 }
 
@@ -50,7 +50,7 @@ impl Run for Set {
         let shares = self.shares.iter().map(|(version, weight)| format!("{weight} to v{version}"));
         let (name, shares) = (&self.service, shares.collect::<Vec<_>>().join(", "));
         output::say(format_args!(
-            "{name}: this machine sends {shares}, until a manager leads again; `warren traffic clear {name}` ends it"
+            "{name}: this machine sends {shares}, until a manager leads again; `warren traffic clear {name}` undoes it"
         ));
         Ok(())
     }
@@ -65,7 +65,7 @@ fn weights(shares: &[(u32, Weight)]) -> Result<Vec<v1::RevisionWeight>> {
     }
     let all: u32 = shares.iter().map(|(_, weight)| u32::from(weight.per_mille())).sum();
     if all != u32::from(Weight::FULL.per_mille()) {
-        let why = format!("the shares add up to {}, not to 100%", rollout::share(all));
+        let why = format!("the weights add up to {}, not to 100%", rollout::share(all));
         let hint = "name every version that gets traffic, as in v1=90 v2=10";
         return Err(Error::usage(why).hint(hint));
     }

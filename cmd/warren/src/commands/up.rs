@@ -207,9 +207,8 @@ async fn wait_ready(child: &mut Child, data_dir: &Path) -> Result<String> {
         {
             let shown = data_dir.display();
             return Ok(format!(
-                "node {} is up as process {pid}; its log is {shown}/{LOG}; \
-                 `warren down{}` stops it",
-                run.node_id,
+                "Warren is running as a {} (PID {pid}), and logs to {shown}/{LOG}. Stop it with `warren down{}`.",
+                run.role,
                 data_dir_flag(data_dir)
             ));
         }

@@ -112,7 +112,7 @@ pub const KEYS: &[Key] = &[
     key("wireguard_port", "PORT", "7403",
         "UDP port for WireGuard. The other nodes learn it from the cluster."),
     key("wireguard_sockets", "PATH", "/var/run/wireguard",
-        "Folder with the sockets of userspace WireGuard programs. If such a program, for example `wireguard-go`, runs \
+        "Directory with the sockets of userspace WireGuard implementations. If one, such as `wireguard-go`, runs \
          there under the name of Warren's device, Warren uses it instead of the kernel."),
     key("listen", "ADDRESS", "0.0.0.0:7400",
         "Address to listen on for other machines. Managers serve nodes, command lines and other managers there, \
@@ -126,9 +126,9 @@ pub const KEYS: &[Key] = &[
         "Disk space that pushed images may take on a manager, compressed. A push also stops before it leaves less than \
          2 GiB free, because the Raft log is on the same disk."),
     key("open_paths", "PATHS", "",
-        "Folders of the node that any service may mount, as in /srv/media:ro, separated by commas. To mount any other \
-         folder, the caller needs the permission `host`. With `:ro`, services can only read. They can mount the \
-         folders themselves, but not what is below them. Give every manager the same list, because the leader \
+        "Host directories that any service may mount, as in /srv/media:ro, separated by commas. To mount any other \
+         directory, the caller needs the `host` permission. With `:ro`, services can only read. They can mount the \
+         directories themselves, but not what is below them. Give every manager the same list, because the leader \
          decides."),
     key("hook_targets", "NETWORKS", "",
         "Networks and addresses that hooks may call, separated by commas. By default, these are all except the \

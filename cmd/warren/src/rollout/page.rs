@@ -32,13 +32,13 @@ pub fn page(rollout: &v1::Rollout) -> String {
     let seen = rollout.waits.iter().any(|wait| wait.starts_with("paused"));
     list(&mut text, "paused", rollout.pauses.iter().filter(|_| !seen).cloned());
     list(&mut text, "waiting", rollout.waits.iter().cloned());
-    list(&mut text, "approval wanted", some(&rollout.approval_wanted).into_iter());
+    list(&mut text, "approval needed", some(&rollout.approval_wanted).into_iter());
     list(&mut text, "approvals", rollout.approvals.iter().cloned());
     list(&mut text, "queued", rollout.queued.iter().map(view::queued));
     list(&mut text, "failed", rollout.failures.iter().cloned());
-    list(&mut text, "hooks said", rollout.hook_answers.iter().cloned());
+    list(&mut text, "hook responses", rollout.hook_answers.iter().cloned());
     let from = rollout.timeline.len().saturating_sub(MOMENTS_SHOWN);
-    list(&mut text, "last", rollout.timeline.iter().skip(from).map(view::told));
+    list(&mut text, "recent events", rollout.timeline.iter().skip(from).map(view::told));
     text
 }
 
@@ -160,7 +160,7 @@ steps:
 waiting:
   holding for another 228s
 
-last:
+recent events:
   +0s started (ann)
 "
         );

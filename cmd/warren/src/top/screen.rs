@@ -185,7 +185,7 @@ mod tests {
         for part in [
             "web v1 → v2\nSuspicious  v2 is not healthy: 1 of 2 tasks ready.\n",
             "\nv1 ---------------##### v2 25%\n",
-            "\nTraffic  All nodes use these shares.\n",
+            "\nTraffic  All nodes use these weights.\n",
             "\nNext     v2 gets 50% of the traffic in 3m43s\n",
             "\nTo do    No action needed.\n",
             "\n  done  10% for 5m\n  now   25% for 5m (1m12s have passed)\n        50% for",

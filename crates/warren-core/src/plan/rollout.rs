@@ -442,8 +442,8 @@ fn failed_before_retry(live: &Rollout, task: &TaskView<'_>) -> bool {
 
 fn restarted(task: &TaskView<'_>) -> String {
     let ended = match task.restarts() {
-        1 => "its task ended".to_owned(),
-        restarts => format!("its task ended {restarts} times"),
+        1 => "its task exited".to_owned(),
+        restarts => format!("its task exited {restarts} times"),
     };
     with_detail(&ended, &task.detail())
 }

@@ -150,7 +150,7 @@ fn hold_phase(rollout: &Rollout) -> Phase {
 fn obstacle(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
     let need = needed(rollout, facts.replicas);
     if !facts.is_settled() {
-        return Some("not every DNS server uses the new traffic shares".to_owned());
+        return Some("not every DNS server has applied the new traffic weights".to_owned());
     }
     if facts.to.ready < need {
         let need = counted(need, "task");

@@ -185,11 +185,11 @@ impl fmt::Display for RolloutWait {
                 write!(f, "the requests to {revision} are counted first, for comparison")
             }
             Self::Acks { nodes, .. } if nodes.is_empty() => {
-                f.write_str("DNS servers do not use the new traffic shares yet")
+                f.write_str("DNS servers haven't applied the new traffic weights yet")
             }
             Self::Acks { nodes, .. } => {
                 let nodes = nodes.join(", ");
-                write!(f, "the DNS servers of {nodes} do not use the new traffic shares yet")
+                write!(f, "the DNS servers of {nodes} haven't applied the new traffic weights yet")
             }
             Self::Hold { phase, left } => {
                 write!(f, "{phase} for another {}s", left.as_millis().div_ceil(1000))
@@ -211,7 +211,7 @@ impl fmt::Display for RolloutWait {
                 f,
                 "it has failed ({why}) but continues, because of its failure_action: roll back with `warren service rollback`"
             ),
-            Self::Stalled { why } => write!(f, "a person is needed: {why}"),
+            Self::Stalled { why } => write!(f, "needs your attention: {why}"),
         }
     }
 }

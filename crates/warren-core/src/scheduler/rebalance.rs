@@ -119,7 +119,7 @@ impl fmt::Display for SkipReason {
         match self {
             Self::Global => f.write_str("it is global: it has a task on every node that fits"),
             Self::Rollout(id) => {
-                write!(f, "rollout {id} is in progress: ask again when it has ended")
+                write!(f, "rollout {id} is in progress: try again when it has finished")
             }
             Self::Deleting => f.write_str("it is being deleted"),
             Self::Volumes => f.write_str("its tasks stay where their volumes are"),

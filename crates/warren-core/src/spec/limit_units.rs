@@ -34,7 +34,7 @@ impl MetricCheck {
         };
         if self.query.parse() == Ok(RequestMetric::RequestRate) && bound.compares() {
             return Err(format!(
-                "{name} depends on the traffic share of each version, so it cannot be compared: write max or min"
+                "{name} depends on the traffic weight of each version, so it cannot be compared: write max or min"
             ));
         }
         if is_ratio && limit.unit() == Unit::Time {
@@ -44,9 +44,9 @@ impl MetricCheck {
             return Ok(());
         }
         let how = match unit {
-            Unit::Percent => "is a share: write the limit as in 1%",
-            Unit::Time => "is a time: write the limit as in 500ms",
-            Unit::Number => "is a number: write the limit without a unit",
+            Unit::Percent => "is a percentage: write the threshold as in 1%",
+            Unit::Time => "is a duration: write the threshold as in 500ms",
+            Unit::Number => "is a number: write the threshold without a unit",
         };
         Err(format!("{name} {how}"))
     }
@@ -90,9 +90,12 @@ mod tests {
             check(right).unwrap();
         }
         for (wrong, how) in [
-            ("error_rate > 1", "metrics[0].critical.max: error_rate is a share: write the limit"),
-            ("latency_p95 > 500", "latency_p95 is a time: write the limit as in 500ms"),
-            ("memory > 500ms", "memory is a share"),
+            (
+                "error_rate > 1",
+                "metrics[0].critical.max: error_rate is a percentage: write the threshold",
+            ),
+            ("latency_p95 > 500", "latency_p95 is a duration: write the threshold as in 500ms"),
+            ("memory > 500ms", "memory is a percentage"),
             ("request_rate < 10%", "request_rate is a number"),
         ] {
             let refused = check(wrong).unwrap_err();

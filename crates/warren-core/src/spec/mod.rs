@@ -319,7 +319,7 @@ impl ServiceSpec {
         let count: usize = self.publish.iter().map(|port| usize::from(port.count)).sum();
         if count > PUBLISHED_PORTS_MAX {
             let problem = format!(
-                "{count} ports are more than {PUBLISHED_PORTS_MAX}, the most of one service"
+                "{count} ports are more than {PUBLISHED_PORTS_MAX}, the maximum for one service"
             );
             return Err(FieldError::new("publish", problem));
         }

@@ -28,13 +28,13 @@ impl ProfileName {
     pub const fn about(self) -> &'static str {
         match self {
             Self::Default => {
-                "rolling, one task at a time; as a canary 10, 25, 50, 100 % for 5m each"
+                "rolling, one task at a time; as a canary 10%, 25%, 50%, 100% for 5m each"
             }
             Self::Llm => "canary for models: half an hour to load, ten minutes to finish streams",
             Self::Progressive => {
-                "canary in growing steps: 2m at 0 %, 5 %, 20 %, then 20 points every 5m"
+                "canary in growing steps: 2m at 0%, 5%, 20%, then 20 points every 5m"
             }
-            Self::Enterprise => "canary in half-hour stages, with an approval before 100 %",
+            Self::Enterprise => "canary in half-hour stages, with an approval before 100%",
             Self::Bluegreen5m => {
                 "blue-green: one switch, watched for 5m, then the old version stops"
             }

@@ -205,7 +205,7 @@ pub(super) fn check(steps: &[Step], metrics: &MetricSettings) -> Result<(), Fiel
         if let Some(ramp) = step.ramp {
             if ramp.by == Weight::ZERO {
                 let problem =
-                    "0 never reaches the final share: write how much each step adds, as in 20";
+                    "0 never reaches the final weight: write how much each step adds, as in 20";
                 return Err(FieldError::new(field("ramp.by"), problem));
             }
             rise(reached, ramp.to).map_err(|problem| FieldError::new(field("ramp.to"), problem))?;

@@ -220,7 +220,7 @@ pub(super) fn check(rules: &[TrafficRule], mirror: u8) -> Result<(), FieldError>
         return Err(FieldError::new("match", format!("more than {MATCH_RULES_MAX} rules")));
     }
     if mirror > 100 {
-        return Err(FieldError::new("mirror", "more than 100 %"));
+        return Err(FieldError::new("mirror", "more than 100%"));
     }
     Ok(())
 }

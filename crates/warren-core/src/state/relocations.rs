@@ -25,7 +25,7 @@ impl State {
             return Err(busy(
                 service,
                 &live,
-                "its rollout moves its tasks: ask again when it has ended",
+                "its rollout moves its tasks: try again when it has finished",
             ));
         }
         let mut wanted = BTreeMap::new();

@@ -195,7 +195,7 @@ fn check_gradual(live: Option<&Rollout>, to: Option<RevisionNumber>) -> Result<(
         return Err(not_now(live, &format!("{leave} to move all traffic back at once")));
     }
     if !live.is_beside() {
-        let why = format!("it has no shares of traffic to move back gradually: {leave}");
+        let why = format!("it has no traffic weights to move back gradually: {leave}");
         return Err(not_now(live, &why));
     }
     if live.kind == Kind::Rollback || to.is_some_and(|to| Some(to) != live.from) {

@@ -187,7 +187,7 @@ impl State {
         weight: Weight,
     ) -> Result<(), Rejection> {
         if !live.is_beside() || live.strategy == Strategy::Rolling {
-            let why = "a rolling update has no shares: it gives each new task an equal part";
+            let why = "a rolling update has no traffic weights: each task gets an equal share";
             return Err(not_now(live, why));
         }
         if weight <= live.weight {
@@ -200,7 +200,7 @@ impl State {
                 format!("it is on its way to {weight}, once enough tasks are ready")
             };
             let why = format!(
-                "{stands}: name a larger share, or roll back with `warren service rollback`"
+                "{stands}: choose a larger weight, or roll back with `warren service rollback`"
             );
             return Err(not_now(live, &why));
         }

@@ -140,7 +140,7 @@ impl fmt::Display for Problem {
             Self::VirtualTaken { pool, by } => write!(
                 f,
                 "the virtual addresses of services are in {pool}, but this machine already has a route to {by}: until \
-                 you remove it, the names of these services lead to their tasks here"
+                 you remove it, the names of these services resolve to their tasks here"
             ),
             Self::BadSubnet { node, subnet } => {
                 write!(

@@ -40,7 +40,7 @@ pub(super) async fn check(
     let response = tokio::select! {
         biased;
         response = sender.send_request(request) => response.map_err(|error| with_causes(&error))?,
-        () = drive => return Err("the connection ended".to_owned()),
+        () = drive => return Err("the connection was closed".to_owned()),
     };
     let status = response.status();
     if (200..400).contains(&status.as_u16()) {

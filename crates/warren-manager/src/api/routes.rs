@@ -117,6 +117,6 @@ fn reason(
         }
         (None, 0) => format!("no task is ready: see `warren why {}`", route.service),
         (None, 1) => "this version has all traffic".to_owned(),
-        (None, _) => "by their shares of traffic".to_owned(),
+        (None, _) => "by traffic weight".to_owned(),
     }
 }

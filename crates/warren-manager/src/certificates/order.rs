@@ -247,7 +247,7 @@ fn points_here(host: &str, answers: &Answers, is_renewal: bool) -> Result<(), St
     let Answers { right, wrong, silent } = answers;
     if let Some(address) = wrong.first() {
         return Err(format!(
-            "{host} points to {address}, where another server answers: point its DNS records to entry points of this \
+            "{host} points to {address}, where another server responds: point its DNS records to entry points of this \
              cluster only"
         ));
     }
@@ -255,7 +255,7 @@ fn points_here(host: &str, answers: &Answers, is_renewal: bool) -> Result<(), St
         _ if !right.is_empty() => Ok(()),
         Some(_) if is_renewal => Ok(()),
         Some(address) => Err(format!(
-            "{host} points to {address}, which does not answer this manager at port 80. If clients outside reach this \
+            "{host} points to {address}, which this manager can't reach on port 80. If clients outside reach this \
              cluster there, run `warren certificate renew {host}`"
         )),
         None => Err(format!(
@@ -283,7 +283,7 @@ mod tests {
         assert_eq!(leads(&one, &[], &one, false), Ok(()), "one address may be out of reach");
         for is_renewal in [false, true] {
             let refused = leads(&one, &one, &[], is_renewal).unwrap_err();
-            assert!(refused.contains("192.0.2.1, where another server answers"), "{refused}");
+            assert!(refused.contains("192.0.2.1, where another server responds"), "{refused}");
             assert!(leads(&[], &[], &[], is_renewal).unwrap_err().contains("has no address"));
         }
         let refused = leads(&[], &[], &one, false).unwrap_err();

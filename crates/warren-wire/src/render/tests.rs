@@ -161,7 +161,7 @@ fn task_that_crashed_before_a_rollback_is_shown_as_crashed() {
     task.phase = TaskPhase::Stopped;
     let mut crashed = |is_rolled_back: bool, code| {
         let rollout = std::sync::Arc::make_mut(service.rollout.as_mut().unwrap());
-        rollout.failed_slots.insert(Slot(1), "its task ended: exit code 70".to_owned());
+        rollout.failed_slots.insert(Slot(1), "its task exited: exit code 70".to_owned());
         rollout.abort = is_rolled_back.then(|| Abort {
             trigger: Trigger::HealthCheck,
             reason: String::new(),
@@ -172,7 +172,7 @@ fn task_that_crashed_before_a_rollback_is_shown_as_crashed() {
         task.end = Some(TaskEnd { code: Some(code), ..TaskEnd::default() });
         crash(&service, &task).map(str::to_owned)
     };
-    assert_eq!(crashed(true, 70).as_deref(), Some("its task ended: exit code 70"));
+    assert_eq!(crashed(true, 70).as_deref(), Some("its task exited: exit code 70"));
     assert_eq!(crashed(true, 143), None, "it ended because it was asked to");
     assert_eq!(crashed(false, 70), None, "it may have recovered long ago");
 }

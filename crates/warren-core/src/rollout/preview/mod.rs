@@ -291,7 +291,7 @@ impl Course<'_> {
         let count = self.spec.update.hooks.iter().filter(|hook| hook.on == on).count();
         if count > 0 {
             let asked = counted(u32::try_from(count).unwrap_or(u32::MAX), "hook");
-            let text = format!("ask {asked} at {on}: each must respond with 2xx");
+            let text = format!("call {asked} at {on}: each must return 2xx");
             preview.steps.push(Planned { text, at_least: Duration::ZERO });
         }
     }
@@ -337,7 +337,7 @@ impl Course<'_> {
         };
         let (tasks, ready) = (counted(self.replicas, "task"), span(settings.min_ready));
         let mut text = format!(
-            "{tasks} of {} replace those of {}, {batch} at a time, {order}, each ready for {ready} before it counts",
+            "{tasks} of {} replace those of {}, {batch} at a time, {order}, watching each for {ready}",
             self.new, self.old
         );
         if !settings.delay.is_zero() && batches > 1 {

@@ -100,7 +100,7 @@ fn rolling_update_preview_includes_batches_and_min_ready() {
     assert_eq!(
         texts(&seen),
         [
-            "4 tasks of v2 replace those of v1, 2 at a time, new before old, each ready for 10s before it counts, \
+            "4 tasks of v2 replace those of v1, 2 at a time, new before old, watching each for 10s, \
              30s between batches",
             "v2 becomes the stable version"
         ]
@@ -110,9 +110,9 @@ fn rolling_update_preview_includes_batches_and_min_ready() {
     assert_eq!(
         seen.triggers,
         [
-            "more than 1 of 4 tasks of v2 end, or are not ready within 5m; at the start, one is enough",
+            "more than 1 of 4 tasks of v2 exit or are not ready within 5m; at the start, one is enough",
             "there is no progress for 10m while waiting for tasks",
-            "a person: warren service rollback web"
+            "you run `warren service rollback web`"
         ]
     );
     assert!(seen.notes.is_empty(), "{:?}", seen.notes);
@@ -285,7 +285,7 @@ fn a_canary_shows_each_step_with_its_tasks_and_gates() {
             "step 1 of 4: 1 task of v2, 10% of the traffic, kept for 1m30s",
             "step 2 of 4: 1 task of v2, 25% of the traffic, kept for 1m30s",
             "step 3 of 4: 2 tasks of v2, 50% of the traffic, kept for 1m30s, then 2 approvals",
-            "ask 1 hook at pre_promote: each must respond with 2xx",
+            "call 1 hook at pre_promote: each must return 2xx",
             "step 4 of 4: 4 tasks of v2, 100% of the traffic, kept for 1m30s",
             "v2 becomes the stable version",
             "v1 is kept without traffic for 30s, then its tasks stop",
@@ -293,7 +293,7 @@ fn a_canary_shows_each_step_with_its_tasks_and_gates() {
     );
     assert_eq!(seen.at_least(), Duration::from_secs(4 * 90 + 3 * 10 + 30));
     assert_eq!(seen.tasks_max, 8);
-    let hook = "a hook at pre_promote responds with other than 2xx, or not at all";
+    let hook = "a hook at pre_promote times out or doesn't return 2xx";
     assert!(seen.triggers.contains(&hook.to_owned()), "{:?}", seen.triggers);
 }
 
@@ -454,8 +454,8 @@ fn preview_is_rejected_for_the_same_reasons_as_the_update() {
     let seen = scene.preview(&spec);
     assert!(texts(&seen)[0].contains("1 at a time, old before new"), "{seen:?}");
     assert_eq!(seen.tasks_max, 4);
-    assert_eq!(seen.triggers, ["a person: warren service rollback web"]);
-    let paused = "a failure pauses the rollout: a person resumes it or rolls it back";
+    assert_eq!(seen.triggers, ["you run `warren service rollback web`"]);
+    let paused = "a failure pauses the rollout until you resume it or roll it back";
     assert_eq!(seen.notes, [paused]);
 }
 
@@ -472,6 +472,6 @@ fn a_service_without_tasks_replaces_none_and_no_task_of_it_can_fail() {
         ]
     );
     assert_eq!((seen.tasks_max, seen.replicas), (0, 0));
-    assert_eq!(seen.triggers, ["a person: warren service rollback web"]);
+    assert_eq!(seen.triggers, ["you run `warren service rollback web`"]);
     assert!(seen.notes[0].contains("accepted without ever running"), "{:?}", seen.notes);
 }

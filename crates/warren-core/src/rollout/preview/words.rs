@@ -47,7 +47,7 @@ pub(super) fn step_words(step: &Step, weight: Weight, waits: bool, metrics: &str
         text = format!("{text}, then {}", approvals(rule));
     }
     if let Some(url) = &step.run {
-        text = format!("{text}, then {url} must respond with 2xx");
+        text = format!("{text}, then {url} must return 2xx");
     }
     text
 }
@@ -73,7 +73,7 @@ pub(super) fn triggers(
         (FailureAction::Pause | FailureAction::Continue, _) | (_, None) => {}
     }
     if service.stable.is_some() {
-        triggers.push(format!("a person: warren service rollback {name}"));
+        triggers.push(format!("you run `warren service rollback {name}`"));
     }
     triggers
 }
@@ -83,7 +83,7 @@ pub(super) const fn after_failure(action: FailureAction) -> Option<&'static str>
     match action {
         FailureAction::Rollback => None,
         FailureAction::Pause => {
-            Some("a failure pauses the rollout: a person resumes it or rolls it back")
+            Some("a failure pauses the rollout until you resume it or roll it back")
         }
         FailureAction::Continue => Some("the rollout continues after failures"),
     }
@@ -104,10 +104,10 @@ fn failures(settings: &UpdateSettings, replicas: u32, new: &str) -> Vec<String> 
     gates.dedup();
     let own = settings.steps.iter().any(|step| step.run.is_some());
     for on in gates {
-        failures.push(format!("a hook at {on} responds with other than 2xx, or not at all"));
+        failures.push(format!("a hook at {on} times out or doesn't return 2xx"));
     }
     if own {
-        failures.push("the hook of a step responds with other than 2xx, or not at all".to_owned());
+        failures.push("the hook of a step times out or doesn't return 2xx".to_owned());
     }
     failures
 }
@@ -117,7 +117,7 @@ fn failed_tasks(settings: &UpdateSettings, replicas: u32, new: &str) -> String {
     let (percent, deadline) = (settings.max_failure_percent, span(settings.healthy_deadline));
     let allowed = u64::from(replicas) * u64::from(percent) / 100;
     if allowed == 0 {
-        return format!("a task of {new} ends, or is not ready within {deadline}");
+        return format!("a task of {new} exits or is not ready within {deadline}");
     }
     let some = format!("{allowed} of {} of {new}", counted(replicas, "task"));
     let (some, at_start) = match settings.strategy {
@@ -125,5 +125,5 @@ fn failed_tasks(settings: &UpdateSettings, replicas: u32, new: &str) -> String {
         Strategy::BlueGreen | Strategy::Recreate => (some, ""),
         Strategy::Rolling => (some, "; at the start, one is enough"),
     };
-    format!("more than {some} end, or are not ready within {deadline}{at_start}")
+    format!("more than {some} exit or are not ready within {deadline}{at_start}")
 }

@@ -90,7 +90,7 @@ async fn check_access(
         (Some(closed), _) => Err(refuse(
             id,
             &format!(
-                "its user {uid} cannot pass through {} to the folder of the task: give the node a data directory that \
+                "its user {uid} cannot pass through {} to the task's directory: give the node a data directory that \
                  every user can reach, such as /var/lib/warren (--data-dir)",
                 closed.display()
             ),

@@ -192,7 +192,7 @@ async fn canary_is_paused_resumed_promoted_and_retried() {
     assert_eq!((there.plan.len(), there.plan[0].hold_ms), (3, 60_000));
     let error = refusal(rollouts.promote_rollout(to(20)).await);
     assert!(error.message.contains("it is on its way to 50%"), "{error}");
-    assert!(error.message.contains("name a larger share, or roll back"), "{error}");
+    assert!(error.message.contains("choose a larger weight, or roll back"), "{error}");
     let reason = "it was the disk".to_owned();
     let retry = v1::RetryRolloutRequest { service_id: "web".into(), reason };
     let again = rollouts.retry_rollout(retry).await.unwrap().into_inner().rollout.unwrap();

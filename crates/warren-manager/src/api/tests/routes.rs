@@ -75,7 +75,7 @@ async fn a_request_to_a_route_is_explained_without_sending_it() {
     let observed = Observed { tasks: heard.into(), ..Observed::default() };
     cluster.publish(observed, Report::default());
     let (all, why) = explained("/cart/7", "false").await.unwrap();
-    assert_eq!((all, why.as_str()), (vec![(1, 900), (2, 100)], "by their shares of traffic"));
+    assert_eq!((all, why.as_str()), (vec![(1, 900), (2, 100)], "by traffic weight"));
     let (new, why) = explained("/cart", "true").await.unwrap();
     assert_eq!(new, [(2, 1000)]);
     assert_eq!(why, "a match rule applies: header x-employee=true");

@@ -216,7 +216,7 @@ fn checked(
     let weights = weights.map_err(|error| error.to_string())?;
     let total: u32 = weights.iter().map(|(_, weight)| u32::from(weight.per_mille())).sum();
     if !weights.is_empty() && total != u32::from(Weight::FULL.per_mille()) {
-        return Err("the shares of the versions must add up to 100%".to_owned());
+        return Err("the weights must add up to 100%".to_owned());
     }
     for (revision, _) in weights.iter().filter(|(_, weight)| *weight > Weight::ZERO) {
         let is_ready = service.endpoints.iter().any(|endpoint| {

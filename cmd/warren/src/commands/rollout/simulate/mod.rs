@@ -262,7 +262,7 @@ fn verdict(name: &str, trace: &Trace) -> Result {
             told(Exit::Failed, by_reason("failed", reason))
         }
         Finish::Waits(waits) => {
-            told(Exit::Unfinished, format!("it waits for a person: {}", waits.join("; ")))
+            told(Exit::Unfinished, format!("it waits for an operator: {}", waits.join("; ")))
         }
         Finish::TimeUp(waits) => {
             let why = format!("not over after {after}: {}", waits.join("; "));
