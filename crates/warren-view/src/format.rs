@@ -76,19 +76,19 @@ pub fn way(rollout: &v1::Rollout) -> String {
     }
 }
 
-/// Shortens an image reference to its last path segment, with 12 digits of a digest: `shop:42`.
+/// Shortens an image reference to its last path segment, with seven digits of a digest: `shop:42`, `shop@9c1e07a`.
 #[must_use]
-pub fn image(reference: &str) -> &str {
+pub fn image(reference: &str) -> String {
     let name = reference.rsplit('/').next().unwrap_or(reference);
-    let end = name.find("@sha256:").map(|at| at + "@sha256:".len() + 12);
-    end.and_then(|end| name.get(..end)).unwrap_or(name)
+    let pinned = name.split_once("@sha256:");
+    pinned.map_or_else(|| name.to_owned(), |(name, digest)| format!("{name}@{digest:.7}"))
 }
 
 /// Formats a change of image as `shop:41 → shop:42`. Without a change, or if `old` is empty, it's only the new one.
 #[must_use]
 pub fn images(old: &str, new: &str) -> String {
     match (image(old), image(new)) {
-        (_, short) if old.is_empty() || old == new => short.to_owned(),
+        (_, short) if old.is_empty() || old == new => short,
         // Only the registry or the repository has changed.
         (from, to) if from == to => format!("{old} → {new}"),
         (from, to) => format!("{from} → {to}"),
@@ -201,10 +201,7 @@ mod tests {
             "shop:41 → shop:42"
         );
         assert_eq!(images("a/shop:41", "b/shop:41"), "a/shop:41 → b/shop:41");
-        assert_eq!(
-            images("", &format!("a/shop@sha256:{}", "0".repeat(64))),
-            "shop@sha256:000000000000"
-        );
+        assert_eq!(images("", &format!("a/shop@sha256:{}", "0".repeat(64))), "shop@0000000");
         assert_eq!(images("a/shop:41", "a/shop:41"), "shop:41");
     }
 

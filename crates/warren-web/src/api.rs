@@ -148,6 +148,16 @@ pub(crate) fn read<T>(message: T) -> tonic::Request<T> {
     request
 }
 
+/// A list, or an empty one if the visitor may not see it, as with a token that is limited to some apps.
+pub(crate) fn if_permitted<T: Default>(
+    list: Result<tonic::Response<T>, Status>,
+) -> Result<T, Status> {
+    match list {
+        Err(denied) if denied.code() == tonic::Code::PermissionDenied => Ok(T::default()),
+        list => Ok(list?.into_inner()),
+    }
+}
+
 /// Builds a write request. `id` is an idempotency key: the cluster applies requests with the same ID only once.
 pub(crate) fn change<T>(message: T, id: RequestId) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);

@@ -51,10 +51,7 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> M
     let newest = samples.last().map(|sample| sample.ago_ms);
     let end = newest.filter(|ago| *ago < CURRENT_MS).unwrap_or_default();
     let ago_ms: Vec<u64> = samples.iter().map(|it| it.ago_ms.saturating_sub(end)).collect();
-    let age = match rollout.ended_unix_ms {
-        0 => rollout.duration_ms,
-        ended => rollout.duration_ms + now_unix_ms().saturating_sub(ended),
-    };
+    let age = age_ms(rollout);
     let shifts = rollout.timeline.iter().filter(|moment| moment.action == "shifted");
     let steps = shifts.filter_map(|moment| {
         let weight = moment.text.split(' ').find(|word| word.ends_with('%'))?;
@@ -73,6 +70,14 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> M
         (limit.is_some() || CHARTED.contains(&title)).then(|| chart.draw())
     };
     html! { @for chart in METRICS.iter().filter_map(chart) { (chart) } }
+}
+
+/// How long ago a rollout started.
+pub(crate) fn age_ms(rollout: &v1::Rollout) -> u64 {
+    match rollout.ended_unix_ms {
+        0 => rollout.duration_ms,
+        ended => rollout.duration_ms + now_unix_ms().saturating_sub(ended),
+    }
 }
 
 impl Chart<'_> {

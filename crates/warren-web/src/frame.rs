@@ -143,7 +143,7 @@ fn inside(visit: &Visit, title: &str, is_live: bool, content: &Markup) -> Markup
                 a.skip href={ (visit.address()) "#main" } { "Skip to the content" }
                 header {
                     p.brand { "Warren" }
-                    p.cluster { (visit.caller().0.cluster) }
+                    p.cluster { small { "Cluster" } " " (visit.caller().0.cluster) }
                     (menu(visit))
                     p #fresh { "As of " (crate::markup::clock(format::now_unix_ms())) }
                     (leave(visit))

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use std::time::Duration;
-use warren_view::format::{duration, time_of_day, timestamp, usage, utc};
+use warren_view::format::{duration, latency, percent, rate, time_of_day, timestamp, usage, utc};
 use warren_wire::v1;
 
 /// A status badge. `class` selects its colour and symbol.
@@ -27,12 +27,31 @@ pub(crate) fn status(status: &str) -> Markup {
 
 /// The header cells above [`usage_cells`].
 pub(crate) fn usage_head() -> Markup {
-    html! { th.number { "CPU" } th.number { "Memory" } }
+    html! { th.number.wide { "CPU" } th.number.wide { "Memory" } }
 }
 
 /// Two table cells with the cores and the memory in use.
 pub(crate) fn usage_cells(used: Option<v1::Usage>) -> Markup {
-    html! { @for amount in usage(used) { td.number { (amount) } } }
+    html! { @for amount in usage(used) { td.number.wide { (amount) } } }
+}
+
+/// The names of the values of [`traffic`].
+pub(crate) const TRAFFIC: [&str; 3] = ["Requests", "Errors", "p95"];
+
+/// The request rate, error rate and latency, or dashes where they're unknown.
+pub(crate) fn traffic(traffic: Option<v1::Traffic>) -> [String; 3] {
+    let values = [
+        traffic.map(|it| format!("{}/s", rate(it.requests_per_second))),
+        traffic.map(|it| percent(it.errors_per_second / it.requests_per_second)),
+        traffic.and_then(|it| it.p95_ms).map(latency),
+    ];
+    values.map(|value| value.unwrap_or_else(|| "-".to_owned()))
+}
+
+/// The values of [`traffic`] as entries of a description list.
+pub(crate) fn traffic_facts(of: Option<v1::Traffic>) -> Markup {
+    let facts = TRAFFIC.iter().zip(traffic(of));
+    html! { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } }
 }
 
 /// A time of day. The script shows it in the time zone of the visitor.

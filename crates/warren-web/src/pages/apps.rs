@@ -1,7 +1,7 @@
 //! Apps, with their releases and Git sources.
 
 use super::services;
-use crate::api::{Api, read};
+use crate::api::{Api, if_permitted, read};
 use crate::failure::Failure;
 use crate::live;
 use crate::markup::{moment, status};
@@ -31,12 +31,8 @@ pub(super) async fn show(Extension(visit): Extension<Visit>, Path(app): Path<Str
 impl Page for Apps {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let api = visit.api();
-        let mut sources = match api.sources().list_sources(read(v1::ListSourcesRequest {})).await {
-            Ok(found) => found.into_inner().sources,
-            // Tokens that are limited to some apps can't see sources.
-            Err(denied) if denied.code() == tonic::Code::PermissionDenied => Vec::new(),
-            Err(failure) => return Err(failure.into()),
-        };
+        let sources = api.sources().list_sources(read(v1::ListSourcesRequest {})).await;
+        let mut sources = if_permitted(sources)?.sources;
         let Some(name) = &self.0 else {
             let apps = all(api).await?;
             let none = html! { p { "There are no apps. " code { "warren deploy" } " runs a compose project as one." } };

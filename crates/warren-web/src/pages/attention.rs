@@ -2,9 +2,10 @@
 
 use super::rollouts::table;
 use super::{apps, jobs, services};
-use crate::api::read;
+use crate::api::{if_permitted, read};
 use crate::failure::Failure;
 use crate::live;
+use crate::markup::traffic;
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -30,16 +31,16 @@ impl Page for Attention {
         let api = visit.api();
         let (mut services, mut nodes, mut certificates) =
             (api.services(), api.nodes(), api.certificates());
-        let (services, nodes, certificates) = tokio::try_join!(
+        let (services, nodes, certificates) = tokio::join!(
             services.list_services(read(v1::ListServicesRequest {})),
             nodes.list_nodes(read(v1::ListNodesRequest {})),
             certificates.list_certificates(read(v1::ListCertificatesRequest {})),
-        )?;
+        );
         let (apps, jobs) = tokio::try_join!(apps::all(api), jobs::all(api))?;
         let data = ClusterData {
-            services: services.into_inner().services,
-            nodes: nodes.into_inner().nodes,
-            certificates: certificates.into_inner().certificates,
+            services: services?.into_inner().services,
+            nodes: if_permitted(nodes)?.nodes,
+            certificates: if_permitted(certificates)?.certificates,
             jobs,
         };
         let mut parts = parts(&data);
@@ -78,7 +79,9 @@ fn stats(data: &ClusterData) -> Markup {
         let known = data.nodes.iter().filter_map(of);
         let (used, total) = known.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         (
-            (used * 100).checked_div(total).map_or_else(|| "–".to_owned(), |it| format!("{it}%")),
+            (used.min(total) * 100)
+                .checked_div(total)
+                .map_or_else(|| "–".to_owned(), |it| format!("{it}%")),
             total,
         )
     };
@@ -87,9 +90,17 @@ fn stats(data: &ClusterData) -> Markup {
     let up = data.nodes.iter().filter(|node| node.status == "up").count();
     let ready: u32 = data.services.iter().map(|it| it.ready().min(it.desired)).sum();
     let desired: u32 = data.services.iter().map(|it| it.desired).sum();
+    let sum = data.services.iter().filter_map(|it| it.traffic).reduce(|sum, it| v1::Traffic {
+        requests_per_second: sum.requests_per_second + it.requests_per_second,
+        errors_per_second: sum.errors_per_second + it.errors_per_second,
+        p95_ms: None,
+    });
+    let [requests, errors, _] = traffic(sum);
     html! {
         dl.stats {
-            div { dt { "Nodes up" } dd { (up) "/" (data.nodes.len()) } }
+            div { dt { "Requests" } dd { (requests) } }
+            div { dt { "Errors" } dd { (errors) } }
+            @if !data.nodes.is_empty() { div { dt { "Nodes up" } dd { (up) "/" (data.nodes.len()) } } }
             div { dt { "Tasks ready" } dd { (ready) "/" (desired) } }
             div { dt { "CPU" @if milli > 0 { ", of " (milli as f64 / 1_000.0) " cores" } } dd { (cpu) } }
             div { dt { "Memory" @if bytes > 0 { ", of " (size(bytes)) } } dd { (memory) } }
@@ -127,7 +138,7 @@ fn list(items: &[AttentionItem]) -> Markup {
 fn fine(data: &ClusterData) -> Markup {
     html! {
         p.fine data-say="Nothing needs your attention" { strong { "Nothing needs your attention." } }
-        p { (data.size()) }
+        @if !data.nodes.is_empty() { p { (data.size()) } }
     }
 }
 

@@ -56,13 +56,16 @@ fn jobs(jobs: &[v1::Job]) -> Markup {
     }
     html! {
         table {
-            thead { tr { th { "Job" } th { "Last run" } th { "Last success" } th { "Next run" } } }
+            thead { tr { th { "Job" } th { "Last run" } th.wide { "Last success" } th { "Next run" } } }
             tbody {
                 @for job in jobs {
                     tr {
-                        td { a href={ "jobs/" (job.name) } data-row { (job.name) } }
-                        td { @for run in job.last.iter() { (outcome(run)) } }
                         td {
+                            a href={ "jobs/" (job.name) } data-row { (job.name) }
+                            @for it in job.schedule.iter() { small { code { (it.cron) } " " (it.time_zone) } }
+                        }
+                        td { @for run in job.last.iter() { (outcome(run)) } }
+                        td.wide {
                             @if job.last_success_unix_ms == 0 { "never" }
                             @else { (moment(job.last_success_unix_ms)) }
                         }
@@ -70,7 +73,7 @@ fn jobs(jobs: &[v1::Job]) -> Markup {
                             @match job.next_unix_ms.first() {
                                 _ if !job.paused_by.is_empty() => { "paused by " (job.paused_by) }
                                 Some(next) => (moment(*next)),
-                                None => "on request",
+                                None => "not scheduled",
                             }
                         }
                     }

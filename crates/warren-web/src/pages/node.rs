@@ -4,7 +4,7 @@ use super::node_actions;
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::{usage_cells, usage_head};
+use crate::markup::{traffic_facts, usage_cells, usage_head};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -107,6 +107,7 @@ fn now(visit: &Visit, node: &v1::Node) -> Markup {
         @for note in notes(node) { p { (note) } }
         dl.facts {
             div { dt { "Running" } dd { (tasks) } }
+            (traffic_facts(node.traffic))
             div { dt { "CPU in use, in cores" } dd { (cpu) } }
             div { dt { "Memory in use" } dd { (memory) } }
             div { dt { "CPU reserved" } dd { (reserved_cpu(node)) " cores" } }

@@ -254,7 +254,7 @@ mod tests {
             let answer = v1::ExplainRouteResponse {
                 service: "shop".into(),
                 revisions: vec![share(1, 900), share(2, 100)],
-                reason: "by their shares of traffic".into(),
+                reason: "by traffic weight".into(),
                 tls: "off".into(),
                 ..Default::default()
             };

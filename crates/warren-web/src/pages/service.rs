@@ -7,7 +7,7 @@ use crate::api::read;
 use crate::chart;
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::{countdown, usage_cells, usage_head};
+use crate::markup::{countdown, traffic_facts, usage_cells, usage_head};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -77,6 +77,7 @@ fn now(visit: &Visit, service: &v1::Service) -> Markup {
             @if let Some(template) = template {
                 div { dt { "Image" } dd { code { (template.image) } } }
             }
+            (traffic_facts(service.traffic))
             div { dt { "CPU, in cores" } dd { (cpu) } }
             div { dt { "Memory" } dd { (memory) } }
             @if let Some(rollout) = &service.rollout {

@@ -4,7 +4,7 @@ use super::search;
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::{mark, usage_cells, usage_head};
+use crate::markup::{TRAFFIC, mark, traffic, usage_cells, usage_head};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -63,20 +63,21 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     let (word, class) = match service.status.as_str() {
         "running" => ("Running", "fine"),
         "completed" => ("Completed", "fine"),
+        "idle" => ("Idle", "ended"),
         "updating" => ("Updating", "running"),
-        "deleting" => ("Being deleted", "running"),
-        "pending" => ("Not complete", "suspicious"),
-        "crash-looping" => ("Keeps crashing", "failed"),
+        "deleting" => ("Deleting", "running"),
+        "pending" => ("Pending", "suspicious"),
+        "crash-looping" => ("Crash looping", "failed"),
         "failed" => ("Failed", "failed"),
         // Newer managers may know more.
         other => (other, "running"),
     };
     let tasks = counted(service.desired as usize, "task");
-    let tasks = format!("{} of {tasks} ready", service.ready());
+    let tasks = format!("{} of {tasks} ready", service.ready().min(service.desired));
     ServiceState { word: word.to_owned(), class, tasks }
 }
 
-/// Services with their state and resource use, one row each.
+/// Services with their state, traffic and resource use, one row each.
 pub(super) fn table(services: &[v1::Service]) -> Markup {
     let version = |service: &v1::Service| match (&service.rollout, &service.spec) {
         (Some(rollout), _) => (way(rollout), images(&rollout.from_image, &rollout.to_image)),
@@ -89,7 +90,13 @@ pub(super) fn table(services: &[v1::Service]) -> Markup {
     }
     html! {
         table {
-            thead { tr { th { "Service" } th { "State" } th { "Version" } th { "Ready" } (usage_head()) } }
+            thead {
+                tr {
+                    th { "Service" } th { "State" } th.wide { "Version" } th { "Ready" }
+                    @for name in TRAFFIC { th.number.wide { (name) } }
+                    (usage_head())
+                }
+            }
             tbody {
                 @for service in services {
                     @let (name, state) = (name_of(service), state(service));
@@ -97,11 +104,12 @@ pub(super) fn table(services: &[v1::Service]) -> Markup {
                     tr {
                         td { a href={ "services/" (name) } data-row { (name) } }
                         td { (mark(&state.word, state.class)) }
-                        td { (version) " " code { (image) } }
+                        td.wide { (version) " " code { (image) } }
                         td {
                             (service.ready().min(service.desired)) "/" (service.desired)
                             small { (service.autoscaling) }
                         }
+                        @for value in traffic(service.traffic) { td.number.wide { (value) } }
                         (usage_cells(service.usage))
                     }
                 }
@@ -132,8 +140,8 @@ mod tests {
         let text = table(&[service]).into_string();
         for part in [
             r#"<a href="services/web" data-row>web</a>"#,
-            r#"<td><span class="mark failed">Keeps crashing</span></td>"#,
-            "<td>v3 <code>web:v3</code></td><td>1/4",
+            r#"<td><span class="mark failed">Crash looping</span></td>"#,
+            ">v3 <code>web:v3</code></td><td>1/4",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }

@@ -11,6 +11,8 @@ use warren_wire::v1;
 const NOON_MS: u64 = 1_735_732_800_000;
 const MINUTE_MS: u64 = 60_000;
 const GIB: u64 = 1 << 30;
+const TRAFFIC: v1::Traffic =
+    v1::Traffic { requests_per_second: 182.0, errors_per_second: 0.2, p95_ms: Some(88.0) };
 const USAGE: v1::Usage = v1::Usage { cpu_milli: Some(1_400), memory_bytes: Some(3 * GIB) };
 
 /// What the cluster contains.
@@ -150,6 +152,7 @@ impl Shop {
             changed_by: self.text("ann"),
             app: "shop".to_owned(),
             usage: (ready > 1).then_some(USAGE),
+            traffic: (ready > 1).then_some(TRAFFIC),
             created_unix_ms: NOON_MS,
             ..Default::default()
         };
@@ -322,6 +325,7 @@ impl Shop {
             memory_reserved_bytes: 2 * GIB,
             tasks: 4,
             usage: (status == "up").then_some(USAGE),
+            traffic: (status == "up").then_some(TRAFFIC),
             leader: number == 1,
             problems,
             own_labels: [(self.text("zone"), self.text("a"))].into(),

@@ -63,7 +63,7 @@ pub fn table(tasks: &[v1::Task]) -> String {
             task.id.clone(),
             warren_core::id::Slot(task.slot).task_name(&task.service),
             format!("v{}", task.revision),
-            image(&task.image).to_owned(),
+            image(&task.image),
             task.node.clone(),
             address(task),
             task_state(task),

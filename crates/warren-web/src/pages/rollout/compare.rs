@@ -11,7 +11,8 @@ pub(super) fn table(data: &Data) -> Markup {
     let has_limits = rows.iter().any(|row| !row.limit.is_empty());
     html! {
         h2 { "Old and new version" }
-        table {
+        // These are current values, so they say nothing about a rollout that is over.
+        @if data.rollout.outcome.is_empty() { table {
             thead {
                 tr {
                     th {}
@@ -30,7 +31,7 @@ pub(super) fn table(data: &Data) -> Markup {
                     }
                 }
             }
-        }
+        } }
         @if !has_requests(&data.samples) { p { (NOT_COUNTED) } }
         @if let Some(failed) = failed(&data.rollout) { p { (failed) } }
     }
@@ -52,7 +53,7 @@ mod tests {
             r#"<th scope="row">Errors</th><td>&lt;0.1%</td><td>12.5%</td>"#,
             r#"<th scope="row">p95</th><td>45ms</td><td>–</td>"#,
             r#"<th scope="row">Requests/s</th><td>75.2</td><td>24.8</td>"#,
-            "1 of 52 to v2 have failed, and 9 of 981 to v1.",
+            "1 of 52 requests to v2 failed, and 9 of 981 to v1.",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }

@@ -7,6 +7,7 @@ mod tasks;
 pub(super) mod verdicts;
 
 use super::actions;
+use super::node::is_live;
 use crate::api::read;
 use crate::chart;
 use crate::failure::Failure;
@@ -64,7 +65,9 @@ impl Page for RolloutPage {
             tasks.list_tasks(read(all)),
         )?;
         let rollout = rollout.into_inner().rollout.unwrap_or_default();
-        let (samples, tasks) = (history.into_inner().samples, tasks.into_inner().tasks);
+        let (samples, mut tasks) = (history.into_inner().samples, tasks.into_inner().tasks);
+        // Leave out the tasks that had exited before this rollout began.
+        tasks.retain(|task| is_live(task) || task.phase_age_ms <= chart::age_ms(&rollout));
         let last = self.last.read(api, &tasks::dead(&tasks, &rollout)).await;
         let data = Data { rollout, samples, tasks, last };
         let title = format!("{} {}", data.rollout.service, way(&data.rollout));
@@ -173,7 +176,8 @@ fn steps(rollout: &v1::Rollout) -> Markup {
             ol.steps {
                 @for (index, one) in rollout.plan.iter().enumerate() {
                     @let is_now = index + 1 == at && !has_ended;
-                    @let class = (index + 1 < at).then_some("done");
+                    @let has_failed = index + 1 == at && !rollout.trigger.is_empty();
+                    @let class = (index + 1 < at).then_some("done").or_else(|| has_failed.then_some("failed"));
                     li class=[class] aria-current=[is_now.then_some("step")] {
                         (step(one))
                         @if is_now && rollout.hold_ms > 0 {
@@ -193,7 +197,7 @@ fn about(rollout: &v1::Rollout) -> Markup {
     html! {
         h2 { "Timeline" }
         p {
-            (rollout.started_by) " started " (rollout.id) " at " (moment(rollout.started_unix_ms))
+            (rollout.started_by) " started it at " (moment(rollout.started_unix_ms))
             @if !rollout.cause.is_empty() { ": " (rollout.cause) }
         }
         ol.moments {
@@ -238,7 +242,7 @@ mod tests {
             "v2 is healthy: 2 of 2 tasks ready, 1 of 52 requests failed.",
             "<span>v1 75% <code",
             "</code> v2 <strong>25%</strong></span>",
-            "All nodes use these shares. v2 got 24.8% of the last requests.",
+            "All nodes use these weights. v2 got 24.8% of the last requests.",
             r#"v2 gets 50% of the traffic in <span data-left="228000">3m48s</span>"#,
             "No action needed.",
             r#"<li aria-current="step">25% for 5m<progress max="300000" value="72000""#,
