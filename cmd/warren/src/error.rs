@@ -110,9 +110,9 @@ impl From<warren_node::error::Error> for Error {
 
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
-        // The reader closed the pipe, as in `warren service ls | head -1`.
+        // The reader is gone, so the outcome is unknown. Exit silently, with the code that shells report for SIGPIPE.
         if error.kind() == std::io::ErrorKind::BrokenPipe {
-            return Self::code(0);
+            return Self::code(141);
         }
         Self::new(Exit::Failed, error)
     }

@@ -55,11 +55,31 @@ pub struct OutputArgs {
 /// Writes `text` unchanged to standard output.
 ///
 /// # Errors
-/// Standard output cannot be written.
+/// Standard output cannot be written. If its reader has seen enough, as in `warren service ls | head -1`, the error has
+/// exit code 0, so commands whose exit code matters must use [`or_unread`].
 pub fn raw(text: impl AsRef<[u8]>) -> Result {
     let mut out = std::io::stdout().lock();
-    out.write_all(text.as_ref())?;
-    Ok(out.flush()?)
+    out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(unwritten)
+}
+
+fn unwritten(error: std::io::Error) -> Error {
+    if error.kind() == std::io::ErrorKind::BrokenPipe { Error::code(0) } else { error.into() }
+}
+
+/// Makes untrusted lines safe for terminals and CI logs. Besides escaping invisible characters, this breaks up the
+/// workflow commands of GitHub Actions (`::name::`, `##[name]`) and Azure Pipelines (`##vso[name]`), with which a task
+/// could set outputs in the job that deploys it.
+pub fn inert(text: &str) -> String {
+    let text = safe_text::lines(text).replace("##[", "## [").replace("##vso[", "## vso[");
+    let is_command =
+        |line: &str| line.trim_start().strip_prefix("::").is_some_and(|it| it.contains("::"));
+    let lines = text.split_inclusive('\n');
+    lines.map(|line| line.replacen("::", ": :", is_command(line).into())).collect()
+}
+
+/// Like [`inert`], without changing what the JSON means.
+fn inert_json(json: &str) -> String {
+    safe_text::json(json).replace("##", "#\\u0023")
 }
 
 /// Writes human-readable text to standard output.
@@ -67,7 +87,7 @@ pub fn raw(text: impl AsRef<[u8]>) -> Result {
 /// # Errors
 /// Standard output cannot be written.
 pub fn page(text: &str) -> Result {
-    raw(safe_text::lines(text).as_ref())
+    raw(inert(text))
 }
 
 /// Writes one line of data to standard output.
@@ -89,8 +109,7 @@ pub fn or_unread(written: Result) -> Result {
 
 /// Prints a message to standard error. Errors are ignored, because nobody is reading then.
 pub fn say(text: impl std::fmt::Display) {
-    let write =
-        || drop(writeln!(std::io::stderr().lock(), "{}", safe_text::lines(&text.to_string())));
+    let write = || drop(writeln!(std::io::stderr().lock(), "{}", inert(&text.to_string())));
     let live = LIVE.lock().ok().and_then(|bar| bar.as_ref()?.upgrade());
     live.map_or_else(write, |bar| bar.suspend(write));
 }
@@ -123,7 +142,7 @@ pub fn print<T: Serialize>(format: Format, data: &T, table: impl FnOnce(&T) -> S
 /// The value cannot be written as JSON.
 pub fn json<T: Serialize>(data: &T) -> Result<String> {
     let json = serde_json::to_string_pretty(data);
-    Ok(safe_text::json(&json.map_err(|e| Error::from(anyhow::Error::new(e)))?))
+    Ok(inert_json(&json.map_err(|e| Error::from(anyhow::Error::new(e)))?))
 }
 
 /// `data` as JSON in one line.
@@ -132,7 +151,7 @@ pub fn json<T: Serialize>(data: &T) -> Result<String> {
 /// The value cannot be written as JSON.
 pub fn json_line<T: Serialize>(data: &T) -> Result<String> {
     let json = serde_json::to_string(data);
-    Ok(safe_text::json(&json.map_err(|e| Error::from(anyhow::Error::new(e)))?))
+    Ok(inert_json(&json.map_err(|e| Error::from(anyhow::Error::new(e)))?))
 }
 
 /// `data` as YAML, with a newline at the end. If a text has invisible characters, the result is JSON, which is also
@@ -142,7 +161,7 @@ pub fn json_line<T: Serialize>(data: &T) -> Result<String> {
 /// The value cannot be written as YAML.
 pub fn yaml<T: Serialize>(data: &T) -> Result<String> {
     let text = serde_saphyr::to_string(data).map_err(|e| Error::from(anyhow::Error::new(e)))?;
-    if text.contains(|c| !matches!(c, '\n' | '\t') && safe_text::is_hidden(c)) {
+    if inert(&text) != text {
         return Ok(json(data)? + "\n");
     }
     Ok(if text.ends_with('\n') { text } else { text + "\n" })
@@ -198,7 +217,7 @@ pub fn has_screen() -> bool {
 }
 
 fn can_redraw() -> bool {
-    std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+    std::env::var_os("TERM").is_some_and(|term| term != "dumb")
 }
 
 /// Whether the output on standard error may have colours.
@@ -246,9 +265,23 @@ mod tests {
 
     #[test]
     fn broken_pipe_is_ignored_but_other_errors_are_not() {
-        let failed = |kind: std::io::ErrorKind| Err(Error::from(std::io::Error::from(kind)));
+        let failed = |kind: std::io::ErrorKind| Err(unwritten(kind.into()));
         assert!(or_unread(failed(std::io::ErrorKind::BrokenPipe)).is_ok());
         assert!(or_unread(failed(std::io::ErrorKind::StorageFull)).is_err());
+        let lost = Error::from(std::io::Error::from(std::io::ErrorKind::BrokenPipe));
+        assert_eq!(lost.exit, 141, "`run` and `exec` can't know their command's exit code");
+    }
+
+    #[test]
+    fn workflow_commands_are_broken_up() {
+        let text = "  ::error::a\nx ##[set-output name=k;]b ##vso[task.complete]\n";
+        let shown = "  : :error::a\nx ## [set-output name=k;]b ## vso[task.complete]\n";
+        assert_eq!(inert(text), shown);
+        assert_eq!(inert("::1\nstd::io::Stdin"), "::1\nstd::io::Stdin");
+        for printed in [json(&"###[a]"), yaml(&"###[a]")].map(Result::unwrap) {
+            assert!(!printed.contains("##["), "{printed}");
+            assert_eq!(serde_json::from_str::<String>(&printed).unwrap(), "###[a]");
+        }
     }
 
     #[test]

@@ -6,7 +6,6 @@ use crate::output;
 use std::borrow::Cow;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
-use warren_core::safe_text;
 use warren_wire::v1;
 
 /// How many lines are shown from the end of each task's output.
@@ -70,7 +69,9 @@ pub fn write_line(mut line: Vec<u8>, log: &v1::LogsResponse, raw: bool) -> Resul
         true => std::io::stderr().is_terminal(),
         false => std::io::stdout().is_terminal(),
     };
-    line.extend_from_slice(&written(&log.line, on_terminal && !raw));
+    // Prefixed lines are for people, wherever they go. Without a prefix, a pipe gets every byte.
+    let is_escaped = !raw && (on_terminal || !line.is_empty());
+    line.extend_from_slice(&written(&log.line, is_escaped));
     line.push(b'\n');
     if log.stderr {
         // Standard error of the task goes to standard error here.
@@ -79,10 +80,10 @@ pub fn write_line(mut line: Vec<u8>, log: &v1::LogsResponse, raw: bool) -> Resul
     output::raw(line)
 }
 
-/// A line of a task's log. For a terminal, control characters are escaped.
-pub fn written(line: &[u8], for_terminal: bool) -> Cow<'_, [u8]> {
-    if !for_terminal {
+/// A line of a task's log. If `is_escaped`, it can't control a terminal or a CI runner.
+pub fn written(line: &[u8], is_escaped: bool) -> Cow<'_, [u8]> {
+    if !is_escaped {
         return Cow::Borrowed(line);
     }
-    Cow::Owned(safe_text::lines(&String::from_utf8_lossy(line)).into_owned().into_bytes())
+    Cow::Owned(output::inert(&String::from_utf8_lossy(line)).into_bytes())
 }

@@ -37,8 +37,9 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Position { file, line, column } = &self.at;
         let place = if *line == 0 { file.to_string() } else { format!("{file}:{line}:{column}") };
-        let parts = [&place, &self.key, &self.message].into_iter().filter(|part| !part.is_empty());
-        f.write_str(&parts.map(String::as_str).collect::<Vec<_>>().join(": "))
+        let [place, key] = [&place, &self.key].map(|it| warren_core::safe_text::line(it));
+        let parts = [&*place, &*key, &self.message].into_iter().filter(|part| !part.is_empty());
+        f.write_str(&parts.collect::<Vec<_>>().join(": "))
     }
 }
 
