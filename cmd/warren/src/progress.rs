@@ -3,6 +3,7 @@
 use crate::client::{Client, Update, read_spec};
 use crate::error::{Error, Exit, Result};
 use crate::output;
+use crate::rollout::explain::last_output;
 use crate::task_output;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -156,9 +157,14 @@ async fn until_reached(
         match standing(seen, goal) {
             GoalStatus::Reached => return Ok(reached(name, seen, goal)),
             GoalStatus::Stuck(why) => {
-                return Err(
-                    Error::new(Exit::Failed, format!("{name}: {why}")).hint(stuck_hint(name, seen))
-                );
+                let mut message = format!("{name}: {why}");
+                // The whole output of a one-off service is shown later.
+                if let Some(service) = seen.service.as_ref().filter(|it| !is_one_off(it))
+                    && let Some(output) = last_output(client, (name, service.revision), 0).await
+                {
+                    message += &format!("\n{output}");
+                }
+                return Err(Error::new(Exit::Failed, message).hint(stuck_hint(name, seen)));
             }
             GoalStatus::OnTheWay => shown.show(lines(name, seen, goal, output::is_verbose())),
         }

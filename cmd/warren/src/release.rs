@@ -7,10 +7,12 @@ use crate::progress::{ProgressLines, WaitArgs};
 use crate::{output, rollout, runs};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use warren_core::rollout::Pause;
 use warren_view::format::images;
 use warren_wire::v1;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a step may be in progress before the reason is shown, and how often it's repeated if it changes.
 const QUIET: Duration = Duration::from_secs(15);
 /// How many lines of a failed task's output are shown.
@@ -49,7 +51,7 @@ async fn watch(
     mut live: Option<&mut ProgressLines>,
 ) -> Result {
     let (mut shown, mut has_failed) = (BTreeMap::new(), false);
-    let mut quiet = (Instant::now(), String::new());
+    let (mut quiet, mut checked) = ((Instant::now(), String::new()), Instant::now());
     loop {
         let app = get(client, name).await?;
         let Some(release) = app.releases.iter().find(|release| release.number == number) else {
@@ -85,6 +87,10 @@ async fn watch(
         if release.ended_unix_ms != 0 || release.status == "waiting" {
             return ending(&app, release);
         }
+        if checked.elapsed() > PAUSE_CHECK_INTERVAL {
+            check_pauses(client, release).await?;
+            checked = Instant::now();
+        }
         if let Some(live) = &mut live {
             live.show(in_progress(client, release, width).await);
         } else if quiet.0.elapsed() > QUIET {
@@ -92,6 +98,22 @@ async fn watch(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Fails if a rollout has paused because of `failure_action: pause`. Nobody may be there to resume it.
+async fn check_pauses(client: &Client, release: &v1::Release) -> Result {
+    for step in release.steps.iter().filter(|step| step.progress == "updating") {
+        let Ok(rollout) = rollout::one(client, &step.service).await else { continue };
+        let failure = Pause::FailureAction.to_string();
+        let pause = rollout.pauses.iter().find(|pause| pause.starts_with(&failure));
+        if let Some(pause) = pause.filter(|_| rollout.id == step.rollout_id) {
+            let name = &step.service;
+            return Err(Error::new(Exit::Unfinished, format!("{name} is paused {pause}")).hint(format!(
+                "deploy a fix, or run `warren rollout resume {name}` or `warren service rollback {name}`"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// One line for each service that the release is working on or hasn't reached yet.
@@ -104,12 +126,15 @@ async fn in_progress(client: &Client, release: &v1::Release, width: usize) -> Ve
             _ => None,
         };
         let is_running = |it: &v1::Rollout| it.outcome.is_empty() && it.from_revision != 0;
-        let text = match rollout.filter(is_running) {
-            Some(rollout) => rollout::status(&rollout),
+        let rollout = rollout.filter(is_running);
+        let text = match &rollout {
+            Some(rollout) => rollout::status(rollout),
             None if step.detail.is_empty() => step.progress.clone(),
             None => step.detail.clone(),
         };
         lines.push(format!("  {:width$}  {text}", step.service));
+        let notes = rollout.iter().flat_map(|rollout| rollout::notes(rollout, false));
+        lines.extend(notes.map(|note| format!("    {note}")));
     }
     lines
 }
@@ -121,7 +146,10 @@ async fn describe(client: &Client, step: &v1::ReleaseStep) -> Option<(char, Stri
         "updating" if step.rollout_id.is_empty() => return None,
         "updating" => ('→', way),
         "done" if step.run != 0 => ('✓', "completed".to_owned()),
-        "done" => ('✓', format!("{way}  {}", result(client, step).await.unwrap_or_default())),
+        "done" => (
+            '✓',
+            result(client, step).await.map_or_else(|| way.clone(), |it| format!("{way}  {it}")),
+        ),
         "reverted" if step.old_image.is_empty() && step.run == 0 => ('↩', "removed".to_owned()),
         "reverted" if step.run == 0 => ('↩', "rolled back".to_owned()),
         "kept" => ('!', format!("keeps {}: {}", step.image, step.detail)),
@@ -216,12 +244,20 @@ fn ending(app: &v1::App, release: &v1::Release) -> Result {
         jobs => format!("whatever {jobs} did to the data was not undone"),
     };
     let failed = |exit, how: &str| {
+        let (service, why) =
+            (&release.failed_service, release.failure.split(". ").next().unwrap_or_default());
         Error::new(
             exit,
-            format!("release {number} of {name} {how}, because {} failed", release.failed_service),
+            format!("release {number} of {name} {how}, because {service} failed: {why}"),
         )
     };
+    let is_same =
+        release.removed.is_empty() && release.steps.iter().all(|it| it.progress == "unchanged");
     match release.status.as_str() {
+        "succeeded" if is_same && release.restores.is_some() => {
+            output::say(format_args!("{name} was already running that release; to go further back, use --to"));
+            Ok(())
+        }
         "succeeded" => {
             release.removed.iter().for_each(|service| output::say(format_args!("  - {service}  removed")));
             let took = release.ended_unix_ms.saturating_sub(release.started_unix_ms);

@@ -59,17 +59,26 @@ pub fn figures(rollout: &v1::Rollout) -> Option<String> {
     Some(table)
 }
 
-/// The last lines of the new version's task that last wrote to standard error, or else to standard output. `None` if
-/// the tasks weren't to blame, have no output, or the caller may not read it.
-pub async fn last_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
+/// The [last output](last_output) of the new version, if its tasks were to blame for a rollback.
+pub async fn blamed_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
     if !matches!(rollout.trigger.as_str(), "error_rate" | "latency" | "health_check") {
         return None;
     }
+    last_output(client, (&rollout.service, rollout.to_revision), rollout.started_unix_ms).await
+}
+
+/// The last lines of the revision's task that last wrote to standard error, or else to standard output. `None` if the
+/// tasks have no output, or the caller may not read it.
+pub async fn last_output(
+    client: &Client,
+    (service, revision): (&str, u32),
+    since_unix_ms: u64,
+) -> Option<String> {
     let request = v1::LogsRequest {
-        service_id: rollout.service.clone(),
-        revision: rollout.to_revision,
+        service_id: service.to_owned(),
+        revision,
         tail: Some(LINES),
-        since_unix_ms: rollout.started_unix_ms,
+        since_unix_ms,
         node_timeout_ms: 2_000,
         ..v1::LogsRequest::default()
     };

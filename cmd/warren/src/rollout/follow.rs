@@ -89,7 +89,7 @@ pub async fn follow(
     match verdict(&end, aim) {
         Ok(line) => output::say(line),
         Err(mut failure) => {
-            let last_output = explain::last_output(client, &end).await;
+            let last_output = explain::blamed_output(client, &end).await;
             for part in explain::figures(&end).into_iter().chain(last_output) {
                 failure.message += &format!("\n{part}");
             }
@@ -383,10 +383,12 @@ impl Screen {
             }
             (Some(shown), _) => shown.show(view::live(rollout)),
             (None, Show::Json) => {
-                output::line(output::json_line(rollout)?)?;
+                output::or_unread(output::line(output::json_line(rollout)?))?;
             }
             (None, Show::Talk) => self.log.add(rollout).iter().for_each(output::say),
-            (None, Show::Data) => self.log.add(rollout).iter().try_for_each(output::line)?,
+            (None, Show::Data) => {
+                output::or_unread(self.log.add(rollout).iter().try_for_each(output::line))?
+            }
         }
         self.last = Some(rollout.clone());
         Ok(())

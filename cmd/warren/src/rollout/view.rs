@@ -27,6 +27,8 @@ pub fn status(rollout: &v1::Rollout) -> String {
     let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == rollout.to_revision);
     let ready = tasks.and_then(|tasks| Some(format!("{}/{}  ", tasks.ready?, tasks.live)));
     let left = Summary::of(rollout).next_in_ms.map(|ms| format!(", {} left", span(ms)));
+    let compared = rollout.analysis.as_ref().filter(|_| rollout.phase == "gating");
+    let left = left.or_else(|| compared.map(|it| format!(", {} requests so far", it.new_requests)));
     format!(
         "{}  {}{}{}",
         images(&rollout.from_image, &rollout.to_image),
@@ -64,7 +66,7 @@ fn stage(rollout: &v1::Rollout) -> Option<String> {
 }
 
 /// Signs of trouble, and what the rollout is waiting for if that takes long or needs a person.
-fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
+pub fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let summary = Summary::of(rollout);
     let is_blocked = summary.state == RolloutState::Waiting || rollout.phase == "queued";
     let has_waits = is_verbose || is_blocked || rollout.phase_for_ms >= SLOW_MS;

@@ -1,79 +1,147 @@
-//! What the everyday commands print without a terminal, as a golden file. `UPDATE_EXPECT=1` rewrites it.
+//! What the everyday commands print without a terminal: a golden file, and the samples in the first guide.
+//! `UPDATE_EXPECT=1` rewrites both.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use expect_test::expect_file;
-use warren_test::binary;
-use warren_test::cluster::{Node, Runtime};
+use std::collections::BTreeMap;
+use tokio::process::Command;
+use warren_test::testbed::{self, Engines, Machine, Plan, Testbed};
+use warren_test::{binary, tree};
 
 /// The maximum number of lines that a command prints while it waits for a plain update.
 const PROGRESS_LINES_MAX: usize = 12;
+const CREATE: &str = "service create web --image web:v1 --replicas 3 --port http=8080 --publish 8080:http \
+                      --health-http 8080/health";
+const COMPOSE: &str =
+    "name: hello\nservices: {api: {image: 'web:$TAG', x-warren: {update: {min_ready: 1s}}}}";
 
-/// A session's commands, each with its output.
-struct Transcript {
-    node: Node,
-    text: String,
+/// A root shell on a machine with its own network and Docker engine, so that Warren needs no flags.
+struct Session<'a> {
+    machine: &'a Machine,
+    transcript: String,
+    /// The first output of each command.
+    samples: BTreeMap<String, String>,
 }
 
-impl Transcript {
-    /// Runs a command, and records it. Returns its output, with the parts that vary replaced.
-    async fn run(&mut self, command: &str, input: &str) -> anyhow::Result<Vec<String>> {
-        let words: Vec<&str> = command.split(' ').collect();
-        let said = self.node.command_with_input(&words, input).await?;
-        ensure!(said.code == Some(0), "{command}: {said:#?}");
-        self.text += &format!("\n$ warren {command}\n");
-        Ok((said.out + &said.talk).lines().map(normalize).collect())
+impl Session<'_> {
+    /// Runs a command, records it, and returns its output.
+    async fn run(&mut self, command: &str) -> anyhow::Result<String> {
+        let directory = self.machine.folder();
+        let socket = self.machine.engine.as_ref().context("an engine")?.socket();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("exec \"$0\" {command} 2>&1")]).arg(binary::warren()?);
+        shell.current_dir(directory).env("WARREN_DATA_DIR", directory.join("warren"));
+        shell
+            .env("WARREN_DOCKER_SOCKET", &socket)
+            .env("DOCKER_HOST", format!("unix://{}", socket.display()));
+        shell.envs([("WARREN_HOSTNAME", "berlin"), ("WARREN_TIMINGS", "short")]);
+        let output = {
+            let _inside = self.machine.namespace.enter()?;
+            shell.stdin(std::process::Stdio::null()).kill_on_drop(true).output()
+        };
+        let output = output.await?;
+        let said = String::from_utf8(output.stdout)?;
+        ensure!(output.status.success(), "{command}: {said}");
+        self.transcript += &format!("\n$ warren {command}\n");
+        let own = directory.join("warren").display().to_string();
+        Ok(said.replace(&format!(" --data-dir {own}"), "").replace(&own, "/var/lib/warren"))
     }
 
-    /// Records a command with its output, up to the notes that depend on the machine and its load.
+    /// Records a command with its output, up to the parts that depend on the machine and its load.
     async fn show(&mut self, command: &str) -> anyhow::Result<()> {
-        let lines = self.run(command, "").await?.join("\n");
-        let end = ["\n\nnote:", "\n\nnodes with problems:"].iter().find_map(|it| lines.find(it));
-        self.text += &format!("{}\n", &lines[..end.unwrap_or(lines.len())]);
+        let said = self.run(command).await?;
+        let parts = ["\nnote:", "\nnodes with problems:", "\nrecent events:"];
+        let end = parts.iter().filter_map(|part| said.find(part)).min();
+        self.record(command, &said[..end.unwrap_or(said.len())]);
         Ok(())
     }
 
-    /// Records a command with its last line. Which stages it sees before that depends on timing.
-    async fn follow(&mut self, command: &str, input: &str) -> anyhow::Result<()> {
-        let lines = self.run(command, input).await?;
-        ensure!(lines.len() <= PROGRESS_LINES_MAX, "{command}: {lines:#?}");
-        let last = lines
-            .iter()
-            .rfind(|line| !line.starts_with("warning:"))
-            .and_then(|line| line.split("; Warren keeps").next());
-        self.text += &format!("…\n{}\n", last.unwrap_or_default());
+    /// Records a command with its last lines. Which stages it sees before them depends on timing.
+    async fn follow(&mut self, command: &str, last: usize) -> anyhow::Result<()> {
+        let said = self.run(command).await?;
+        ensure!(said.lines().count() <= PROGRESS_LINES_MAX, "{command}: {said}");
+        let lines = said.lines().filter(|line| !line.starts_with("warning:"));
+        let lines: Vec<_> = lines.filter_map(|line| line.split("; Warren keeps").next()).collect();
+        let end = lines[lines.len().saturating_sub(last)..].join("\n");
+        self.record(command, &format!("…\n{end}\n"));
+        Ok(())
+    }
+
+    fn record(&mut self, command: &str, output: &str) {
+        self.transcript += &normalize(output);
+        self.samples.entry(format!("# warren {command}")).or_insert_with(|| output.to_owned());
+    }
+
+    /// Puts the real output under each command that has a sample in a page, unless only measurements differ.
+    fn check_samples(&self, path: &str) -> anyhow::Result<()> {
+        let path = tree::root().join(path);
+        let page = std::fs::read_to_string(&path)?;
+        let (mut lines, mut fresh) = (page.split_inclusive('\n').peekable(), String::new());
+        while let Some(line) = lines.next() {
+            fresh += line;
+            let Some(real) = self.samples.get(line.trim_end()) else { continue };
+            let is_output = |line: &&str| !line.starts_with(['#', '`']);
+            let sample: String = std::iter::from_fn(|| lines.next_if(is_output)).collect();
+            let is_current = sample.is_empty() || normalize(&sample) == normalize(real);
+            fresh += if is_current { &sample } else { real };
+        }
+        expect_file![path].assert_eq(&fresh);
         Ok(())
     }
 }
 
 /// Replaces measurements, paths, IDs and addresses with `#`. Column widths vary with them, so padding is dropped.
-fn normalize(line: &str) -> String {
-    let words = line.split_whitespace().map(|word| {
+fn normalize(text: &str) -> String {
+    let word = |word: &str| {
         let core = word.trim_matches(['(', ')', ',', ';', ':', '.']);
         let is_count = core.len() <= 3 && core.chars().all(|it| it.is_ascii_digit() || it == '/');
-        let is_name = core.starts_with("web.") || core.len() == 2 && core.starts_with('v');
+        let is_name = core.starts_with("web") || core.len() == 2 && core.starts_with('v');
+        let is_count = is_count && !word.ends_with("),");
         let varies = core == "-" || core.contains(|it: char| it.is_ascii_digit() || it == '/');
         if varies && !is_name && !is_count { word.replace(core, "#") } else { word.to_owned() }
-    });
-    words.collect::<Vec<_>>().join(" ")
+    };
+    let line = |line: &str| line.split_whitespace().map(word).collect::<Vec<_>>().join(" ") + "\n";
+    text.lines().map(line).collect()
 }
 
 #[tokio::test]
-async fn everyday_output_matches_its_golden_file() -> anyhow::Result<()> {
-    let node = Node::start_with(Runtime::Process, &["--hostname", "berlin"]).await?;
-    let image = node.scratch("shop");
-    std::fs::copy(binary::web()?, &image)?;
-    let settings = "replicas: 3\nports: [{name: http, container: 8080}]\nupdate: {min_ready: 1s}";
-    let manifest = format!("name: web\nimage: {}\n{settings}\n", image.display());
-    let mut session = Transcript { node, text: String::new() };
-    session.show("cluster update --name production").await?;
-    session.follow("apply -f -", &manifest).await?;
-    for command in ["status", "service ls", "service ps web", "node ls", "cluster info", "why web"]
-    {
+async fn everyday_output_matches_its_golden_file() {
+    let test = concat!(module_path!(), "::everyday_output_matches_its_golden_file");
+    testbed::or_skip(test, Box::pin(first_day()).await);
+}
+
+async fn first_day() -> anyhow::Result<()> {
+    let bed = Testbed::build(Plan { engines: Engines::Plain, ..Plan::machines(1) }).await?;
+    let machine = bed.machine(0);
+    let docker = machine.engine.as_ref().context("an engine")?.client()?;
+    for tag in ["v1", "v2"] {
+        let name = bollard::query_parameters::TagImageOptionsBuilder::new().repo("web").tag(tag);
+        docker.tag_image(&machine.web_image(tag).await?, Some(name.build())).await?;
+    }
+    let mut session = Session { machine, transcript: String::new(), samples: BTreeMap::new() };
+    for command in ["up --detach", "status", "cluster update --name production"] {
         session.show(command).await?;
     }
-    session.show("rollout plan web --env VERSION=v2").await?;
-    session.follow("service update web --env VERSION=v2", "").await?;
-    session.follow("service rollback web", "").await?;
-    expect_file!["output.txt"].assert_eq(&session.text);
-    Ok(())
+    session.follow(CREATE, 1).await?;
+    for command in ["service ls", "service ps web", "node ls", "cluster info", "why web"] {
+        session.show(command).await?;
+    }
+    session.show("rollout plan web --image web:v2").await?;
+    session.follow("service update web --image web:v2", 1).await?;
+    session.run("rollout watch web").await?;
+    session.show("rollout status web").await?;
+    session.follow("service rollback web", 1).await?;
+    session.show("run web -- get http://web:8080/health").await?;
+    std::fs::write(
+        machine.folder().join("cache.yaml"),
+        "name: cache\nimage: web:v1\nupdate: {min_ready: 1s}",
+    )?;
+    session.follow("apply -f cache.yaml", 1).await?;
+    for tag in ["v1", "v2"] {
+        std::fs::write(machine.folder().join("compose.yaml"), COMPOSE.replace("$TAG", tag))?;
+        session.follow("deploy", 2).await?;
+    }
+    session.show("down --yes").await?;
+    expect_file!["output.txt"].assert_eq(&session.transcript);
+    session.check_samples("docs/guides/getting-started.md")
 }

@@ -110,12 +110,12 @@ async fn crash_loop_is_reported(runtime: Runtime) -> anyhow::Result<()> {
     let node = Node::start(runtime).await?;
     let image = runtime.web_image("v1").await?;
     let create = ["service", "create", "sick", "--image", &image, "--restart-delay", "100ms"];
-    let said = node.command(&[&create[..], &["--detach", "--", "exit", "9"]].concat()).await?;
-    ensure!(said.code == Some(0), "{said:?}");
+    let said = node.command(&[&create[..], &["--", "exit", "nine"]].concat()).await?;
+    ensure!(said.code == Some(1) && said.talk.contains("`nine` is no exit code"), "{said:?}");
     wait::until("the crash loop is visible", SOON, async || {
         let why = node.ok(&["why", "sick"]).await?;
         let shown = node.ok(&["service", "ls"]).await?;
-        ensure!(why.contains('9') && shown.contains("crash-looping"), "{why}\n{shown}");
+        ensure!(why.contains("code 2") && shown.contains("crash-looping"), "{why}\n{shown}");
         Ok(())
     })
     .await
