@@ -8,6 +8,7 @@ mod idle;
 mod judge;
 mod managers;
 mod nodes;
+mod orchestrators;
 mod process;
 mod proxy;
 mod raw;
@@ -25,12 +26,13 @@ mod writes;
 use std::io::Write as _;
 
 /// All parts of the benchmark. `scale-NODES` also works with any other number of nodes.
-const ALL: [&str; 17] = [
+const ALL: [&str; 18] = [
     "idle",
     "writes",
     "start",
     "switch",
     "rolling",
+    "orchestrators",
     "writes-3",
     "failover",
     "nodes",
@@ -79,6 +81,7 @@ async fn measure(parts: &[String]) -> anyhow::Result<()> {
             "start" => start::run().await?,
             "switch" => switch::run().await?,
             "rolling" => rolling::run().await?,
+            "orchestrators" => orchestrators::run().await?,
             "writes-3" => writes::replicated().await?,
             "failover" => failover::run().await?,
             "nodes" => nodes::run().await?,
