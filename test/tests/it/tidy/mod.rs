@@ -16,6 +16,7 @@ mod messages;
 mod metrics;
 mod mutants;
 mod paths;
+mod release;
 mod report;
 mod requirements;
 mod schema;
