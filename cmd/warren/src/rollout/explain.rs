@@ -9,8 +9,9 @@ use warren_wire::{latency, safe_text, v1};
 const LINES: u32 = 5;
 /// The maximum length of one of them, in characters.
 const LINE_MAX: usize = 200;
-/// How long a command waits for that output before it reports the rollback without it.
-const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a command waits for that output before it reports the failure without it. Docker locks a container while
+/// it restarts, which takes seconds on a busy host.
+const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What follows `v2 is live` on the last line of an accepted update.
 pub fn acceptance(rollout: &v1::Rollout) -> String {
@@ -79,7 +80,7 @@ pub async fn last_output(
         revision,
         tail: Some(LINES),
         since_unix_ms,
-        node_timeout_ms: 2_000,
+        node_timeout_ms: 8_000,
         ..v1::LogsRequest::default()
     };
     let mut logs = Vec::new();

@@ -109,7 +109,7 @@ async fn an_unready_task_gets_no_traffic(runtime: Runtime) -> anyhow::Result<()>
 async fn crash_loop_is_reported(runtime: Runtime) -> anyhow::Result<()> {
     let node = Node::start(runtime).await?;
     let image = runtime.web_image("v1").await?;
-    let create = ["service", "create", "sick", "--image", &image, "--restart-delay", "100ms"];
+    let create = ["service", "create", "sick", "--image", &image];
     let said = node.command(&[&create[..], &["--", "exit", "nine"]].concat()).await?;
     ensure!(said.code == Some(1) && said.talk.contains("`nine` is no exit code"), "{said:?}");
     wait::until("the crash loop is visible", SOON, async || {
