@@ -170,6 +170,22 @@ async fn cluster_errors_use_the_normal_layout() {
 }
 
 #[tokio::test]
+async fn token_for_some_apps_sees_the_overview() {
+    let guest = Guest::enter(|call| match call {
+        "ListNodes" | "ListCertificates" | "ListSources" => {
+            Err(Status::permission_denied("the token is limited to shop"))
+        }
+        _ => Shop::OPEN.answer(call),
+    });
+    let guest = guest.await;
+    for page in ["", "apps"] {
+        let (status, text) = guest.get(page).await;
+        assert!(status == StatusCode::OK && text.contains("shop"), "{page}: {text}");
+        assert!(!text.contains("Nodes up"), "{page}: {text}");
+    }
+}
+
+#[tokio::test]
 async fn no_link_is_broken() {
     let guest = Guest::of(Shop::OPEN).await;
     let mut known = BTreeSet::from([String::new()]);

@@ -14,6 +14,9 @@ const CREATE: &str = "service create web --image web:v1 --replicas 3 --port http
                       --health-http 8080/health";
 const COMPOSE: &str =
     "name: hello\nservices: {api: {image: 'web:$TAG', x-warren: {update: {min_ready: 1s}}}}";
+const BROKEN_COMPOSE: &str = "name: hello\nservices: {api: {image: 'web:v2', command: [exit, '3'], \
+                              deploy: {update_config: {failure_action: pause}}}}";
+const UNFINISHED: i32 = 4;
 
 /// A root shell on a machine with its own network and Docker engine, so that Warren needs no flags.
 struct Session<'a> {
@@ -24,8 +27,12 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    /// Runs a command, records it, and returns its output.
+    /// Runs a command that has to succeed, records it, and returns its output.
     async fn run(&mut self, command: &str) -> anyhow::Result<String> {
+        self.expect(0, command).await
+    }
+
+    async fn expect(&mut self, code: i32, command: &str) -> anyhow::Result<String> {
         let directory = self.machine.folder();
         let socket = self.machine.engine.as_ref().context("an engine")?.socket();
         let mut shell = Command::new("sh");
@@ -41,7 +48,7 @@ impl Session<'_> {
         };
         let output = output.await?;
         let said = String::from_utf8(output.stdout)?;
-        ensure!(output.status.success(), "{command}: {said}");
+        ensure!(output.status.code() == Some(code), "{command}: {said}");
         self.transcript += &format!("\n$ warren {command}\n");
         let own = directory.join("warren").display().to_string();
         Ok(said.replace(&format!(" --data-dir {own}"), "").replace(&own, "/var/lib/warren"))
@@ -141,6 +148,9 @@ async fn first_day() -> anyhow::Result<()> {
         std::fs::write(machine.folder().join("compose.yaml"), COMPOSE.replace("$TAG", tag))?;
         session.follow("deploy", 2).await?;
     }
+    std::fs::write(machine.folder().join("compose.yaml"), BROKEN_COMPOSE)?;
+    let said = session.expect(UNFINISHED, "deploy").await?;
+    ensure!(said.contains("hello-api is paused"), "{said}");
     session.show("down --yes").await?;
     expect_file!["output.txt"].assert_eq(&session.transcript);
     session.check_samples("docs/guides/getting-started.md")
