@@ -36,6 +36,7 @@ pub use task_query::{Scrape, TaskQuery, check_names};
 pub use tasks::{SERIES_MAX, Series, SourceProblems, TaskMetrics, TaskValues, TaskWindow};
 pub use verdict::{Measurement, Verdict, assess};
 
-#[cfg(test)]
-mod contract;
 pub(crate) use tasks::TASKS_MAX;
+
+#[cfg(test)]
+mod tests;
