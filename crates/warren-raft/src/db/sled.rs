@@ -3,7 +3,7 @@
 
 use super::{Key, LogDb, Op, contain, damaged};
 use sled::{Batch, Db, Tree};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -38,6 +38,7 @@ impl SledLog {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         contain(|| {
             wait_for_lock(&path.join("db"))?;
+            remove_partial_snapshot(path)?;
             let config = sled::Config::new()
                 .path(path)
                 .segment_size(SEGMENT_BYTES)
@@ -140,6 +141,19 @@ fn wait_for_lock(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Removes the snapshot that sled was writing when it was killed, which 0.34 would report as corruption
+/// (<https://github.com/spacejam/sled/issues/1527>). sled keeps the previous one until it has renamed the new one.
+fn remove_partial_snapshot(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "generating") {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// The key prefix for the parts of the record at `index`.

@@ -108,6 +108,17 @@ fn sled_keeps_the_largest_entries_in_its_synced_file() {
     assert_eq!(db.read(0..40, usize::MAX).unwrap().len(), 40);
 }
 
+/// sled writes a snapshot of its page table whenever it opens.
+#[test]
+fn sled_opens_after_a_crash_while_writing_its_snapshot() {
+    for partial in [&[][..], &[7; 100]] {
+        let dir = tempfile::tempdir().unwrap();
+        SledLog::open(dir.path()).unwrap().commit(vec![Op::Put(1, vec![1])]).unwrap();
+        std::fs::write(dir.path().join("snap.00000000FFFFFFFF.generating"), partial).unwrap();
+        assert_eq!(SledLog::open(dir.path()).unwrap().last().unwrap(), Some((1, vec![1])));
+    }
+}
+
 #[test]
 fn engine_panic_is_reported_as_damage_with_its_message() {
     let error = contain::<()>(|| panic!("tried to read {}", "nothing")).unwrap_err();
