@@ -21,7 +21,7 @@ pub(crate) mod watched;
 use crate::access::token_bucket::{NodeBuckets, TokenBucket};
 use crate::certificates::ServedCertificates;
 use crate::dispatcher::status_batcher::{Ack, Flush, StatusBatcher};
-use crate::dispatcher::traffic::Traffic;
+use crate::dispatcher::traffic::{Traffic, pause};
 use crate::dispatcher::traffic_delta::EncodedView;
 use crate::dispatcher::watched::{Services, Watched};
 use crate::options::Options;
@@ -67,10 +67,6 @@ const SESSIONS_MAX: usize = 10_000;
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the dispatcher checks whether the managers have changed. Each check walks over all nodes.
 const MANAGERS_CHECK: Duration = Duration::from_millis(250);
-/// The leader's time budget for sending one endpoint to one node: 64 bytes at 64 MB/s.
-const ENDPOINT: Duration = Duration::from_micros(1);
-/// Maximum delay of a traffic change that follows a large one. It keeps readiness changes under a second.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A node that has not accepted its assignments after this time gets the full list again.
 const RESYNC_AFTER: Duration = Duration::from_secs(3);
 /// The same, for a node that reports holding back its assignments, which needs an operator's attention.
@@ -489,23 +485,5 @@ impl Dispatcher {
         self.observer.connected(node, false);
         metrics::warren_sessions_closed_total(why.word()).increment(1);
         metrics::warren_sessions().set(self.sessions.len() as f64);
-    }
-}
-
-/// How long to wait before the next traffic view, after one with `endpoints` was sent to `nodes`.
-fn pause(endpoints: usize, nodes: usize) -> Duration {
-    let count = u32::try_from(endpoints.saturating_mul(nodes)).unwrap_or(u32::MAX);
-    ENDPOINT.saturating_mul(count).min(PAUSE_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn traffic_pause_scales_with_change_size_up_to_a_cap() {
-        assert!(pause(10, 3) < Duration::from_millis(1));
-        assert_eq!(pause(5_000, 100), Duration::from_millis(500));
-        assert_eq!(pause(usize::MAX, usize::MAX), PAUSE_MAX);
     }
 }

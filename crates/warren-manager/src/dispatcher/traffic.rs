@@ -2,10 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use warren_core::id::ServiceId;
 use warren_core::observed::Observed;
 use warren_core::traffic::{self, Endpoint, Host, TrafficView};
-use warren_core::{Changes, State};
+use warren_core::{Changes, State, timings};
+
+/// The leader's time budget for sending any view to one node, and for its acknowledgment.
+const MESSAGE: Duration = Duration::from_micros(400);
+/// The leader's time budget for sending one endpoint to one node: 64 bytes at 64 MB/s.
+const ENDPOINT: Duration = Duration::from_micros(1);
+/// Maximum delay of a traffic change that follows a large one. It keeps readiness changes under a second, and grows
+/// with the leases in a large cluster.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The traffic view as last computed, and what has changed since.
 pub(crate) struct Traffic {
@@ -109,4 +118,35 @@ fn count_changed(had: &[Endpoint], fresh: &[Endpoint]) -> usize {
         at.is_ok_and(|at| had[at] == **one)
     };
     fresh.len() - fresh.iter().filter(is_known).count()
+}
+
+/// How long to wait before the next traffic view, after one that changed `endpoints` was sent to `nodes`.
+///
+/// A view without such a change, as after a join, still costs a message to every node.
+pub(super) fn pause(endpoints: usize, nodes: usize) -> Duration {
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let per_node = MESSAGE + ENDPOINT * count(endpoints);
+    per_node.saturating_mul(count(nodes)).min(PAUSE_MAX * timings::factor(nodes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use warren_core::traffic::TRAFFIC_LEASE;
+
+    #[test]
+    fn pause_scales_with_nodes_and_endpoints_up_to_a_cap() {
+        assert!(pause(10, 3) < Duration::from_millis(2));
+        assert_eq!(pause(0, 1_000), Duration::from_millis(400));
+        assert_eq!(pause(5_000, 100), Duration::from_millis(500));
+    }
+
+    proptest! {
+        /// A node renews its lease only once it has the current view.
+        #[test]
+        fn pause_is_well_within_the_traffic_lease(endpoints: usize, nodes in 0_usize..20_000) {
+            prop_assert!(pause(endpoints, nodes) * 6 <= TRAFFIC_LEASE * timings::factor(nodes));
+        }
+    }
 }
