@@ -85,54 +85,62 @@ pub fn want(task: &Task) -> Want {
 /// The assignments of `node` in `state`.
 #[must_use]
 pub fn assignments(state: &State, node: &Node) -> Assignments {
-    let tasks = state.tasks_on(node.id).filter_map(|task| {
-        let service = state.service(task.service)?;
-        let run = service.runs.of_task(task.id);
-        let once =
-            || RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
-        let assignment = Assignment {
-            task: task.id,
-            service: task.service,
-            name: service.spec.name.clone(),
-            slot: task.slot,
-            revision: task.revision,
-            template: service.template_of(task)?.into_owned(),
-            restart: if run.is_some() { once() } else { service.spec.restart.clone() },
-            healthy_deadline: service.spec.update.healthy_deadline,
-            address: task.address,
-            want: want(task),
-            existing: state.existing_volumes(task),
-            is_scoped: service.spec.network.is_scoped(),
-            run: run
-                .map(|run| RunTerms { timeout: run.timeout(), is_attached: run.attach.is_some() }),
-        };
-        Some((task.id, assignment))
-    });
-    tasks.collect()
+    state.tasks_on(node.id).filter_map(|task| Some((task.id, of(state, task)?))).collect()
+}
+
+/// The assignment of `task`. `None` if its service or revision is gone.
+#[must_use]
+pub fn of(state: &State, task: &Task) -> Option<Assignment> {
+    let service = state.service(task.service)?;
+    let run = service.runs.of_task(task.id);
+    let once = || RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
+    Some(Assignment {
+        task: task.id,
+        service: task.service,
+        name: service.spec.name.clone(),
+        slot: task.slot,
+        revision: task.revision,
+        template: service.template_of(task)?.into_owned(),
+        restart: if run.is_some() { once() } else { service.spec.restart.clone() },
+        healthy_deadline: service.spec.update.healthy_deadline,
+        address: task.address,
+        want: want(task),
+        existing: state.existing_volumes(task),
+        is_scoped: service.spec.network.is_scoped(),
+        run: run.map(|run| RunTerms { timeout: run.timeout(), is_attached: run.attach.is_some() }),
+    })
 }
 
 /// A digest of the task, revision, restart policy, [`Want`] and existing volumes of all assignments. If the digests of
 /// manager and node differ, the two have diverged. The rest of an assignment never changes while its task lives.
+///
+/// It's the XOR of a SHA-256 per assignment, so that the leader can update it with [`toggle`]. That detects accidents,
+/// not forgery.
 #[must_use]
 pub fn digest(assignments: &Assignments) -> [u8; 32] {
+    assignments.values().fold([0xff; 32], toggle)
+}
+
+/// Adds `assignment` to a [`digest`], or removes it if the digest includes it.
+#[must_use]
+pub fn toggle(digest: [u8; 32], assignment: &Assignment) -> [u8; 32] {
     let mut hash = Sha256::new();
-    for assignment in assignments.values() {
-        hash.update(assignment.task.0.to_le_bytes());
-        hash.update(assignment.revision.0.to_le_bytes());
-        hash.update([match assignment.want {
-            Want::Run => 0,
-            Want::Stop => 1,
-            Want::Keep => 2,
-        }]);
-        hash.update([u8::from(assignment.is_scoped)]);
-        hash_restart(&mut hash, &assignment.restart);
-        hash.update(millis(assignment.healthy_deadline).to_le_bytes());
-        for name in &assignment.existing {
-            hash.update(name.as_str());
-            hash.update([0]);
-        }
+    hash.update(assignment.task.0.to_le_bytes());
+    hash.update(assignment.revision.0.to_le_bytes());
+    hash.update([match assignment.want {
+        Want::Run => 0,
+        Want::Stop => 1,
+        Want::Keep => 2,
+    }]);
+    hash.update([u8::from(assignment.is_scoped)]);
+    hash_restart(&mut hash, &assignment.restart);
+    hash.update(millis(assignment.healthy_deadline).to_le_bytes());
+    for name in &assignment.existing {
+        hash.update(name.as_str());
+        hash.update([0]);
     }
-    hash.finalize().into()
+    let hash: [u8; 32] = hash.finalize().into();
+    std::array::from_fn(|i| digest[i] ^ hash[i])
 }
 
 fn hash_restart(hash: &mut Sha256, policy: &RestartPolicy) {

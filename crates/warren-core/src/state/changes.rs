@@ -27,11 +27,13 @@ impl State {
         let nodes = earlier.stored.nodes.diff(&self.stored.nodes).map(record);
         let tasks = earlier.stored.tasks.diff(&self.stored.tasks).map(record);
         let volumes = earlier.stored.volumes.diff(&self.stored.volumes).map(record);
+        // A volume may have left its node.
+        let homes = volumes.flat_map(|(name, _)| [earlier.volume(name), self.volume(name)]);
         Changes {
             services: services.map(|(id, _)| *id).collect(),
             nodes: nodes.map(|(id, _)| *id).collect(),
             tasks: tasks.map(|(id, task)| (*id, task.service, task.node)).collect(),
-            volumes: volumes.filter_map(|(_, volume)| volume.node).collect(),
+            volumes: homes.filter_map(|volume| volume?.node).collect(),
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Computes the assignments sent to nodes, as a full snapshot or a delta. Only nodes whose tasks changed cost anything.
+//! Computes the assignments sent to nodes, as a full snapshot or a delta. A delta only costs as much as it changes.
 //! A node's assignment revision is the log index of their last change, so it stays monotonic across leader changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_core::assignment::{self, Assignments, Want};
 use warren_core::converge::stop_limit;
-use warren_core::id::NodeId;
+use warren_core::id::{NodeId, TaskId};
+use warren_core::objects::service::Service;
 use warren_core::{Changes, State};
 use warren_wire::convert;
 use warren_wire::internal;
@@ -37,46 +38,59 @@ impl Stops {
     }
 }
 
-/// The nodes whose assignments may differ between two states.
-pub(crate) fn affected(old: &State, new: &State, changes: &Changes) -> BTreeSet<NodeId> {
+/// The tasks whose assignments may differ between two states, by node.
+pub(crate) fn affected(
+    old: &State,
+    new: &State,
+    changes: &Changes,
+) -> BTreeMap<NodeId, BTreeSet<TaskId>> {
     // Most changes only concern a task's phase, which its node reported itself.
     let want = |state: &State, task| state.task(task).map(|task| assignment::want(task));
     let changed = changes.tasks.iter().filter(|(id, _, _)| want(old, *id) != want(new, *id));
-    let mut nodes: BTreeSet<_> = changed.map(|(_, _, node)| *node).collect();
     // A node must know which volumes have data.
-    nodes.extend(&changes.volumes);
-    for id in &changes.services {
-        // Apart from its revisions, only these settings of a service affect its tasks.
-        let restart = |state: &State| {
-            state.service(*id).map(|s| (s.spec.restart.clone(), s.spec.update.healthy_deadline))
-        };
-        if restart(old) != restart(new) {
-            nodes.extend(new.all_tasks_of(*id).map(|task| task.node));
-        }
+    let with_volumes = changes.volumes.iter().flat_map(|node| new.tasks_on(*node));
+    let services = changes.services.iter().filter(|id| {
+        old.service(**id).zip(new.service(**id)).is_none_or(|(old, new)| affects_tasks(old, new))
+    });
+    let others = with_volumes.chain(services.flat_map(|id| new.all_tasks_of(*id)));
+    let others = others.map(|task| (task.node, task.id));
+    let mut affected: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for (node, task) in changed.map(|(task, _, node)| (*node, *task)).chain(others) {
+        affected.entry(node).or_default().insert(task);
     }
-    nodes
+    affected
 }
 
-/// The change from the assignments of `node` in `old`, which have the revision `from`, to those in `new`. `None` if
-/// they are equal.
+/// Whether anything differs that [`assignment::of`] reads from a service. A rollout's progress doesn't count.
+fn affects_tasks(old: &Service, new: &Service) -> bool {
+    old.spec != new.spec || old.runs != new.runs || !old.revisions.keys().eq(new.revisions.keys())
+}
+
+/// The change to the assignments of a node that is at `from` in `old`, given its [`affected`] tasks. `None` if they are
+/// the same in `new`.
 pub(crate) fn delta(
     old: &State,
     new: &State,
-    node: NodeId,
-    from: u64,
+    tasks: &BTreeSet<TaskId>,
+    from: Position,
 ) -> Option<(internal::AssignmentDelta, Position)> {
-    let (before, after) = (of(old, node), of(new, node));
-    let set = after.values().filter(|item| before.get(&item.task) != Some(item));
-    let set: Vec<_> = set.map(convert::assignment::render).collect();
-    let remove: Vec<_> =
-        before.keys().filter(|task| !after.contains_key(task)).map(ToString::to_string).collect();
+    let (mut set, mut remove, mut digest) = (Vec::new(), Vec::new(), from.digest);
+    for id in tasks {
+        let assigned = |state: &State| assignment::of(state, state.task(*id)?);
+        let (before, after) = (assigned(old), assigned(new));
+        match &after {
+            _ if before == after => continue,
+            Some(after) => set.push(convert::assignment::render(after)),
+            None => remove.push(id.to_string()),
+        }
+        digest = before.iter().chain(&after).fold(digest, assignment::toggle);
+    }
     if set.is_empty() && remove.is_empty() {
         return None;
     }
-    let to = Position { revision: new.applied().0, digest: assignment::digest(&after) };
-    let (results_in, digest) = (to.revision, to.digest.to_vec());
-    let delta = internal::AssignmentDelta { applies_to: from, results_in, set, remove, digest };
-    Some((delta, to))
+    let to = Position { revision: new.applied().0, digest };
+    let (applies_to, results_in, digest) = (from.revision, to.revision, digest.to_vec());
+    Some((internal::AssignmentDelta { applies_to, results_in, set, remove, digest }, to))
 }
 
 /// All assignments of `node`.

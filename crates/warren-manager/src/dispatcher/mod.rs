@@ -347,10 +347,9 @@ impl Dispatcher {
         for (node, why) in session::ended(&old, &new, &changes) {
             self.close(node, why);
         }
-        for node in assignments::affected(&old, &new, &changes) {
+        for (node, tasks) in assignments::affected(&old, &new, &changes) {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
-            let Some((delta, to)) = assignments::delta(&old, &new, node, session.at.revision)
-            else {
+            let Some((delta, to)) = assignments::delta(&old, &new, &tasks, session.at) else {
                 continue;
             };
             metrics::warren_dispatch_messages_total("delta").increment(1);

@@ -11,6 +11,7 @@ use warren_core::id::{LogIndex, NodeId, ServiceId, Slot, TaskId};
 use warren_core::objects::node::{Availability, NodeFacts, Role};
 use warren_core::objects::service::Actor;
 use warren_core::objects::task::{StopReason, TaskPhase};
+use warren_core::objects::volume::VolumeChange;
 use warren_core::observed::{Observed, TaskObserved};
 use warren_core::spec::{HostName, Mount, MountKind, RestartPolicy, ServiceSpec, VolumeName};
 use warren_core::time::{ClusterTime, WallTime};
@@ -25,12 +26,15 @@ enum Op {
     Create(u8),
     Delete(u8),
     Forget(u8),
-    Restart(u8, u32),
+    /// Changes settings that reach the running tasks of a service.
+    Update(u8, u32, bool),
     Place(u8, u8),
     Advance(u8, bool),
     Drain(u8),
     Stop(u8),
     ForgetTask(u8),
+    /// Forgets the shared volume, or adopts it on a node.
+    Volume(Option<u8>),
     Up(u8, bool),
     Ready(u8, bool),
     /// Sends everything that changed since the last `Tell`.
@@ -43,7 +47,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (0..4_u8).prop_map(Op::Create),
         1 => (0..4_u8).prop_map(Op::Delete),
         1 => (0..4_u8).prop_map(Op::Forget),
-        1 => (0..4_u8, 0..3_u32).prop_map(|(service, attempts)| Op::Restart(service, attempts)),
+        3 => (0..4_u8, 0..2_u32, any::<bool>()).prop_map(|(a, b, c)| Op::Update(a, b, c)),
         8 => (0..4_u8, 0..4_u8).prop_map(|(service, node)| Op::Place(service, node)),
         8 => (any::<u8>(), any::<bool>()).prop_map(|(task, ends)| Op::Advance(task, ends)),
         1 => any::<u8>().prop_map(Op::Drain),
@@ -51,6 +55,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => any::<u8>().prop_map(Op::ForgetTask),
         1 => (0..4_u8, any::<bool>()).prop_map(|(node, up)| Op::Up(node, up)),
         6 => (any::<u8>(), any::<bool>()).prop_map(|(task, ready)| Op::Ready(task, ready)),
+        4 => proptest::option::of(0..4_u8).prop_map(Op::Volume),
         6 => Just(Op::Tell),
     ]
 }
@@ -120,10 +125,12 @@ impl World {
             Op::Create(nth) => Command::CreateService { spec: Box::new(new_service(*nth)), by },
             Op::Delete(nth) => Command::DeleteService { service: self.service(*nth)?, by },
             Op::Forget(nth) => Command::ForgetService { service: self.service(*nth)? },
-            Op::Restart(nth, attempts) => {
+            Op::Update(nth, attempts, is_scoped) => {
                 let service = self.state.service(self.service(*nth)?)?;
                 let mut spec = Box::new(service.spec.clone());
                 spec.restart = RestartPolicy { attempts: *attempts, ..spec.restart };
+                spec.network.networks =
+                    is_scoped.then(|| "back".parse().unwrap()).into_iter().collect();
                 let expect = service.generation;
                 Command::UpdateService {
                     service: service.id,
@@ -158,6 +165,11 @@ impl World {
                 Command::StopTasks { tasks: vec![self.task(*nth)?], reason: StopReason::Moved }
             }
             Op::ForgetTask(nth) => Command::ForgetTasks { tasks: vec![self.task(*nth)?] },
+            Op::Volume(node) => {
+                let node = node.and_then(|node| self.node(node));
+                let change = node.map_or(VolumeChange::Forgotten, VolumeChange::Adopted);
+                Command::ChangeVolume { name: "data".parse().unwrap(), change, by }
+            }
             Op::Up(node, up) => Command::SetNodeUp { node: self.node(*node)?, up: *up },
             Op::Ready(nth, ready) => {
                 let id = self.task(*nth)?;
@@ -173,12 +185,13 @@ impl World {
     }
 }
 
-/// One of these services has volumes.
+/// One of these services has a volume per task, and another a shared one.
 fn new_service(nth: u8) -> ServiceSpec {
     let mut spec = service(&format!("svc-{nth}"), 3);
-    if nth == 1 {
+    if nth == 1 || nth == 2 {
         let name = VolumeName::parse("data").unwrap();
-        let (kind, target) = (MountKind::VolumePerTask(name), "/data".to_owned());
+        let kind = if nth == 1 { MountKind::VolumePerTask(name) } else { MountKind::Volume(name) };
+        let target = "/data".to_owned();
         spec.template.mounts = vec![Mount { kind, target, read_only: false }];
     }
     spec
@@ -264,8 +277,10 @@ proptest! {
             let affected = assignments::affected(&told, &world.state, &changes);
             for node in world.state.nodes() {
                 let copy = copies.entry(node.id).or_default();
-                let change = assignments::delta(&told, &world.state, node.id, copy.revision);
-                prop_assert!(change.is_none() || affected.contains(&node.id));
+                let digest = assignment::digest(&copy.assignments);
+                let at = assignments::Position { revision: copy.revision, digest };
+                let tasks = affected.get(&node.id);
+                let change = tasks.and_then(|tasks| assignments::delta(&told, &world.state, tasks, at));
                 if let Some((delta, _)) = change {
                     copy.take(delta);
                 }

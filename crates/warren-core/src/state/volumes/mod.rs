@@ -52,7 +52,7 @@ impl State {
     pub fn existing_volumes(&self, task: &Task) -> Vec<VolumeName> {
         let mut names = self.mounted(task);
         names.retain(|name| {
-            self.volume(name).is_some_and(|one| one.node.is_some() && one.used.is_some())
+            self.volume(name).is_some_and(|one| one.node == Some(task.node) && one.used.is_some())
         });
         names
     }
