@@ -109,14 +109,10 @@ impl Planner<'_> {
     }
 
     /// When every DNS server serves `epoch`, which was created at `since`. This depends on every node, so the planner
-    /// computes it once, and not for each task.
-    fn settled_at(&self, epoch: u64, since: ClusterTime) -> ClusterTime {
-        if let Some(known) = self.settled.borrow().get(&epoch) {
-            return *known;
-        }
-        let settled = traffic::settled_at(self.state, self.observed, epoch, since);
-        self.settled.borrow_mut().insert(epoch, settled);
-        settled
+    /// computes it once, and not for each task or service.
+    pub(super) fn settled_at(&self, epoch: u64, since: ClusterTime) -> ClusterTime {
+        let compute = || traffic::settled_at(self.state, self.observed, epoch, since);
+        *self.settled.borrow_mut().entry((epoch, since)).or_insert_with(compute)
     }
 
     /// When all cached answers from before `settled` have expired. During a rollout, except in a first deployment,

@@ -127,7 +127,7 @@ struct Planner<'a> {
     tasks: Arc<BTreeMap<ServiceId, Vec<TaskView<'a>>>>,
     nodes: Option<NodeSet<'a>>,
     /// When all DNS servers serve a traffic epoch. Tasks that were drained together share one.
-    settled: RefCell<BTreeMap<u64, ClusterTime>>,
+    settled: RefCell<BTreeMap<(u64, ClusterTime), ClusterTime>>,
     /// The draining tasks that no client uses any longer. This depends on every node, so it is computed once.
     drained: OnceCell<BTreeSet<TaskId>>,
     plan: Plan,
@@ -162,11 +162,10 @@ impl<'a> Planner<'a> {
                 self.wake(ends_at(state, node, task));
             }
         }
-        let wanted = |node: NodeId| self.state.tasks_on(node).any(|task| task.is_wanted());
-        let nodes = self.state.nodes().filter(|node| wanted(node.id));
-        let soonest = nodes.filter_map(|node| node.drain_until).filter(|at| *at > self.now).min();
-        if let Some(at) = soonest {
-            self.wake(at);
+        for (node, until) in state.nodes().filter_map(|node| Some((node.id, node.drain_until?))) {
+            if state.tasks_on(node).any(|task| task.is_wanted()) {
+                self.wake(until);
+            }
         }
     }
 

@@ -266,7 +266,8 @@ pub(super) fn facts<'a>(
     let is_from = |revision| live.from == Some(revision) && revision != live.to;
     let split = &service.split;
     let (observed, epoch) = (planner.observed, split.epoch);
-    let unacked = traffic::unacked(observed, epoch);
+    let settled_at = planner.settled_at(epoch, split.since);
+    let unacked = (settled_at > planner.now).then(|| traffic::unacked(observed, epoch));
     let moving = !live.phase.is_accepted() && !live.phase.is_back();
     let (failing, unready_until) =
         if moving { failing(planner, service, live, tasks) } else { Default::default() };
@@ -290,8 +291,8 @@ pub(super) fn facts<'a>(
         share: split.weight_of(live.to),
         others_have_traffic,
         split_since: split.since,
-        settled_at: traffic::settled_at(planner.state, observed, epoch, split.since),
-        unacked: unacked.map(|node| planner.state.host(node)).collect(),
+        settled_at,
+        unacked: unacked.into_iter().flatten().map(|node| planner.state.host(node)).collect(),
         pre_start: super::runs::pre_start(service, live),
         advance: service.spec.advance,
         frozen: planner.state.freeze_of(service.id),

@@ -59,7 +59,7 @@ pub struct Facts<'a> {
     pub split_since: ClusterTime,
     /// When every DNS server uses the split, because it acknowledged the split or was cut off for the traffic lease.
     pub settled_at: ClusterTime,
-    /// The names of the nodes whose DNS servers have not acknowledged the split.
+    /// The names of the nodes whose DNS servers have not acknowledged the split. Empty once it has settled.
     pub unacked: Vec<String>,
     /// The progress of the `pre_start` steps.
     pub pre_start: PreStart,

@@ -155,8 +155,9 @@ pub(super) fn obstacle(
     if let Some(broken) = group.placement.constraints.iter().find(|c| !is_met(c, node)) {
         return Some(Obstacle::Constraint(describe_unmet(broken, node)));
     }
-    let mut required = capabilities::required(group.template);
-    if let Some(capability) = required.next().filter(|_| !node.facts.has_containers()) {
+    if !node.facts.has_containers()
+        && let Some(capability) = capabilities::required(group.template).next()
+    {
         return Some(Obstacle::Runtime(capability));
     }
     if group.placement.max_per_node.is_some_and(|most| presence.all_on(node.id) >= most) {
