@@ -197,11 +197,15 @@ impl Node {
 
     /// The next free address after `cursor`, with its offset in the subnet.
     #[must_use]
-    pub fn next_address(&self, used: impl Fn(Ipv4Addr) -> bool) -> Option<(Ipv4Addr, u32)> {
+    pub fn next_address(
+        &self,
+        cursor: u32,
+        used: impl Fn(Ipv4Addr) -> bool,
+    ) -> Option<(Ipv4Addr, u32)> {
         let base = u32::from(self.subnet.network());
         let count = self.address_capacity();
         (0..count).find_map(|step| {
-            let offset = 2 + (self.cursor.saturating_sub(1) + step) % count;
+            let offset = 2 + (cursor.saturating_sub(1) + step) % count;
             let address = Ipv4Addr::from(base + offset);
             (!used(address)).then_some((address, offset))
         })

@@ -59,7 +59,7 @@ use crate::spec::{
 };
 use crate::time::ClusterTime;
 use crate::timings::{Leases, Timings};
-use imbl::{OrdMap, OrdSet, Vector};
+use imbl::{OrdMap, Vector};
 use requests::RequestResults;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -70,11 +70,14 @@ use std::sync::Arc;
 pub struct State {
     stored: Stored,
     names: OrdMap<ServiceName, ServiceId>,
-    by_service: OrdMap<ServiceId, OrdSet<TaskId>>,
-    by_node: OrdMap<NodeId, OrdSet<TaskId>>,
+    by_service: TaskIndex<ServiceId>,
+    by_node: TaskIndex<NodeId>,
     /// The nodes by their keys. Every call needs this to identify its caller.
     by_key: OrdMap<String, NodeId>,
 }
+
+/// The tasks of each service or node. It has their addresses, so that finding a free one needn't look up every task.
+type TaskIndex<K> = OrdMap<K, OrdMap<TaskId, std::net::Ipv4Addr>>;
 
 /// The content of a snapshot: the state without its indexes.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -251,13 +254,13 @@ impl State {
     /// The tasks of one service, including those of its runs, by ID.
     pub fn all_tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.by_service.get(&service);
-        ids.into_iter().flatten().filter_map(|id| self.task(*id))
+        ids.into_iter().flatten().filter_map(|(id, _)| self.task(*id))
     }
 
     /// The tasks of one node, by ID.
     pub fn tasks_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.by_node.get(&node);
-        ids.into_iter().flatten().filter_map(|id| self.task(*id))
+        ids.into_iter().flatten().filter_map(|(id, _)| self.task(*id))
     }
 
     /// The kept events, oldest first.
@@ -289,8 +292,8 @@ impl State {
     }
 
     fn index_task(&mut self, task: &Task) {
-        self.by_service.entry(task.service).or_default().insert(task.id);
-        self.by_node.entry(task.node).or_default().insert(task.id);
+        self.by_service.entry(task.service).or_default().insert(task.id, task.address);
+        self.by_node.entry(task.node).or_default().insert(task.id, task.address);
     }
 
     fn drop_task(&mut self, id: TaskId) {
@@ -301,7 +304,7 @@ impl State {
 }
 
 /// Removes `task` from `index[key]`, and the key with its last task.
-fn remove_from_index<K: Ord + Copy>(index: &mut OrdMap<K, OrdSet<TaskId>>, key: K, task: TaskId) {
+fn remove_from_index<K: Ord + Copy>(index: &mut TaskIndex<K>, key: K, task: TaskId) {
     let Some(tasks) = index.get_mut(&key) else { return };
     tasks.remove(&task);
     if tasks.is_empty() {

@@ -250,13 +250,14 @@ impl State {
         set: BTreeMap<LabelKey, String>,
         remove: &BTreeSet<LabelKey>,
     ) -> Result<Applied, Rejection> {
-        let node = self.node_mut(id)?;
-        let mut labels = node.labels.clone();
-        labels.retain(|key, _| !remove.contains(key));
-        labels.extend(set);
-        Rejection::limit("labels of a node", labels.len(), LABELS_MAX)?;
-        if labels != node.labels {
-            node.labels = labels;
+        let labels = &mut self.node_mut(id)?.labels;
+        let gone = remove.iter().filter(|key| labels.contains_key(key) && !set.contains_key(key));
+        let gone = gone.count();
+        let added = set.keys().filter(|key| !labels.contains_key(key)).count();
+        Rejection::limit("labels of a node", labels.len() + added - gone, LABELS_MAX)?;
+        if gone > 0 || set.iter().any(|(key, value)| labels.get(key) != Some(value)) {
+            labels.retain(|key, _| !remove.contains(key));
+            labels.extend(set);
             self.record_node(now, id, NodeChange::Labels);
         }
         Ok(Applied::Node { id })

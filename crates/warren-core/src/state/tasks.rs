@@ -114,30 +114,29 @@ impl State {
 
     /// Assigns an address to each placement, or to none.
     fn allocate(&mut self, placements: &[Placing]) -> Result<Vec<Ipv4Addr>, Rejection> {
-        let mut nodes =
-            imbl::OrdMap::<NodeId, (crate::objects::node::Node, BTreeSet<Ipv4Addr>)>::new();
+        let mut cursors = BTreeMap::new();
+        let mut allocated = BTreeSet::new();
         let mut addresses = Vec::with_capacity(placements.len());
-        for placing in placements {
-            if !nodes.contains_key(&placing.node) {
-                let node = self.node(placing.node).ok_or(Rejection::NoNode(placing.node))?;
-                let live = self.tasks_on(placing.node).filter(|task| task.is_live());
-                let used = live.map(|task| task.address).collect();
-                nodes.insert(placing.node, (node.as_ref().clone(), used));
-            }
-            let (node, used) =
-                nodes.get_mut(&placing.node).ok_or(Rejection::NoNode(placing.node))?;
-            let (address, offset) =
-                node.next_address(|address| used.contains(&address)).ok_or_else(|| {
-                    Rejection::Stale(format!("the subnet of {} is full", placing.node))
-                })?;
-            node.cursor = offset;
-            used.insert(address);
+        for &Placing { node: id, .. } in placements {
+            let node = self.node(id).ok_or(Rejection::NoNode(id))?;
+            let cursor = cursors.entry(id).or_insert(node.cursor);
+            let used = |address| allocated.contains(&(id, address)) || self.is_in_use(id, address);
+            let full = || Rejection::Stale(format!("the subnet of {id} is full"));
+            let (address, offset) = node.next_address(*cursor, used).ok_or_else(full)?;
+            *cursor = offset;
+            allocated.insert((id, address));
             addresses.push(address);
         }
-        for (id, (node, _)) in nodes {
-            self.stored.nodes.insert(id, Arc::new(node));
+        for (id, cursor) in cursors {
+            self.node_mut(id)?.cursor = cursor;
         }
         Ok(addresses)
+    }
+
+    /// Whether a live task on `node` has `address`.
+    fn is_in_use(&self, node: NodeId, address: Ipv4Addr) -> bool {
+        let mut tasks = self.by_node.get(&node).into_iter().flatten();
+        tasks.any(|(id, its)| *its == address && self.task(*id).is_some_and(|task| task.is_live()))
     }
 
     pub(super) fn drain_tasks(
