@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use warren_manager::access::{Connection, ConnectionLimit, Limits};
+use warren_manager::access::{Connection, ConnectionLimit, Limits, Remote};
 use warren_manager::metrics;
 use warren_wire::pki::{
     ClientAuth, Credentials, HANDSHAKE_TIMEOUT, IsNode, Peer, ServerCertificate, TrustError,
@@ -36,7 +36,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An accepted connection, which counts towards the limits until it ends.
 pub(crate) struct Secured {
     stream: TlsStream<TcpStream>,
-    connection: Connection,
+    remote: Remote,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     _slot: ConnectionSlot,
 }
@@ -209,15 +209,15 @@ impl Handshaker {
             Ok(Ok(stream)) => {
                 let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                 let peer = shown.and_then(|shown| peer_of(shown).ok());
-                let is_node = |peer: &Peer| self.is_node.as_ref().is_some_and(|is| is(&peer.key));
-                if let Some(peer) = peer.filter(is_node) {
+                let is_node = |peer: &&Peer| self.is_node.as_ref().is_some_and(|is| is(&peer.key));
+                if let Some(peer) = peer.as_ref().filter(is_node) {
                     // Identify the node by its key, since a certificate's owner could put any name in it.
                     slot.connections.all().is_node(slot.id, &peer.key.to_string());
                 }
                 let cut = Box::pin(connection.ends().clone().cancelled_owned());
+                let remote = Remote { connection, peer };
                 // This only fails if the server has stopped.
-                let _ =
-                    self.served.send(Ok(Secured { stream, connection, cut, _slot: slot })).await;
+                let _ = self.served.send(Ok(Secured { stream, remote, cut, _slot: slot })).await;
             }
             Ok(Err(error)) => tracing::debug!(%from, %error, "the TLS handshake failed"),
             Err(_) => tracing::debug!(%from, "the TLS handshake timed out"),
@@ -240,11 +240,7 @@ mod io_impl {
         type ConnectInfo = Remote;
 
         fn connect_info(&self) -> Remote {
-            let shown = self.stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            Remote {
-                connection: self.connection.clone(),
-                shown: shown.map(|shown| shown.as_ref().into()),
-            }
+            self.remote.clone()
         }
     }
 

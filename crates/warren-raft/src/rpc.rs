@@ -34,7 +34,7 @@ struct Address {
     to: u64,
 }
 
-/// The header of an response.
+/// The header of a response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Answer {
@@ -208,7 +208,7 @@ impl PeerRpc {
         encode(&Answer { from: self.me.clone(), refused }, &()).map(Err)
     }
 
-    /// Encodes an response.
+    /// Encodes a response.
     ///
     /// # Errors
     /// The response cannot be encoded.

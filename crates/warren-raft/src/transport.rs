@@ -36,7 +36,7 @@ impl Rpc {
     }
 }
 
-/// Why a message did not get an response.
+/// Why a message did not get a response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
     /// The other manager is unreachable. The request is retried after a backoff.

@@ -134,7 +134,8 @@ impl AuthLayer {
             ServedBy::Leader => false,
             ServedBy::Read => request.headers().contains_key(STALE),
         };
-        let way = match self.raft.status().leadership {
+        let leadership = *self.raft.leadership().borrow();
+        let way = match leadership {
             Leadership::Follower { .. } if here => Destination::Here,
             Leadership::Leader { .. } | Leadership::None => Destination::Here,
             Leadership::Follower { leader } => {

@@ -18,8 +18,8 @@ pub struct Connection {
 pub struct Remote {
     /// The connection of the call.
     pub connection: Connection,
-    /// The client certificate (DER), signed by the cluster's CA. `None` without mTLS.
-    pub shown: Option<Arc<[u8]>>,
+    /// The node that the client certificate names. `None` without mTLS.
+    pub peer: Option<warren_wire::pki::Peer>,
 }
 
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use warren_core::objects::node::Role;
 use warren_core::objects::service::Actor;
 use warren_core::spec::RoleName;
 use warren_core::time::WallTime;
-use warren_wire::pki::{Fingerprint, TokenSecret, peer_of};
+use warren_wire::pki::{Fingerprint, TokenSecret};
 
 /// The origin of callers that use this node's unix socket.
 pub(super) const SOCKET: &str = "socket";
@@ -123,7 +123,7 @@ impl Principal {
             return Self::Anonymous { address: None };
         };
         let address = Some(remote.connection.peer().ip());
-        let Some(Ok(peer)) = remote.shown.as_deref().map(peer_of) else {
+        let Some(peer) = remote.peer.clone() else {
             return Self::Anonymous { address };
         };
         let Some(manager) = is_manager(&peer.key, state, knows) else {
@@ -269,10 +269,10 @@ mod tests {
         let request = CertificateRequest::parse(&worker.request().unwrap()).unwrap();
         let subject = Subject { node: "n1".to_owned(), manager: true };
         let forged = ca.sign(&request, &subject, SystemTime::now(), CERTIFICATE_LIFE).unwrap();
-        let shown = Some(from_pem(&forged).unwrap().into());
+        let peer = Some(warren_wire::pki::peer_of(&from_pem(&forged).unwrap()).unwrap());
         let connection = Connection::new(([127, 0, 0, 1], 7400).into(), Instant::now());
         let mut extensions = Extensions::new();
-        extensions.insert(Remote { connection, shown });
+        extensions.insert(Remote { connection, peer });
         let known = Principal::of(&extensions, &state, |_| true);
         let (node, key) = ("n2".to_owned(), worker.fingerprint());
         assert_eq!(known, Principal::Node { node, manager: false, key });
