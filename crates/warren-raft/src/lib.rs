@@ -17,7 +17,6 @@ mod freshness;
 mod heartbeat;
 mod incarnation;
 mod leader_transfer;
-mod local_network;
 mod log_store;
 pub mod metrics;
 mod network;
@@ -45,7 +44,6 @@ pub use error::{
     Leader, MembershipError, ProposeError, ReceiveError, StartError, StorageFault, TransferError,
 };
 pub use incarnation::DuplicateNode;
-pub use local_network::{LocalNetwork, NetworkFaults};
 pub use options::{Options, SNAPSHOTS, SnapshotPolicy, StoreKind, TIMERS, Timers, UnknownStore};
 pub use proposer::Proposer;
 pub use raft::{Raft, Status};

@@ -1,8 +1,9 @@
 //! Tests of offline recovery.
 
 use super::*;
+use crate::Options;
+use crate::tests::local_network::LocalNetwork;
 use crate::tests::support::{ME, Manager, found, join, label, options, set_label, three};
-use crate::{LocalNetwork, Options};
 use proptest::prelude::*;
 use warren_core::command::{Command, Entry};
 use warren_core::next_epoch_start;

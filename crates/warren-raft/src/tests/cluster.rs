@@ -1,9 +1,10 @@
 //! Black-box tests of managers: acknowledged writes survive whatever happens to the process or the leader.
 
 use super::support::{Manager, PATIENCE, found, join, label, options, set_label, three, until};
+use crate::tests::local_network::LocalNetwork;
 use crate::{
-    Leadership, LocalNetwork, MemoryDisk, Options, ProposeError, Rpc, SnapshotPolicy, StorageFault,
-    StoreKind, Transport, TransportError, start,
+    Leadership, MemoryDisk, Options, ProposeError, Rpc, SnapshotPolicy, StorageFault, StoreKind,
+    Transport, TransportError, start,
 };
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Tests of copied data directories: started alongside the original, or in its place after the original has moved on.
 
 use super::support::{Manager, PATIENCE, copied, found, label, options, set_label, until};
-use crate::{DuplicateNode, LocalNetwork, Options, Rpc, StoreKind, TIMERS, Timers};
+use crate::tests::local_network::LocalNetwork;
+use crate::{DuplicateNode, Options, Rpc, StoreKind, TIMERS, Timers};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;

@@ -4,7 +4,8 @@
 #![expect(clippy::print_stdout, reason = "figures are printed for people, and never asserted")]
 
 use super::support::{ME, TestCluster, set_label, until, write_somewhere};
-use crate::{Leadership, LocalNetwork, NetworkFaults, Raft, TIMERS};
+use crate::tests::local_network::{LocalNetwork, NetworkFaults};
+use crate::{Leadership, Raft, TIMERS};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

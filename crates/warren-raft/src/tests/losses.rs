@@ -5,7 +5,8 @@ use super::support::{
     ME, Manager, PATIENCE, copied, found, join, label, options, set_label, three, until,
     write_somewhere,
 };
-use crate::{LocalNetwork, Options, Rpc, SnapshotPolicy, StartError, StoreKind, read_log, start};
+use crate::tests::local_network::LocalNetwork;
+use crate::{Options, Rpc, SnapshotPolicy, StartError, StoreKind, read_log, start};
 use std::fs;
 use std::path::Path;
 use tempfile::TempDir;

@@ -6,5 +6,6 @@ mod damage;
 mod elections;
 mod full;
 mod load;
+pub(crate) mod local_network;
 mod losses;
 pub(crate) mod support;

@@ -1,8 +1,8 @@
 //! Test helpers: in-process managers, and a command whose effect is easy to check.
 
+use crate::tests::local_network::LocalNetwork;
 use crate::{
-    Alone, Leadership, LocalNetwork, MemoryDisk, Options, Raft, SnapshotPolicy, StoreKind, TIMERS,
-    Timers, start,
+    Alone, Leadership, MemoryDisk, Options, Raft, SnapshotPolicy, StoreKind, TIMERS, Timers, start,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

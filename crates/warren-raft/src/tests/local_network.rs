@@ -1,4 +1,4 @@
-//! A simulated network for several managers in one process, for tests and simulations. It uses calls instead of
+//! A simulated network for several managers in one process. It uses calls instead of
 //! sockets. Links can be cut in one direction or both, and messages can be dropped, delayed or duplicated.
 
 use crate::Raft;
@@ -13,19 +13,19 @@ use warren_core::split_mix::SplitMix;
 
 /// The network between the managers of one process. Clones share it.
 #[derive(Clone, Default)]
-pub struct LocalNetwork {
+pub(crate) struct LocalNetwork {
     inner: Arc<Mutex<Inner>>,
 }
 
 /// The faults injected into requests and responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct NetworkFaults {
+pub(crate) struct NetworkFaults {
     /// Messages dropped per thousand.
-    pub lost_per_mille: u64,
+    pub(crate) lost_per_mille: u64,
     /// Messages duplicated per thousand.
-    pub twice_per_mille: u64,
+    pub(crate) twice_per_mille: u64,
     /// The maximum delay. Each message has a random one between zero and this.
-    pub delay_max: Duration,
+    pub(crate) delay_max: Duration,
 }
 
 #[derive(Default)]
@@ -57,29 +57,29 @@ struct MessageFaults {
 impl LocalNetwork {
     /// An empty network without faults.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
     /// The transport for `node`, to be passed when it starts.
     #[must_use]
-    pub fn port(&self, node: NodeId) -> Arc<dyn Transport> {
+    pub(crate) fn port(&self, node: NodeId) -> Arc<dyn Transport> {
         Arc::new(Port { network: self.clone(), from: node })
     }
 
     /// Connects `node`, so that it receives messages from now on.
-    pub fn attach(&self, node: NodeId, raft: Raft) {
+    pub(crate) fn attach(&self, node: NodeId, raft: Raft) {
         self.lock().managers.insert(node, raft);
     }
 
     /// Simulates the exit of the node's process. Nothing reaches it, and others see that nothing listens at its
     /// address.
-    pub fn detach(&self, node: NodeId) {
+    pub(crate) fn detach(&self, node: NodeId) {
         self.lock().managers.remove(&node);
     }
 
     /// Disconnects a node from all others, or connects it again. Both ends notice at once.
-    pub fn isolate(&self, node: NodeId, isolated: bool) {
+    pub(crate) fn isolate(&self, node: NodeId, isolated: bool) {
         let mut inner = self.lock();
         if isolated {
             inner.isolated.insert(node);
@@ -90,7 +90,7 @@ impl LocalNetwork {
 
     /// Cuts the link from one node to another, or restores it. The opposite direction still works. Nobody gets an
     /// error: messages just time out.
-    pub fn cut(&self, from: NodeId, to: NodeId, cut: bool) {
+    pub(crate) fn cut(&self, from: NodeId, to: NodeId, cut: bool) {
         let mut inner = self.lock();
         if cut {
             inner.cut.insert((from, to));
@@ -100,12 +100,12 @@ impl LocalNetwork {
     }
 
     /// Delays each message to `node` by `delay` from now on. Zero removes the delay.
-    pub fn slow(&self, node: NodeId, delay: Duration) {
+    pub(crate) fn slow(&self, node: NodeId, delay: Duration) {
         self.lock().slow.insert(node, delay);
     }
 
     /// Sets the faults of messages from now on. They are drawn from `seed`.
-    pub fn set_faults(&self, faults: NetworkFaults, seed: u64) {
+    pub(crate) fn set_faults(&self, faults: NetworkFaults, seed: u64) {
         let mut inner = self.lock();
         inner.faults = faults;
         inner.rng = SplitMix::new(seed);
@@ -113,7 +113,7 @@ impl LocalNetwork {
 
     /// How many messages of a kind `node` has sent.
     #[must_use]
-    pub fn sent(&self, node: NodeId, rpc: Rpc) -> u64 {
+    pub(crate) fn sent(&self, node: NodeId, rpc: Rpc) -> u64 {
         self.lock().sent.get(&(node, rpc.name())).copied().unwrap_or(0)
     }
 
