@@ -254,6 +254,8 @@ impl Manager {
             schedule: Schedule::default(),
             last: None,
         };
+        // Accept sessions before the reconciler's first report shows this manager as the leader.
+        self.term.send_replace(Some(Term { dispatcher: events, observed: observed_seen.clone() }));
         loops.spawn(named("dispatcher", dispatcher.run(stop.clone())));
         loops.spawn(named("reconciler", reconciler.run(stop.clone())));
         let hooks = Arc::clone(&self.hooks);
@@ -272,7 +274,7 @@ impl Manager {
             secrets,
             acme: self.acme.clone(),
             term,
-            observed: observed_seen.clone(),
+            observed: observed_seen,
             served,
             known: known_certificates,
             work: Work::default(),
@@ -281,7 +283,6 @@ impl Manager {
         loops.spawn(named("rollout counter", RolloutCounter::new(raft.state()).run(stop.clone())));
         let sizes = VolumeSizes { raft, relay: self.handle.relay(), pause: self.options.slow };
         loops.spawn(named("volume sizes", until(stop.clone(), sizes.run())));
-        self.term.send_replace(Some(Term { dispatcher: events, observed: observed_seen }));
         let ended = self.watch(term, shutdown, &mut loops, &dispatcher_alive, &busy_since).await;
         self.term.send_replace(None);
         stop.cancel();
