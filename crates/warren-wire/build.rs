@@ -32,6 +32,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("warren.fds"), prost::Message::encode_to_vec(&descriptors))?;
     let mut config = tonic_prost_build::configure()
         .type_attribute(".", "#[derive(serde::Serialize)]")
+        // Makes handlers native async functions. Under `async_trait`, each has its own lifetime bounds, so rustc proves
+        // again for every one that the whole cluster state is `Send` (rust-lang/rust#87012).
+        .trait_attribute(".", "#[trait_variant::make(Send)]")
         .btree_map(".");
     config = config
         .skip_debug(SILENT)

@@ -127,7 +127,6 @@ impl Drop for Impostor {
 
 struct Liar(v1::Managers);
 
-#[tonic::async_trait]
 impl Membership for Liar {
     async fn join(&self, _: Asked<internal::JoinRequest>) -> Answered<internal::JoinResponse> {
         Err(Status::unimplemented("a thief lets nobody in"))

@@ -58,7 +58,6 @@ struct Service {
     inputs: Inputs,
 }
 
-#[tonic::async_trait]
 impl Sessions for Service {
     type AttachStream = ReceiverStream<Result<ManagerMessage, Status>>;
     type AnswerRelayStream = BoxStream<'static, Result<internal::RelayEnd, Status>>;

@@ -11,7 +11,6 @@ use warren_wire::convert::{spec, text};
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
-#[tonic::async_trait]
 impl AnalysisTemplates for Api {
     async fn apply_analysis_template(
         &self,

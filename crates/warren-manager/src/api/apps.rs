@@ -13,7 +13,6 @@ use warren_wire::convert::{spec, text};
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
-#[tonic::async_trait]
 impl Apps for Api {
     async fn plan_release(
         &self,

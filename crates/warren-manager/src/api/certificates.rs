@@ -14,7 +14,6 @@ use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-#[tonic::async_trait]
 impl TlsCertificates for Api {
     async fn list_certificates(
         &self,

@@ -19,7 +19,6 @@ use warren_wire::v1;
 /// Maximum audit entries per page. An entry is a few hundred bytes, so a page stays far below the response size limit.
 const AUDIT_PAGE_MAX: u32 = 1_000;
 
-#[tonic::async_trait]
 impl Clusters for Api {
     type BackupStream = super::backup::Parts;
 

@@ -19,7 +19,6 @@ use warren_core::objects::event::Event;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::{render, v1};
 
-#[tonic::async_trait]
 impl Events for Api {
     type WatchEventsStream = BoxStream<'static, Result<v1::WatchEventsResponse, Status>>;
 

@@ -23,7 +23,6 @@ const CONFLICTS_MAX: u32 = 8;
 /// The linear backoff step between attempts, since this manager may still be waiting for the new key.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
 
-#[tonic::async_trait]
 impl Files for Api {
     async fn create_file(
         &self,

@@ -20,7 +20,6 @@ use warren_wire::convert::spec::{read, render};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-#[tonic::async_trait]
 impl Jobs for Api {
     async fn list_jobs(
         &self,

@@ -26,7 +26,6 @@ const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum drain deadline. To remove a machine more than a month from now, drain it then.
 const DRAIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 86_400);
 
-#[tonic::async_trait]
 impl Nodes for Api {
     async fn list_nodes(
         &self,

@@ -27,7 +27,6 @@ const CHECKS_AT_ONCE: usize = 4;
 /// Images by their keys, each with the services that run it.
 type Images = BTreeMap<String, (Image, Option<PinnedImage>, Vec<String>)>;
 
-#[tonic::async_trait]
 impl ImagePolicies for Api {
     async fn set_image_policy(
         &self,

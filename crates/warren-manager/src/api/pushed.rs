@@ -19,7 +19,6 @@ use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-#[tonic::async_trait]
 impl Images for Api {
     async fn find_blobs(
         &self,

@@ -15,7 +15,6 @@ use warren_wire::{internal, v1};
 /// The maximum size of a password. Google's are whole service account keys, of about 2.5 KB.
 const PASSWORD_BYTES_MAX: usize = 16 * 1024;
 
-#[tonic::async_trait]
 impl Registries for Api {
     async fn set_registry_login(
         &self,

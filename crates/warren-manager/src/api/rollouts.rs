@@ -16,7 +16,6 @@ use warren_core::units::Weight;
 use warren_wire::status::ApiError;
 use warren_wire::{convert, render, v1};
 
-#[tonic::async_trait]
 impl Rollouts for Api {
     type WatchRolloutStream = BoxStream<'static, Result<v1::WatchRolloutResponse, Status>>;
 

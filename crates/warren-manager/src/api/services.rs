@@ -30,7 +30,6 @@ use warren_wire::v1;
 /// other writer succeeded.
 const CONFLICTS_MAX: u32 = 8;
 
-#[tonic::async_trait]
 impl Services for Api {
     type WatchServiceStream = BoxStream<'static, Result<v1::WatchServiceResponse, Status>>;
     type WatchTrafficStream = BoxStream<'static, Result<v1::WatchTrafficResponse, Status>>;

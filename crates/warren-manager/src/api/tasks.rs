@@ -8,7 +8,6 @@ use v1::tasks_server::Tasks;
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
-#[tonic::async_trait]
 impl Tasks for Api {
     type LogsStream = BoxStream<'static, Result<v1::LogsResponse, Status>>;
     type ExecStream = BoxStream<'static, Result<v1::ExecResponse, Status>>;

@@ -12,7 +12,6 @@ use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-#[tonic::async_trait]
 impl Volumes for Api {
     async fn create_volume(
         &self,

@@ -384,7 +384,6 @@ impl NodeCa {
     }
 }
 
-#[tonic::async_trait]
 impl Membership for NodeCa {
     async fn leave(
         &self,

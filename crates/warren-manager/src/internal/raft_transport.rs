@@ -158,7 +158,6 @@ impl RaftService {
     }
 }
 
-#[tonic::async_trait]
 impl internal::raft_server::Raft for RaftService {
     async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         self.take(Rpc::Append, request).await

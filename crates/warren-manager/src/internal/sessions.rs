@@ -81,7 +81,6 @@ impl Sessions {
     }
 }
 
-#[tonic::async_trait]
 impl internal::sessions_server::Sessions for Sessions {
     type AttachStream = BoxStream<'static, Result<ManagerMessage, Status>>;
     type AnswerRelayStream = BoxStream<'static, Result<internal::RelayEnd, Status>>;

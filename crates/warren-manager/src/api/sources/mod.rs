@@ -23,7 +23,6 @@ use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 use zeroize::Zeroizing;
 
-#[tonic::async_trait]
 impl v1::sources_server::Sources for Api {
     async fn add_source(
         &self,
