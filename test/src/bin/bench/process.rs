@@ -66,7 +66,8 @@ fn status_mib(pid: &str, field: &str) -> anyhow::Result<f64> {
 /// One line that describes the machine on which the following figures were measured.
 pub(crate) fn conditions() -> String {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
-    let profile = if cfg!(debug_assertions) { "dev" } else { "release" };
+    let profile = std::env::current_exe().unwrap_or_default();
+    let profile = profile.iter().nth_back(1).unwrap_or_default().display();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: Vec<&str> = load.split_whitespace().take(3).collect();
     let folder = std::env::temp_dir();
