@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::ensure;
+use futures::future::try_join_all;
 use warren_test::cluster::{Node, Runtime};
 use warren_test::wait;
 
@@ -44,15 +45,18 @@ async fn all_lost() -> anyhow::Result<()> {
     machine.ok(&restore).await?;
     let again = machine.command(&restore).await?;
     ensure!(again.code == Some(1) && again.talk.contains("not empty"), "{again:?}");
+    try_join_all(workers.iter_mut().map(Node::stop)).await?;
     machine.resume().await?;
+    for (worker, name) in workers.iter_mut().zip(["w1", "w2"]) {
+        // The worker is given the manager's new address, and recognizes the manager by its key.
+        worker.set_arguments(&["--join", machine.listen(), "--hostname", name]);
+    }
+    // They return together. If one were a lease late, its tasks would rightly move to the other.
+    try_join_all(workers.iter_mut().map(Node::resume)).await?;
     let info = machine.json(&["cluster", "info"]).await?;
     ensure!(info["epoch"] == 2 && info["managers"].as_array().map(Vec::len) == Some(1), "{info}");
     written(&machine, "w1").await?;
-    for (worker, name) in workers.iter_mut().zip(["w1", "w2"]) {
-        worker.stop().await?;
-        // The worker is given the manager's new address, and recognizes the manager by its key.
-        worker.set_arguments(&["--join", machine.listen(), "--hostname", name]);
-        worker.resume().await?;
+    for name in ["w1", "w2"] {
         up(&machine, name).await?;
     }
     ensure!(ready(&machine, 4).await? == known, "the tasks that the backup knows are adopted");
