@@ -99,9 +99,10 @@ async fn warren(node: &Node, clients: u32) -> anyhow::Result<f64> {
     let mut loops = Vec::new();
     for client in 0..clients {
         let mut nodes = NodesClient::new(connect(&socket).await?);
-        let (id, key) = (id.clone(), format!("bench-{client}"));
+        let id = id.clone();
         loops.push(async move |count: u32| {
-            let set = BTreeMap::from([(key.clone(), count.to_string())]);
+            // One key with 200 bytes, as for etcd. The response has all labels, so a key per client would add to it.
+            let set = BTreeMap::from([("bench".to_owned(), format!("{client:0100}{count:0100}"))]);
             let asked = LabelNodeRequest { node_id: id.clone(), set, ..Default::default() };
             nodes.label_node(asked).await?;
             Ok(())
