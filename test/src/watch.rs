@@ -21,7 +21,7 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Clients that query one name. Dropping the value stops them.
 pub struct Watch {
-    askers: JoinSet<anyhow::Result<()>>,
+    resolvers: JoinSet<anyhow::Result<()>>,
     seen: Arc<Mutex<Change>>,
     stop: CancellationToken,
 }
@@ -40,12 +40,12 @@ impl Watch {
     #[must_use]
     pub fn start(server: SocketAddr, name: &str, old: &BTreeSet<IpAddr>) -> Self {
         let (seen, stop) = (Arc::default(), CancellationToken::new());
-        let mut askers = JoinSet::new();
+        let mut resolvers = JoinSet::new();
         for _ in 0..ASKERS {
             let (name, old) = (name.to_owned(), old.clone());
-            askers.spawn(ask(server, name, old, Arc::clone(&seen), stop.clone()));
+            resolvers.spawn(ask(server, name, old, Arc::clone(&seen), stop.clone()));
         }
-        Self { askers, seen, stop }
+        Self { resolvers, seen, stop }
     }
 
     /// Waits until answers no longer contain any old task.
@@ -54,7 +54,7 @@ impl Watch {
     /// The answers do not change in time, none of them named an old task before, or a query got no answer.
     pub async fn over(mut self) -> anyhow::Result<Change> {
         let change = wait::until("no answer names an old task", TIME_MAX, async || {
-            let seen = *self.seen.lock().map_err(|_| anyhow!("an asker panicked"))?;
+            let seen = *self.seen.lock().map_err(|_| anyhow!("a resolver panicked"))?;
             let last = seen.last_old.context("there was no answer before")?;
             ensure!(seen.first_new.is_some(), "none has changed");
             ensure!(last.elapsed() > QUIET, "one did just now");
@@ -62,7 +62,7 @@ impl Watch {
         })
         .await?;
         self.stop.cancel();
-        while let Some(ended) = self.askers.join_next().await {
+        while let Some(ended) = self.resolvers.join_next().await {
             ended??;
         }
         Ok(change)
@@ -79,7 +79,7 @@ async fn ask(
     while !stop.is_cancelled() {
         let found = dns::addresses(server, &name).await?;
         let (now, is_old) = (Instant::now(), found.iter().any(|address| old.contains(address)));
-        let mut seen = seen.lock().map_err(|_| anyhow!("an asker panicked"))?;
+        let mut seen = seen.lock().map_err(|_| anyhow!("a resolver panicked"))?;
         if is_old {
             seen.last_old = Some(now);
         } else {

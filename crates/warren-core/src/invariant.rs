@@ -75,7 +75,7 @@ fn check_rollouts(state: &State) -> Result<(), Violation> {
         ensure(step, "I12: a rollout is in one of its steps", live.id)?;
         let aim = if back { live.from } else { Some(live.to) };
         let aims = live.phase.is_accepted() || aim == Some(service.current);
-        ensure(aims, "tasks run the revision that the rollout leads to", live.id)?;
+        ensure(aims, "tasks run the revision that the rollout targets", live.id)?;
     }
     Ok(())
 }

@@ -86,12 +86,12 @@ async fn query_smi(program: &str, query: &str) -> Result<String, String> {
         }
         Err(error) => return Err(format!("cannot run {program}: {error}")),
     };
-    let answer = String::from_utf8_lossy(&output.stdout).into_owned();
+    let response = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        return Ok(answer);
+        return Ok(response);
     }
     // `nvidia-smi` prints most of its errors to stdout.
-    let text = answer + &String::from_utf8_lossy(&output.stderr);
+    let text = response + &String::from_utf8_lossy(&output.stderr);
     let why = text.lines().find(|line| !line.trim().is_empty()).unwrap_or("it does not say why");
     Err(format!("{program} failed: {}", why.trim()))
 }
@@ -195,7 +195,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hung_driver_is_not_queried_again_until_it_responds() {
-        let (answer, answered) = oneshot::channel::<Reading>();
+        let (response, answered) = oneshot::channel::<Reading>();
         let mut reader = GpuReader::default();
         let stuck = reader.start(async { answered.await.unwrap() });
         // The caller is canceled, as happens when the session with the leader ends.
@@ -204,7 +204,7 @@ mod tests {
             let refused = reader.start(ready(Ok(Vec::new()))).await.unwrap_err();
             assert_eq!(refused, "nvidia-smi did not respond within 8s");
         }
-        answer.send(Err("a late answer".to_owned())).unwrap();
+        response.send(Err("a late answer".to_owned())).unwrap();
         assert_eq!(reader.start(ready(Ok(Vec::new()))).await, Ok(Vec::new()));
     }
 

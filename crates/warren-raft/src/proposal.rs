@@ -61,6 +61,6 @@ pub(crate) fn send_reply(
     answer: Result<CommandResults, ProposeError>,
 ) {
     if reply.send(answer).is_err() {
-        tracing::debug!("a caller did not wait for its answer");
+        tracing::debug!("a caller did not wait for its response");
     }
 }

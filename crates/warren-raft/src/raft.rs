@@ -136,13 +136,13 @@ impl Raft {
 
     async fn measured(&self, commands: Vec<Command>) -> Result<CommandResults, ProposeError> {
         let begun = Instant::now();
-        let answer = self.propose_until(commands, begun + self.shared.timers.propose).await;
-        let outcome = match &answer {
+        let response = self.propose_until(commands, begun + self.shared.timers.propose).await;
+        let outcome = match &response {
             Ok(_) => "ok",
             Err(error) => error.outcome(),
         };
         metrics::proposed(outcome, begun.elapsed());
-        answer
+        response
     }
 
     async fn propose_until(
@@ -162,14 +162,14 @@ impl Raft {
         let permits = u32::try_from(bytes).map_err(|_| ProposeError::Overloaded)?;
         let space = Arc::clone(&self.shared.queue_space).try_acquire_many_owned(permits);
         let space = space.map_err(|_| ProposeError::Overloaded)?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let proposal = Proposal { commands, bytes, reply, _space: space };
         self.shared.proposals.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => self.shared.stopped(),
         })?;
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => answer,
+        match timeout_at(deadline, response).await {
+            Ok(Ok(response)) => response,
             Ok(Err(_)) => Err(self.shared.cut_off()),
             Err(_) => Err(ProposeError::Timeout),
         }

@@ -150,7 +150,7 @@ impl PeerRpc {
             TransportError::Unreachable { node, address, why }
         };
         if self.incarnations().accept(Instant::now(), &answer.from, Some(address)).is_err() {
-            return Err(unreachable("a stale or duplicate process of that manager answers there"));
+            return Err(unreachable("a stale or duplicate process of that manager responds there"));
         }
         if let Some(why) = answer.refused {
             self.record_refusal(node, &why);

@@ -199,8 +199,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Ok(found);
         }
         // openraft would stop without this snapshot. The state is still in memory, so it can be written again.
-        let folder = self.snapshots.store.path().display().to_string();
-        tracing::warn!(folder, covers, "a snapshot file was deleted, writing a new one");
+        let directory = self.snapshots.store.path().display().to_string();
+        tracing::warn!(directory, covers, "a snapshot file was deleted, writing a new one");
         self.get_snapshot_builder().await.build_snapshot().await.map(Some)
     }
 }

@@ -131,8 +131,8 @@ impl Api {
     /// # Errors
     /// The cluster doesn't recognize the caller, or is unavailable.
     pub(crate) async fn caller(&self) -> Result<Caller, Failure> {
-        let answer = self.clusters().get_caller(read(v1::GetCallerRequest {})).await?;
-        Ok(Caller(answer.into_inner()))
+        let response = self.clusters().get_caller(read(v1::GetCallerRequest {})).await?;
+        Ok(Caller(response.into_inner()))
     }
 }
 

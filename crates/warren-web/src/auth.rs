@@ -554,8 +554,8 @@ mod tests {
         let other_port = [("host", "127.0.0.1:7"), ("origin", "http://127.0.0.1:8")];
         let forged = [
             post("", &[]),
-            post("form_key=", &[]),
-            post("form_key=0123456789abcdef0123456789abcdef", &[]),
+            post("csrf_token=", &[]),
+            post("csrf_token=0123456789abcdef0123456789abcdef", &[]),
             post(&right, &[("sec-fetch-site", "cross-site")]),
             post(&right, &[("sec-fetch-site", "same-site")]),
             post(&right, &other_port),

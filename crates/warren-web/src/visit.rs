@@ -11,7 +11,7 @@ use std::sync::Arc;
 use warren_wire::request::RequestId;
 
 /// The form field with the CSRF token.
-pub(crate) const CSRF_FIELD: &str = "form_key";
+pub(crate) const CSRF_FIELD: &str = "csrf_token";
 /// The form field with the request ID, which is the idempotency key.
 pub(crate) const REQUEST: &str = "request";
 

@@ -378,8 +378,8 @@ async fn clear_stale(path: &Path) -> io::Result<()> {
     if !found.file_type().is_socket() {
         return Err(refused(format!("{} is not a socket: delete or rename it", path.display())));
     }
-    let answer = tokio::time::timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
-    match answer {
+    let response = tokio::time::timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
+    match response {
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             std::fs::remove_file(path)
         }

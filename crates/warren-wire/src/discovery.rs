@@ -56,16 +56,16 @@ pub async fn ask_managers(
     let (mut answers, mut cas, known_ca) = (Vec::new(), Vec::new(), sha256(ca));
     while let Some(done) = asked.next().await {
         match done {
-            Ok(Ok((key, answer, ca, channel))) => {
+            Ok(Ok((key, response, ca, channel))) => {
                 discovery.channels.push((key, channel));
                 // A known manager may have a new address.
-                for moved in answer.managers.iter().filter(|now| is_known(known, now)) {
+                for moved in response.managers.iter().filter(|now| is_known(known, now)) {
                     if addresses.len() < ADDRESSES_MAX && addresses.insert(moved.address.clone()) {
                         asked.push(ask(moved.address.clone()));
                     }
                 }
                 cas.push(ca);
-                answers.push(answer);
+                answers.push(response);
             }
             Ok(Err(why)) => discovery.failures.push(why),
             Err(_) => discovery.failures.push(format!("no response within {RESPONSE_TIMEOUT:?}")),
@@ -92,10 +92,11 @@ async fn ask(
     let connected = connect_known(&address, known, credentials.clone()).await;
     let (from, channel) = connected.map_err(|error| error.to_string())?;
     let mut client = MembershipClient::new(channel.clone());
-    let answer = client.get_managers(internal::GetManagersRequest {}).await;
-    let answer = answer.map_err(|status| format!("{address}: {}", status.message()))?.into_inner();
+    let response = client.get_managers(internal::GetManagersRequest {}).await;
+    let response =
+        response.map_err(|status| format!("{address}: {}", status.message()))?.into_inner();
     let wrong = |error: warren_core::spec::FieldError| format!("{address}: {error}");
-    let managers = parse(&answer.managers).map_err(wrong)?;
-    let ca = ca_hash(&answer.ca).map_err(wrong)?;
-    Ok((from, ManagerReport { from: from.to_string(), managers, ca }, answer.ca, channel))
+    let managers = parse(&response.managers).map_err(wrong)?;
+    let ca = ca_hash(&response.ca).map_err(wrong)?;
+    Ok((from, ManagerReport { from: from.to_string(), managers, ca }, response.ca, channel))
 }

@@ -79,8 +79,8 @@ impl Contexts {
         })?;
         let text = toml::to_string(self).map_err(anyhow::Error::new)?;
         let written = || -> std::io::Result<()> {
-            if let Some(folder) = path.parent() {
-                std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+            if let Some(directory) = path.parent() {
+                std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
             }
             // Concurrent commands must not write to the same temporary file.
             let draft = path.with_extension(format!("{}.new", std::process::id()));
@@ -127,7 +127,7 @@ impl Contexts {
 /// The path of the file.
 fn path() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-    let folder = set("XDG_CONFIG_HOME").map(PathBuf::from);
-    let folder = folder.or_else(|| Some(PathBuf::from(set("HOME")?).join(".config")))?;
-    Some(folder.join("warren/contexts.toml"))
+    let directory = set("XDG_CONFIG_HOME").map(PathBuf::from);
+    let directory = directory.or_else(|| Some(PathBuf::from(set("HOME")?).join(".config")))?;
+    Some(directory.join("warren/contexts.toml"))
 }

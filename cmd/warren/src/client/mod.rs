@@ -314,8 +314,8 @@ impl Client {
     /// There is no service with this name. The error suggests a similar name.
     pub async fn service(&self, name: &str) -> Result<v1::GetServiceResponse> {
         let asked = request(v1::GetServiceRequest { service_id: name.to_owned() });
-        let answer = self.services().get_service(asked).await.map_err(of_service)?;
-        Ok(answer.into_inner())
+        let response = self.services().get_service(asked).await.map_err(of_service)?;
+        Ok(response.into_inner())
     }
 }
 

@@ -94,13 +94,13 @@ where
         if age.is_some() {
             request.headers_mut().insert(STALE, HeaderValue::from_static("1"));
         }
-        let answer = self.inner.call(request);
+        let response = self.inner.call(request);
         Box::pin(async move {
-            let answer = answer.await?;
+            let response = response.await?;
             if let Some(age) = age {
-                age.report(answer.headers());
+                age.report(response.headers());
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 }

@@ -110,8 +110,8 @@ impl Run for Test {
             service_id: self.service,
             args: self.arg.into_iter().collect(),
         });
-        let answer = client.analysis_templates().test_analysis_template(asked).await;
-        let metrics = answer.map_err(of_service)?.into_inner().metrics;
+        let response = client.analysis_templates().test_analysis_template(asked).await;
+        let metrics = response.map_err(of_service)?.into_inner().metrics;
         output::or_unread(output::print(self.output.output, &metrics, |metrics| {
             let rows = metrics.iter().map(|metric| {
                 vec![metric.name.clone(), metric.result.clone(), metric.text.clone()]
@@ -144,8 +144,8 @@ impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let asked = request(v1::ListAnalysisTemplatesRequest {});
-        let answer = client.analysis_templates().list_analysis_templates(asked).await?;
-        output::print(self.output.output, &answer.into_inner().templates, |templates| {
+        let response = client.analysis_templates().list_analysis_templates(asked).await?;
+        output::print(self.output.output, &response.into_inner().templates, |templates| {
             let rows = templates.iter().map(|template| {
                 let metrics = template.metrics.iter().map(|metric| metric.name.as_str());
                 let metrics = metrics.collect::<Vec<_>>().join(", ");
@@ -202,8 +202,8 @@ impl Run for Rm {
 /// One template of the cluster.
 async fn find(client: &Client, name: String) -> Result<v1::AnalysisTemplate> {
     let asked = request(v1::GetAnalysisTemplateRequest { name });
-    let answer = client.analysis_templates().get_analysis_template(asked).await?;
-    Ok(answer.into_inner().template.unwrap_or_default())
+    let response = client.analysis_templates().get_analysis_template(asked).await?;
+    Ok(response.into_inner().template.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -148,8 +148,8 @@ pub async fn get(
 ) -> Result<(v1::FileInfo, Vec<u8>)> {
     let client = client.connect().await?;
     let asked = request(v1::GetFileRequest { kind: number(kind), name, version });
-    let answer = client.files().get_file(asked).await?.into_inner();
-    Ok((answer.file.unwrap_or_default(), answer.content))
+    let response = client.files().get_file(asked).await?.into_inner();
+    Ok((response.file.unwrap_or_default(), response.content))
 }
 
 /// The API's number for the kind of a file.

@@ -120,14 +120,14 @@ impl Run for Status {
 
 /// Starts or ends a freeze of one service, or of all if none is named.
 async fn set(client: &Client, asked: v1::SetFreezeRequest) -> Result<v1::SetFreezeResponse> {
-    let answer = client.rollouts().set_freeze(change(asked)?).await.map_err(of_service)?;
-    Ok(answer.into_inner())
+    let response = client.rollouts().set_freeze(change(asked)?).await.map_err(of_service)?;
+    Ok(response.into_inner())
 }
 
 /// The current freezes.
 async fn freezes(client: &Client) -> Result<Vec<v1::Freeze>> {
-    let answer = client.rollouts().list_freezes(request(v1::ListFreezesRequest {})).await?;
-    Ok(answer.into_inner().freezes)
+    let response = client.rollouts().list_freezes(request(v1::ListFreezesRequest {})).await?;
+    Ok(response.into_inner().freezes)
 }
 
 /// A freeze as a short text: `by ann since 2026-…: end of the year`.

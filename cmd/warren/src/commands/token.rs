@@ -64,16 +64,16 @@ impl Run for Create {
             routes: self.routes,
             lifetime_ms: millis(self.lifetime),
         };
-        let answer = client.clusters().create_access_token(change(asked)?).await?.into_inner();
+        let response = client.clusters().create_access_token(change(asked)?).await?.into_inner();
         if self.quiet && self.output.output == Format::Table {
-            return output::line(&answer.token);
+            return output::line(&response.token);
         }
-        output::print(self.output.output, &answer, |answer| {
-            let managers = answer.managers.join(" ");
-            let until = output::moment(answer.expires_unix_ms);
+        output::print(self.output.output, &response, |response| {
+            let managers = response.managers.join(" ");
+            let until = output::moment(response.expires_unix_ms);
             format!(
                 "For {}, until {until}. It is not shown again:\n\n    {}\n\nTo use it elsewhere:\n\n    warren login {managers}\n",
-                self.name, answer.token
+                self.name, response.token
             )
         })
     }

@@ -36,5 +36,5 @@ impl Run for Version {
 async fn node(client: &ClientArgs) -> Option<String> {
     let client = client.connect().await.ok()?;
     let asked = request(v1::GetClusterRequest {});
-    client.clusters().get_cluster(asked).await.ok().map(|answer| answer.into_inner().version)
+    client.clusters().get_cluster(asked).await.ok().map(|response| response.into_inner().version)
 }

@@ -30,8 +30,8 @@ impl Run for Why {
             Some((service, slot)) => of_slot(client.service(service).await?, slot)?,
             None => {
                 let asked = v1::ExplainServiceRequest { service_id: name.to_owned() };
-                let answer = client.services().explain_service(request(asked)).await;
-                answer.map_err(of_service)?.into_inner().waits
+                let response = client.services().explain_service(request(asked)).await;
+                response.map_err(of_service)?.into_inner().waits
             }
         };
         let is_service = !name.is_empty() && !name.contains('.');
@@ -57,7 +57,7 @@ impl Run for Why {
 /// Explains why clients get no response from a service that waits for nothing.
 fn without_tasks(name: &str, service: &v1::Service) -> String {
     match service.desired {
-        0 => format!("  {name}: it should run 0 tasks, so nothing answers its clients\n"),
+        0 => format!("  {name}: it should run 0 tasks, so nothing serves its clients\n"),
         _ => String::new(),
     }
 }

@@ -188,8 +188,8 @@ async fn until_end(
 /// There is no such service, or it has had no rollout.
 pub async fn one(client: &Client, name: &str) -> Result<v1::Rollout> {
     let asked = v1::GetRolloutRequest { service_id: name.to_owned() };
-    let answer = client.rollouts().get_rollout(request(asked)).await.map_err(of_service)?;
-    Ok(answer.into_inner().rollout.unwrap_or_default())
+    let response = client.rollouts().get_rollout(request(asked)).await.map_err(of_service)?;
+    Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
 /// The state of the expected rollout, according to one message. Earlier messages do not matter, so the result is the

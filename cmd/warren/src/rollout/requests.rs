@@ -15,7 +15,7 @@ pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
         return vec!["none to the new version, so only its health checks count".to_owned()];
     }
     let said = std::iter::once(counts(seen)).chain(evidence(seen, is_verbose));
-    let said = said.chain(seen.ill_tasks.iter().cloned());
+    let said = said.chain(seen.outlier_tasks.iter().cloned());
     let said = said.chain(seen.flags.iter().map(|flag| format!("flagged: {flag}")));
     if rollout.kind != "rollback" {
         return said.collect();
@@ -100,7 +100,7 @@ pub mod tests {
 
     #[test]
     fn outlier_task_is_named_and_rollback_names_its_versions() {
-        let ill = with(|seen| seen.ill_tasks = vec!["t7 failed more requests".into()]);
+        let ill = with(|seen| seen.outlier_tasks = vec!["t7 failed more requests".into()]);
         assert_eq!(ill[2], "t7 failed more requests");
         let (kind, from_revision, to_revision) = ("rollback".into(), 3, 1);
         let back = v1::Rollout { kind, from_revision, to_revision, ..failing(3.4) };

@@ -156,7 +156,7 @@ async fn answer(
     };
     let mut ended = match begun.await {
         Ok(response) => response.into_inner(),
-        Err(error) => return tracing::debug!(%error, "cannot answer a request"),
+        Err(error) => return tracing::debug!(%error, "cannot respond to a request"),
     };
     let work = async {
         let done = match accepted {

@@ -113,8 +113,8 @@ impl Sessions for Service {
         request: Request<Streaming<internal::RelayReply>>,
     ) -> Result<Response<Self::AnswerRelayStream>, Status> {
         let (ends, ended) = oneshot::channel();
-        let answer = Answer { replies: request.into_inner(), _ends: ends };
-        self.answers.send(answer).await.map_err(|_| Status::not_found("the test is over"))?;
+        let response = Answer { replies: request.into_inner(), _ends: ends };
+        self.answers.send(response).await.map_err(|_| Status::not_found("the test is over"))?;
         Ok(Response::new(stream::once(ended).filter_map(|_| ready(None)).boxed()))
     }
 
@@ -217,10 +217,10 @@ impl Manager {
         session
             .send(ToAgent::Relay(internal::Relay { id: id.clone(), request: Some(request) }))
             .await;
-        let answer = session.during("the agent answers", self.answers.recv()).await;
-        let mut answer = answer.unwrap();
-        assert_eq!(session.during("it says what", answer.next()).await, Some(Reply::Id(id)));
-        answer
+        let response = session.during("the agent answers", self.answers.recv()).await;
+        let mut response = response.unwrap();
+        assert_eq!(session.during("it says what", response.next()).await, Some(Reply::Id(id)));
+        response
     }
 }
 

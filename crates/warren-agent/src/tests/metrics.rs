@@ -89,11 +89,11 @@ async fn a_leader_can_read_the_metrics_of_a_task_once() {
         let (task_id, scrapes) = (id.to_owned(), vec![scrape("/metrics")]);
         Ask::ReadMetrics(internal::ReadMetrics { task_id, scrapes })
     };
-    let mut answer = manager.ask(&mut session, ask("t1")).await;
-    let replies = session.during("it is read", answer.all()).await;
+    let mut response = manager.ask(&mut session, ask("t1")).await;
+    let replies = session.during("it is read", response.all()).await;
     let read = TaskMetrics { task: 1, series: vec![mail()], ..TaskMetrics::default() };
     assert_eq!(replies, [Reply::TaskMetrics(read), Reply::End(internal::RelayEnd {})]);
-    let mut answer = manager.ask(&mut session, ask("t9")).await;
-    let refused = session.during("a refusal", answer.all()).await;
+    let mut response = manager.ask(&mut session, ask("t9")).await;
+    let refused = session.during("a refusal", response.all()).await;
     assert!(matches!(&refused[..], [Reply::Error(error)] if error.code == 9), "{refused:?}");
 }

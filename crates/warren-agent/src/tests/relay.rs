@@ -52,8 +52,8 @@ async fn logs_of_several_tasks_come_in_the_order_they_were_written() {
         (None, &[missing, "web.1 a", "web.2 b", "web.2 c", "web.1 d"][..]),
         (Some(1), &[missing, "web.2 c", "web.1 d"]),
     ] {
-        let mut answer = manager.ask(&mut session, logs(false, tail)).await;
-        let replies = session.during("all lines", answer.all()).await;
+        let mut response = manager.ask(&mut session, logs(false, tail)).await;
+        let replies = session.during("all lines", response.all()).await;
         assert_eq!(lines(&replies), wanted);
     }
 }
@@ -65,9 +65,9 @@ async fn followed_logs_replay_in_order_and_survive_a_restart() {
     for (task, text) in [(2, "first"), (1, "second"), (2, "third")] {
         machine.sim.write(task, text);
     }
-    let mut answer = manager.ask(&mut session, logs(true, None)).await;
+    let mut response = manager.ask(&mut session, logs(true, None)).await;
     let mut next = async |session: &mut Session| {
-        let reply = session.during("a line", answer.next()).await;
+        let reply = session.during("a line", response.next()).await;
         lines(&[reply.expect("it continues")]).concat()
     };
     let missing = "t9: it has no container on this node";
@@ -115,12 +115,12 @@ async fn exec_relays_input_output_and_exit_code() {
     let parts = ["one ", "two"].map(|part| Input::Stdin(part.into()));
     let end = Input::StdinEnd(v1::ExecEnd {});
     let input = typed(parts.into_iter().chain([end]).collect());
-    let mut answer = manager.ask_with(&mut session, start("t1", &["cat"], true), input).await;
-    let replies = session.during("its output", answer.all()).await;
+    let mut response = manager.ask_with(&mut session, start("t1", &["cat"], true), input).await;
+    let replies = session.during("its output", response.all()).await;
     assert_eq!(written(&replies), b"one two");
 
-    let mut answer = manager.ask(&mut session, start("t2", &["exit", "7"], false)).await;
-    let replies = session.during("its code", answer.all()).await;
+    let mut response = manager.ask(&mut session, start("t2", &["exit", "7"], false)).await;
+    let replies = session.during("its code", response.all()).await;
     assert_eq!(replies, [code(7), Reply::End(internal::RelayEnd {})]);
 }
 
@@ -160,14 +160,14 @@ async fn slow_reader_applies_backpressure_without_data_loss() {
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
     let taken = Arc::default();
     let ask = start("t1", &["cat"], true);
-    let mut answer: Answer = manager.ask_with(&mut session, ask, counted(&taken)).await;
+    let mut response: Answer = manager.ask_with(&mut session, ask, counted(&taken)).await;
     // Nobody reads the output of `cat`, so it stops reading its input.
     let waiting = session.during("the input waits", at_rest(&taken)).await;
     assert!(waiting < IN_FLIGHT_MAX, "{waiting} bytes were taken that nobody has read");
     let read = async {
         let mut read = 0;
         loop {
-            let reply = answer.next().await.unwrap();
+            let reply = response.next().await.unwrap();
             if reply == code(0) {
                 return read;
             }
@@ -185,8 +185,8 @@ async fn a_command_that_stops_reading_ends_its_input_quietly() {
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
     let taken = Arc::default();
     let ask = start("t1", &["head"], true);
-    let mut answer = manager.ask_with(&mut session, ask, counted(&taken)).await;
-    let replies = session.during("its end", answer.all()).await;
+    let mut response = manager.ask_with(&mut session, ask, counted(&taken)).await;
+    let replies = session.during("its end", response.all()).await;
     assert_eq!(written(&replies), b"x");
     assert_eq!(replies[replies.len() - 2..], [code(0), Reply::End(internal::RelayEnd {})]);
 }
@@ -197,10 +197,10 @@ async fn stuck_command_is_killed_when_its_caller_disconnects() {
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
     let taken = Arc::default();
     let ask = start("t1", &["stuck"], true);
-    let answer = manager.ask_with(&mut session, ask, counted(&taken)).await;
+    let response = manager.ask_with(&mut session, ask, counted(&taken)).await;
     session.during("the input waits", at_rest(&taken)).await;
     assert_eq!(machine.sim.world().commands, 1);
-    drop(answer);
+    drop(response);
     let ended = machine.sim.until("it is killed", |world| world.commands == 0);
     session.during("it is killed", ended).await;
 }
@@ -223,13 +223,13 @@ async fn refusals_carry_a_code_and_a_reason() {
         (resolve("missing"), 5, "image missing is missing: nobody has it: check the name"),
     ];
     for (ask, code, message) in asks {
-        let mut answer = manager.ask(&mut session, ask).await;
+        let mut response = manager.ask(&mut session, ask).await;
         let error = internal::RelayError { code, message: message.to_owned() };
-        let replies = session.during("a refusal", answer.all()).await;
+        let replies = session.during("a refusal", response.all()).await;
         assert_eq!(replies, [Reply::Error(error)]);
     }
-    let mut answer = manager.ask(&mut session, resolve("web:v2")).await;
-    let replies = session.during("an answer", answer.all()).await;
+    let mut response = manager.ask(&mut session, resolve("web:v2")).await;
+    let replies = session.during("an answer", response.all()).await;
     assert_eq!(replies[0], Reply::Pinned("sha256:web:v2".to_owned()));
 }
 
@@ -238,17 +238,17 @@ async fn a_volume_is_measured_by_the_runtime_and_deleted_from_it() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
     let measure = Ask::MeasureVolume(internal::MeasureVolume { name: "data".to_owned() });
-    let mut answer = manager.ask(&mut session, measure).await;
-    let replies = session.during("it is measured", answer.all()).await;
+    let mut response = manager.ask(&mut session, measure).await;
+    let replies = session.during("it is measured", response.all()).await;
     let size = internal::VolumeSize { bytes: 7 << 20, partial: false };
     assert_eq!(replies, [Reply::VolumeSize(size), Reply::End(internal::RelayEnd {})]);
     let remove = |name: &str| Ask::RemoveVolume(internal::RemoveVolume { name: name.to_owned() });
-    let mut answer = manager.ask(&mut session, remove("data")).await;
-    let replies = session.during("it is deleted", answer.all()).await;
+    let mut response = manager.ask(&mut session, remove("data")).await;
+    let replies = session.during("it is deleted", response.all()).await;
     assert_eq!(replies, [Reply::End(internal::RelayEnd {})]);
     let removed = machine.sim.world().volumes_removed.clone();
     assert_eq!(removed.iter().map(ToString::to_string).collect::<Vec<_>>(), ["data"]);
-    let mut answer = manager.ask(&mut session, remove("../data")).await;
-    let refused = session.during("a refusal", answer.all()).await;
+    let mut response = manager.ask(&mut session, remove("../data")).await;
+    let refused = session.during("a refusal", response.all()).await;
     assert!(matches!(&refused[..], [Reply::Error(error)] if error.code == 3), "{refused:?}");
 }

@@ -138,9 +138,9 @@ impl Evidence {
     /// Describes the outliers: stable tasks that were worse than the others before the rollout, as sentences without a
     /// full stop. Empty after the end of the rollout.
     #[must_use]
-    pub fn ill_tasks(&self) -> Vec<String> {
+    pub fn outlier_tasks(&self) -> Vec<String> {
         let judges = self.judges.iter();
-        let ill = judges.filter_map(|(metric, memory)| Some((*metric, memory.ill_task()?)));
+        let ill = judges.filter_map(|(metric, memory)| Some((*metric, memory.outlier_task()?)));
         let sentences = ill.map(|(metric, task)| {
             let was = match metric {
                 Metric::Errors | Metric::Unsuccessful => "failed more requests",

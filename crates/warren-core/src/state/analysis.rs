@@ -15,8 +15,8 @@ impl State {
     /// Stores the evidence, so that a new leader can continue from it. Each old task that was an outlier before the
     /// rollout is reported once.
     pub(super) fn learn(&mut self, now: Now, id: ServiceId, live: &Rollout, evidence: Evidence) {
-        let known = live.evidence.as_ref().map(Evidence::ill_tasks).unwrap_or_default();
-        for text in evidence.ill_tasks().into_iter().filter(|text| !known.contains(text)) {
+        let known = live.evidence.as_ref().map(Evidence::outlier_tasks).unwrap_or_default();
+        for text in evidence.outlier_tasks().into_iter().filter(|text| !known.contains(text)) {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
         let evidence = Evidence { at: now.at, ..evidence };

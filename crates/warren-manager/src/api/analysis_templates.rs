@@ -2,7 +2,7 @@
 
 use super::actor::principal;
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT};
+use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult};
 use tonic::Request;
 use v1::analysis_templates_server::AnalysisTemplates;
 use warren_core::command::{Command, Rejection};
@@ -15,7 +15,7 @@ impl AnalysisTemplates for Api {
     async fn apply_analysis_template(
         &self,
         request: Request<v1::ApplyAnalysisTemplateRequest>,
-    ) -> Answer<v1::ApplyAnalysisTemplateResponse> {
+    ) -> RpcResult<v1::ApplyAnalysisTemplateResponse> {
         let asked = request.get_ref().template.clone().unwrap_or_default().name;
         let make = |asked: v1::ApplyAnalysisTemplateRequest, author: Author| async move {
             let template = parse(asked.template)?;
@@ -39,7 +39,7 @@ impl AnalysisTemplates for Api {
     async fn list_analysis_templates(
         &self,
         request: Request<v1::ListAnalysisTemplatesRequest>,
-    ) -> Answer<v1::ListAnalysisTemplatesResponse> {
+    ) -> RpcResult<v1::ListAnalysisTemplatesResponse> {
         self.read("ListAnalysisTemplates", request, |look, _| {
             let templates = look.state.analysis_templates();
             let templates = templates
@@ -52,7 +52,7 @@ impl AnalysisTemplates for Api {
     async fn get_analysis_template(
         &self,
         request: Request<v1::GetAnalysisTemplateRequest>,
-    ) -> Answer<v1::GetAnalysisTemplateResponse> {
+    ) -> RpcResult<v1::GetAnalysisTemplateResponse> {
         self.read("GetAnalysisTemplate", request, |look, asked| {
             let template = look.analysis_template(&text("name", &asked.name)?)?;
             Ok(v1::GetAnalysisTemplateResponse { template: Some(template) })
@@ -63,7 +63,7 @@ impl AnalysisTemplates for Api {
     async fn delete_analysis_template(
         &self,
         request: Request<v1::DeleteAnalysisTemplateRequest>,
-    ) -> Answer<v1::DeleteAnalysisTemplateResponse> {
+    ) -> RpcResult<v1::DeleteAnalysisTemplateResponse> {
         let make = |asked: v1::DeleteAnalysisTemplateRequest, author: Author| async move {
             let (name, by) = (text("name", &asked.name)?, author.by.clone());
             let command = Command::ChangeAnalysisTemplate { name, template: None, by };
@@ -76,7 +76,7 @@ impl AnalysisTemplates for Api {
     async fn test_analysis_template(
         &self,
         request: Request<v1::TestAnalysisTemplateRequest>,
-    ) -> Answer<v1::TestAnalysisTemplateResponse> {
+    ) -> RpcResult<v1::TestAnalysisTemplateResponse> {
         let work = Box::pin(self.tested_template(principal(&request), request.into_inner()));
         // A metrics server and a task may each take a few seconds.
         self.call("TestAnalysisTemplate", RESOLVE_CALL_TIMEOUT, work).await

@@ -3,7 +3,7 @@
 use super::actor::principal;
 use super::release::{Prepared, response};
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult};
 use tonic::Request;
 use v1::apps_server::Apps;
 use warren_core::command::Command;
@@ -17,7 +17,7 @@ impl Apps for Api {
     async fn plan_release(
         &self,
         request: Request<v1::ReleaseRequest>,
-    ) -> Answer<v1::PlanReleaseResponse> {
+    ) -> RpcResult<v1::PlanReleaseResponse> {
         let principal = principal(&request);
         let work =
             Box::pin(
@@ -29,7 +29,7 @@ impl Apps for Api {
     async fn apply_release(
         &self,
         request: Request<v1::ReleaseRequest>,
-    ) -> Answer<v1::ReleaseResponse> {
+    ) -> RpcResult<v1::ReleaseResponse> {
         let make = |asked, author: Author| async move {
             let prepared = Box::pin(self.prepare(asked, &author.principal, None)).await?;
             self.commit(&author, self.store_uploads(prepared, &author.principal).await?).await
@@ -41,7 +41,7 @@ impl Apps for Api {
     async fn rollback_app(
         &self,
         request: Request<v1::RollbackAppRequest>,
-    ) -> Answer<v1::ReleaseResponse> {
+    ) -> RpcResult<v1::ReleaseResponse> {
         let make = |asked: v1::RollbackAppRequest, author: Author| async move {
             let (name, by) = (self.app_named(&asked.app).await?, author.by.clone());
             let change = AppChange::Rollback { to: asked.to, force: asked.force };
@@ -56,7 +56,7 @@ impl Apps for Api {
     async fn delete_app(
         &self,
         request: Request<v1::DeleteAppRequest>,
-    ) -> Answer<v1::DeleteAppResponse> {
+    ) -> RpcResult<v1::DeleteAppResponse> {
         let make = |asked: v1::DeleteAppRequest, author: Author| async move {
             let (name, by) = (self.app_named(&asked.app).await?, author.by.clone());
             self.state()
@@ -68,7 +68,7 @@ impl Apps for Api {
         self.write("DeleteApp", CALL_TIMEOUT, request, make, show).await
     }
 
-    async fn get_app(&self, request: Request<v1::GetAppRequest>) -> Answer<v1::GetAppResponse> {
+    async fn get_app(&self, request: Request<v1::GetAppRequest>) -> RpcResult<v1::GetAppResponse> {
         self.read("GetApp", request, |look, asked| {
             let app = look.state.app(&text("app", &asked.app)?)?;
             Ok(v1::GetAppResponse { app: Some(look.sources().app(app, usize::MAX)) })
@@ -79,7 +79,7 @@ impl Apps for Api {
     async fn list_apps(
         &self,
         request: Request<v1::ListAppsRequest>,
-    ) -> Answer<v1::ListAppsResponse> {
+    ) -> RpcResult<v1::ListAppsResponse> {
         self.read("ListApps", request, |look, _| {
             let apps = look.state.apps().map(|app| look.sources().app(app, 1));
             Ok(v1::ListAppsResponse { apps: apps.collect() })

@@ -1,7 +1,7 @@
 //! Calls that show and renew the certificates of routes, and the checks of certificates in secrets.
 
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT};
+use super::{Api, CALL_TIMEOUT, RpcResult};
 use crate::certificates::{fitting, open, passwords};
 use std::time::SystemTime;
 use tonic::Request;
@@ -18,7 +18,7 @@ impl TlsCertificates for Api {
     async fn list_certificates(
         &self,
         _request: Request<v1::ListCertificatesRequest>,
-    ) -> Answer<v1::ListCertificatesResponse> {
+    ) -> RpcResult<v1::ListCertificatesResponse> {
         let work = Box::pin(async {
             let state = self.look().await?.state;
             let certificates = self.manager.known_certificates.certificates(&state);
@@ -30,7 +30,7 @@ impl TlsCertificates for Api {
     async fn renew_certificate(
         &self,
         request: Request<v1::RenewCertificateRequest>,
-    ) -> Answer<v1::RenewCertificateResponse> {
+    ) -> RpcResult<v1::RenewCertificateResponse> {
         let make = |asked: v1::RenewCertificateRequest, author: Author| async move {
             let host: RouteHost = text("host", &asked.host)?;
             let by = author.by.clone();

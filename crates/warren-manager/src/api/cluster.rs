@@ -2,7 +2,7 @@
 
 use super::actor::{actor, principal};
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, Look, caller};
+use super::{Api, CALL_TIMEOUT, Look, RpcResult, caller};
 use crate::managers;
 use crate::wall_clock::wall_now;
 use tonic::{Code, Request};
@@ -22,7 +22,7 @@ const AUDIT_PAGE_MAX: u32 = 1_000;
 impl Clusters for Api {
     type BackupStream = super::backup::Parts;
 
-    async fn backup(&self, request: Request<v1::BackupRequest>) -> Answer<Self::BackupStream> {
+    async fn backup(&self, request: Request<v1::BackupRequest>) -> RpcResult<Self::BackupStream> {
         let by = actor(&request);
         let work = Box::pin(self.read_all(by));
         self.call("Backup", CALL_TIMEOUT, work).await
@@ -31,7 +31,7 @@ impl Clusters for Api {
     async fn get_cluster(
         &self,
         _request: Request<v1::GetClusterRequest>,
-    ) -> Answer<v1::GetClusterResponse> {
+    ) -> RpcResult<v1::GetClusterResponse> {
         let shown = std::future::ready(Ok(self.cluster()));
         self.call("GetCluster", CALL_TIMEOUT, shown).await
     }
@@ -39,7 +39,7 @@ impl Clusters for Api {
     async fn get_caller(
         &self,
         request: Request<v1::GetCallerRequest>,
-    ) -> Answer<v1::GetCallerResponse> {
+    ) -> RpcResult<v1::GetCallerResponse> {
         let state = self.state();
         let id = state.cluster().map(|cluster| cluster.id.to_string());
         let cluster = state.name().map(ToString::to_string).or(id).unwrap_or_default();
@@ -51,7 +51,7 @@ impl Clusters for Api {
     async fn record_share(
         &self,
         request: Request<v1::RecordShareRequest>,
-    ) -> Answer<v1::RecordShareResponse> {
+    ) -> RpcResult<v1::RecordShareResponse> {
         let detail = format!("read-only link for {}m", request.get_ref().minutes);
         let work = async {
             self.witness(actor(&request), Witnessed::DashboardShare, String::new(), detail).await?;
@@ -63,14 +63,14 @@ impl Clusters for Api {
     async fn create_join_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
-    ) -> Answer<v1::CreateJoinTokenResponse> {
+    ) -> RpcResult<v1::CreateJoinTokenResponse> {
         self.make_token(request).await
     }
 
     async fn revoke_join_tokens(
         &self,
         request: Request<v1::RevokeJoinTokensRequest>,
-    ) -> Answer<v1::RevokeJoinTokensResponse> {
+    ) -> RpcResult<v1::RevokeJoinTokensResponse> {
         let make = |asked: v1::RevokeJoinTokensRequest, author: Author| async move {
             let (role, by) = (text("role", &asked.role)?, author.by.clone());
             self.commit(&author, Command::RevokeJoinTokens { role, by }).await
@@ -85,14 +85,14 @@ impl Clusters for Api {
     async fn create_access_token(
         &self,
         request: Request<v1::CreateAccessTokenRequest>,
-    ) -> Answer<v1::CreateAccessTokenResponse> {
+    ) -> RpcResult<v1::CreateAccessTokenResponse> {
         self.make_access(request).await
     }
 
     async fn list_access_tokens(
         &self,
         _request: Request<v1::ListAccessTokensRequest>,
-    ) -> Answer<v1::ListAccessTokensResponse> {
+    ) -> RpcResult<v1::ListAccessTokensResponse> {
         let work = Box::pin(self.access_tokens());
         self.call("ListAccessTokens", CALL_TIMEOUT, work).await
     }
@@ -100,7 +100,7 @@ impl Clusters for Api {
     async fn revoke_access_token(
         &self,
         request: Request<v1::RevokeAccessTokenRequest>,
-    ) -> Answer<v1::RevokeAccessTokenResponse> {
+    ) -> RpcResult<v1::RevokeAccessTokenResponse> {
         let make = |asked: v1::RevokeAccessTokenRequest, author: Author| async move {
             let (name, by) = (text("name", &asked.name)?, author.by.clone());
             self.commit(&author, Command::RevokeAccessToken { name, by }).await
@@ -112,7 +112,7 @@ impl Clusters for Api {
     async fn rotate_ca(
         &self,
         request: Request<v1::RotateCaRequest>,
-    ) -> Answer<v1::RotateCaResponse> {
+    ) -> RpcResult<v1::RotateCaResponse> {
         let by = request.get_ref().start.then(|| actor(&request));
         let work = Box::pin(self.rotate(by));
         self.call("RotateCa", CALL_TIMEOUT, work).await
@@ -121,7 +121,7 @@ impl Clusters for Api {
     async fn raise_feature_level(
         &self,
         request: Request<v1::RaiseFeatureLevelRequest>,
-    ) -> Answer<v1::RaiseFeatureLevelResponse> {
+    ) -> RpcResult<v1::RaiseFeatureLevelResponse> {
         let make = |_, author: Author| async move {
             let to = self.state().level_to_raise_to(true).ok_or_else(|| {
                 let message =
@@ -145,7 +145,7 @@ impl Clusters for Api {
     async fn update_cluster(
         &self,
         request: Request<v1::UpdateClusterRequest>,
-    ) -> Answer<v1::UpdateClusterResponse> {
+    ) -> RpcResult<v1::UpdateClusterResponse> {
         let make = |asked: v1::UpdateClusterRequest, author: Author| async move {
             let state = self.look().await?.state;
             let name = asked.name.map(|name| text("name", &name)).transpose()?;
@@ -171,7 +171,7 @@ impl Clusters for Api {
     async fn list_audit(
         &self,
         request: Request<v1::ListAuditRequest>,
-    ) -> Answer<v1::ListAuditResponse> {
+    ) -> RpcResult<v1::ListAuditResponse> {
         self.read("ListAudit", request, |look, asked| {
             let limit = match asked.limit {
                 0 => AUDIT_PAGE_MAX,

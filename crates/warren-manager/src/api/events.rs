@@ -2,7 +2,7 @@
 //! A watcher that falls behind compaction gets an error.
 
 use super::metrics::OpenStream;
-use super::{Answer, Api, CALL_TIMEOUT, errors, lookup};
+use super::{Api, CALL_TIMEOUT, RpcResult, errors, lookup};
 use crate::access::scope;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -25,7 +25,7 @@ impl Events for Api {
     async fn watch_events(
         &self,
         request: Request<v1::WatchEventsRequest>,
-    ) -> Answer<Self::WatchEventsStream> {
+    ) -> RpcResult<Self::WatchEventsStream> {
         let request = request.into_inner();
         let work = Box::pin(async move {
             let state = self.look().await?.state;

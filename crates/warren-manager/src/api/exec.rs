@@ -62,7 +62,7 @@ impl Api {
             _open: OpenStream::new("Exec"),
         };
         let answers = stream::try_unfold(running, |mut running| async move {
-            Ok::<_, Status>(running.next().await?.map(|answer| (answer, running)))
+            Ok::<_, Status>(running.next().await?.map(|response| (response, running)))
         });
         Ok(answers.boxed())
     }

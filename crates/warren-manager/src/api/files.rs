@@ -2,7 +2,7 @@
 
 use super::certificates::check_secret;
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT};
+use super::{Api, CALL_TIMEOUT, RpcResult};
 use std::time::Duration;
 use tokio::time::sleep;
 use tonic::Request;
@@ -27,7 +27,7 @@ impl Files for Api {
     async fn create_file(
         &self,
         request: Request<v1::CreateFileRequest>,
-    ) -> Answer<v1::CreateFileResponse> {
+    ) -> RpcResult<v1::CreateFileResponse> {
         let make = |asked, author| self.make_file(asked, author);
         let show = |written: &Written| Ok(v1::CreateFileResponse { file: Some(written.file()?) });
         self.write("CreateFile", CALL_TIMEOUT, request, make, show).await
@@ -36,7 +36,7 @@ impl Files for Api {
     async fn update_file(
         &self,
         request: Request<v1::UpdateFileRequest>,
-    ) -> Answer<v1::UpdateFileResponse> {
+    ) -> RpcResult<v1::UpdateFileResponse> {
         let make = |asked, author| self.renew_file(asked, author);
         let show = |written: &Written| Ok(v1::UpdateFileResponse { file: Some(written.file()?) });
         self.write("UpdateFile", CALL_TIMEOUT, request, make, show).await
@@ -45,7 +45,7 @@ impl Files for Api {
     async fn list_files(
         &self,
         request: Request<v1::ListFilesRequest>,
-    ) -> Answer<v1::ListFilesResponse> {
+    ) -> RpcResult<v1::ListFilesResponse> {
         let kind = request.into_inner().kind;
         let work = Box::pin(async move {
             let kind = file::kind("kind", kind)?;
@@ -56,7 +56,10 @@ impl Files for Api {
         self.call("ListFiles", CALL_TIMEOUT, work).await
     }
 
-    async fn get_file(&self, request: Request<v1::GetFileRequest>) -> Answer<v1::GetFileResponse> {
+    async fn get_file(
+        &self,
+        request: Request<v1::GetFileRequest>,
+    ) -> RpcResult<v1::GetFileResponse> {
         let work = Box::pin(self.show_file(request.into_inner()));
         self.call("GetFile", CALL_TIMEOUT, work).await
     }
@@ -64,7 +67,7 @@ impl Files for Api {
     async fn delete_file(
         &self,
         request: Request<v1::DeleteFileRequest>,
-    ) -> Answer<v1::DeleteFileResponse> {
+    ) -> RpcResult<v1::DeleteFileResponse> {
         let make = |asked: v1::DeleteFileRequest, author: Author| async move {
             let (kind, name) = named(asked.kind, &asked.name)?;
             let by = author.by.clone();

@@ -2,7 +2,7 @@
 
 use super::actor::actor;
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, Look, lookup};
+use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
 use crate::wall_clock::wall_now;
 use tonic::Request;
 use v1::jobs_server::Jobs;
@@ -24,7 +24,7 @@ impl Jobs for Api {
     async fn list_jobs(
         &self,
         request: Request<v1::ListJobsRequest>,
-    ) -> Answer<v1::ListJobsResponse> {
+    ) -> RpcResult<v1::ListJobsResponse> {
         self.read("ListJobs", request, |look, _| {
             let jobs = look.state.services().filter(|service| service.spec.mode == Mode::Job);
             let mut jobs: Vec<_> = jobs.map(|service| look.job(service)).collect();
@@ -37,7 +37,7 @@ impl Jobs for Api {
     async fn list_runs(
         &self,
         request: Request<v1::ListRunsRequest>,
-    ) -> Answer<v1::ListRunsResponse> {
+    ) -> RpcResult<v1::ListRunsResponse> {
         self.read("ListRuns", request, |look, asked| {
             let service = lookup::service(&look.state, &asked.service_id)?;
             let runs = service.runs.kept.iter().map(|run| look.run(&service, run));
@@ -46,7 +46,7 @@ impl Jobs for Api {
         .await
     }
 
-    async fn get_run(&self, request: Request<v1::GetRunRequest>) -> Answer<v1::GetRunResponse> {
+    async fn get_run(&self, request: Request<v1::GetRunRequest>) -> RpcResult<v1::GetRunResponse> {
         let by = actor(&request);
         self.read("GetRun", request, |look, asked| {
             let service = lookup::service(&look.state, &asked.service_id)?;
@@ -62,7 +62,7 @@ impl Jobs for Api {
     async fn start_run(
         &self,
         request: Request<v1::StartRunRequest>,
-    ) -> Answer<v1::StartRunResponse> {
+    ) -> RpcResult<v1::StartRunResponse> {
         let show = |Written { applied, look, .. }: &Written| {
             let &Applied::Run { service, number } = applied else {
                 return Err(ApiError::new(Code::Internal, "no run was created"));
@@ -80,7 +80,10 @@ impl Jobs for Api {
         .await
     }
 
-    async fn stop_run(&self, request: Request<v1::StopRunRequest>) -> Answer<v1::StopRunResponse> {
+    async fn stop_run(
+        &self,
+        request: Request<v1::StopRunRequest>,
+    ) -> RpcResult<v1::StopRunResponse> {
         let make = |asked: v1::StopRunRequest, author: Author| async move {
             let change = RunChange::Stop { number: asked.number, by: author.by.clone() };
             self.change_runs(&author, &asked.service_id, change).await
@@ -91,7 +94,7 @@ impl Jobs for Api {
     async fn pause_schedule(
         &self,
         request: Request<v1::PauseScheduleRequest>,
-    ) -> Answer<v1::PauseScheduleResponse> {
+    ) -> RpcResult<v1::PauseScheduleResponse> {
         let make = |asked: v1::PauseScheduleRequest, author: Author| async move {
             let change = RunChange::Pause { paused: asked.paused, by: author.by.clone() };
             self.change_runs(&author, &asked.service_id, change).await

@@ -326,7 +326,7 @@ impl Source {
                 Stage::Read(replies) => match replies.next().await {
                     Some(Ok(Reply::Log(line))) => match self.named(line) {
                         Some(line) => return Some(line),
-                        None => self.stage = self.failed("the node answered for another task"),
+                        None => self.stage = self.failed("the node responded for another task"),
                     },
                     Some(Ok(Reply::Live(_))) => return None,
                     Some(Ok(_)) => self.stage = self.failed("the node sent an unexpected response"),

@@ -208,7 +208,7 @@ impl Api {
                 secret: check.secret.clone(),
                 window: measuring.window,
             };
-            self.manager.metric_asker.ask(state, question)
+            self.manager.metric_client.ask(state, question)
         });
         let questions: Vec<_> = questions.collect();
         join_all(questions).await.into_iter().map(Answered::in_full).collect()

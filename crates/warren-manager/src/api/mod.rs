@@ -122,7 +122,7 @@ pub struct Api {
 }
 
 /// The result of a gRPC handler.
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// This manager's latest applied state, plus what the leader observed in its last round. The two can differ slightly in
 /// age.
@@ -290,7 +290,7 @@ impl Api {
         method: &'static str,
         limit: Duration,
         work: impl Future<Output = Result<T, ApiError>>,
-    ) -> Answer<T> {
+    ) -> RpcResult<T> {
         let begun = Instant::now();
         let result = timeout(limit, work).await.unwrap_or_else(|_| {
             let message =

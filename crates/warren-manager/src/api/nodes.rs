@@ -1,7 +1,7 @@
 //! Calls that show and change nodes.
 
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, lookup};
+use super::{Api, CALL_TIMEOUT, RpcResult, lookup};
 use crate::leader::raft_membership;
 use crate::managers;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ impl Nodes for Api {
     async fn list_nodes(
         &self,
         request: Request<v1::ListNodesRequest>,
-    ) -> Answer<v1::ListNodesResponse> {
+    ) -> RpcResult<v1::ListNodesResponse> {
         self.read("ListNodes", request, |look, _| {
             let nodes = look.state.nodes().map(|node| look.node(node)).collect();
             Ok(v1::ListNodesResponse { nodes })
@@ -38,7 +38,10 @@ impl Nodes for Api {
         .await
     }
 
-    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Answer<v1::GetNodeResponse> {
+    async fn get_node(
+        &self,
+        request: Request<v1::GetNodeRequest>,
+    ) -> RpcResult<v1::GetNodeResponse> {
         self.read("GetNode", request, |look, asked| {
             let node = lookup::node(&look.state, &asked.node_id)?;
             Ok(v1::GetNodeResponse { node: Some(look.node(&node)) })
@@ -49,7 +52,7 @@ impl Nodes for Api {
     async fn set_node_availability(
         &self,
         request: Request<v1::SetNodeAvailabilityRequest>,
-    ) -> Answer<v1::SetNodeAvailabilityResponse> {
+    ) -> RpcResult<v1::SetNodeAvailabilityResponse> {
         let make = |asked: v1::SetNodeAvailabilityRequest, author: Author| async move {
             let availability = text("availability", &asked.availability)?;
             let within = asked.within_ms.map(|ms| drain_within(availability, ms)).transpose()?;
@@ -66,7 +69,7 @@ impl Nodes for Api {
     async fn label_node(
         &self,
         request: Request<v1::LabelNodeRequest>,
-    ) -> Answer<v1::LabelNodeResponse> {
+    ) -> RpcResult<v1::LabelNodeResponse> {
         let make = |asked: v1::LabelNodeRequest, author: Author| async move {
             let set = node_labels("set", asked.set)?;
             let remove = asked.remove.iter().map(|key| text("remove", key));
@@ -87,7 +90,7 @@ impl Nodes for Api {
     async fn set_node_role(
         &self,
         request: Request<v1::SetNodeRoleRequest>,
-    ) -> Answer<v1::SetNodeRoleResponse> {
+    ) -> RpcResult<v1::SetNodeRoleResponse> {
         let voted = &OnceLock::new();
         let make = |asked: v1::SetNodeRoleRequest, author: Author| async move {
             let role: Role = text("role", &asked.role)?;
@@ -111,7 +114,7 @@ impl Nodes for Api {
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
-    ) -> Answer<v1::RemoveNodeResponse> {
+    ) -> RpcResult<v1::RemoveNodeResponse> {
         let voted = &OnceLock::new();
         let make = |asked: v1::RemoveNodeRequest, author: Author| async move {
             let node = lookup::node(&self.look().await?.state, &asked.node_id)?.id;

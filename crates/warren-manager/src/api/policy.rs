@@ -2,7 +2,7 @@
 
 use super::actor::principal;
 use super::rollouts::bounded;
-use super::{Answer, Api, Look, RESOLVE_CALL_TIMEOUT};
+use super::{Api, Look, RESOLVE_CALL_TIMEOUT, RpcResult};
 use crate::access::{Permission, Principal};
 use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
@@ -31,7 +31,7 @@ impl ImagePolicies for Api {
     async fn set_image_policy(
         &self,
         request: Request<v1::SetImagePolicyRequest>,
-    ) -> Answer<v1::VerifyImagesResponse> {
+    ) -> RpcResult<v1::VerifyImagesResponse> {
         let (by, asked) = (principal(&request).actor(), request.into_inner());
         let work = Box::pin(async move {
             let policy = asked.policy.as_ref().map(parse).transpose()?;
@@ -50,7 +50,7 @@ impl ImagePolicies for Api {
     async fn get_image_policy(
         &self,
         request: Request<v1::GetImagePolicyRequest>,
-    ) -> Answer<v1::GetImagePolicyResponse> {
+    ) -> RpcResult<v1::GetImagePolicyResponse> {
         self.read("GetImagePolicy", request, |look, _| {
             Ok(v1::GetImagePolicyResponse {
                 policy: look.state.image_policy().map(|(it, _)| spec::render(it)),
@@ -62,7 +62,7 @@ impl ImagePolicies for Api {
     async fn verify_images(
         &self,
         request: Request<v1::VerifyImagesRequest>,
-    ) -> Answer<v1::VerifyImagesResponse> {
+    ) -> RpcResult<v1::VerifyImagesResponse> {
         let principal = principal(&request);
         let work =
             Box::pin(async move { self.verify_named(request.into_inner(), &principal).await });

@@ -2,7 +2,7 @@
 
 use super::actor::principal;
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, scoped};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, scoped};
 use crate::blobs::missing;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
@@ -23,7 +23,7 @@ impl Images for Api {
     async fn find_blobs(
         &self,
         request: Request<v1::FindBlobsRequest>,
-    ) -> Answer<v1::FindBlobsResponse> {
+    ) -> RpcResult<v1::FindBlobsResponse> {
         let work = Box::pin(async move {
             let (digests, mut missing) = (request.into_inner().digests, Vec::new());
             Rejection::limit("digests", digests.len(), LAYERS_MAX + 1)?;
@@ -40,7 +40,7 @@ impl Images for Api {
     async fn upload_blob(
         &self,
         request: Request<Streaming<v1::UploadBlobRequest>>,
-    ) -> Answer<v1::UploadBlobResponse> {
+    ) -> RpcResult<v1::UploadBlobResponse> {
         let work = Box::pin(async move {
             let mut parts = request.into_inner();
             let first = parts.message().await?.unwrap_or_default();
@@ -55,7 +55,7 @@ impl Images for Api {
     async fn push_image(
         &self,
         request: Request<v1::PushImageRequest>,
-    ) -> Answer<v1::PushImageResponse> {
+    ) -> RpcResult<v1::PushImageResponse> {
         let copies = &OnceLock::new();
         let make = |asked: v1::PushImageRequest, author: Author| async move {
             let name = self.writable_name(&author, &asked.name).await?;
@@ -75,7 +75,7 @@ impl Images for Api {
     async fn list_images(
         &self,
         request: Request<v1::ListImagesRequest>,
-    ) -> Answer<v1::ListImagesResponse> {
+    ) -> RpcResult<v1::ListImagesResponse> {
         self.read("ListImages", request, |look, _| {
             let used = look.state.used_images();
             let images = look.state.images().map(|image| {
@@ -99,7 +99,7 @@ impl Images for Api {
     async fn delete_image(
         &self,
         request: Request<v1::DeleteImageRequest>,
-    ) -> Answer<v1::DeleteImageResponse> {
+    ) -> RpcResult<v1::DeleteImageResponse> {
         let make = |asked: v1::DeleteImageRequest, author: Author| async move {
             let (name, by) = (self.writable_name(&author, &asked.name).await?, author.by.clone());
             self.commit(&author, Command::RemoveImage { name, by }).await
@@ -111,7 +111,7 @@ impl Images for Api {
     async fn inspect_image(
         &self,
         request: Request<v1::InspectImageRequest>,
-    ) -> Answer<v1::InspectImageResponse> {
+    ) -> RpcResult<v1::InspectImageResponse> {
         let (scope, asked) = (principal(&request).scope(), request.into_inner());
         let work = Box::pin(async move {
             let image: Image = text("image", &asked.image)?;

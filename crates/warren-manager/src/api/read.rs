@@ -3,7 +3,7 @@
 //! it may be.
 
 use super::actor::principal;
-use super::{Answer, Api, CALL_TIMEOUT, Look};
+use super::{Api, CALL_TIMEOUT, Look, RpcResult};
 use crate::access::Permission;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -26,7 +26,7 @@ impl Api {
         method: &'static str,
         request: Request<M>,
         show: impl FnOnce(&Look, M) -> Result<T, ApiError>,
-    ) -> Answer<T> {
+    ) -> RpcResult<T> {
         let is_stale = request.metadata().contains_key(STALE);
         let deploys = principal(&request).may(Permission::Deploy);
         let asked = request.into_inner();

@@ -1,7 +1,7 @@
 //! Calls that store and list registry logins.
 
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT};
+use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult};
 use tonic::Request;
 use v1::registries_server::Registries;
 use warren_core::command::Command;
@@ -19,7 +19,7 @@ impl Registries for Api {
     async fn set_registry_login(
         &self,
         request: Request<v1::SetRegistryLoginRequest>,
-    ) -> Answer<v1::SetRegistryLoginResponse> {
+    ) -> RpcResult<v1::SetRegistryLoginResponse> {
         let make = |asked, author| self.log_in(asked, author);
         let show = |_: &Written| Ok(v1::SetRegistryLoginResponse {});
         self.write("SetRegistryLogin", RESOLVE_CALL_TIMEOUT, request, make, show).await
@@ -28,7 +28,7 @@ impl Registries for Api {
     async fn delete_registry_login(
         &self,
         request: Request<v1::DeleteRegistryLoginRequest>,
-    ) -> Answer<v1::DeleteRegistryLoginResponse> {
+    ) -> RpcResult<v1::DeleteRegistryLoginResponse> {
         let make = |asked: v1::DeleteRegistryLoginRequest, author: Author| async move {
             let (prefix, by) = (text("prefix", &asked.prefix)?, author.by.clone());
             let change = LoginChange::Removed;
@@ -41,7 +41,7 @@ impl Registries for Api {
     async fn list_registry_logins(
         &self,
         request: Request<v1::ListRegistryLoginsRequest>,
-    ) -> Answer<v1::ListRegistryLoginsResponse> {
+    ) -> RpcResult<v1::ListRegistryLoginsResponse> {
         self.read("ListRegistryLogins", request, |look, _| {
             let logins = look.state.logins().map(|(prefix, login)| show(look, prefix, login));
             Ok(v1::ListRegistryLoginsResponse { logins: logins.collect() })

@@ -2,7 +2,7 @@
 
 use super::actor::principal;
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, Look, lookup};
+use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
 use crate::access::Permission;
 use crate::leader::freeze::is_window;
 use futures::stream::BoxStream;
@@ -22,7 +22,7 @@ impl Rollouts for Api {
     async fn get_rollout(
         &self,
         request: Request<v1::GetRolloutRequest>,
-    ) -> Answer<v1::GetRolloutResponse> {
+    ) -> RpcResult<v1::GetRolloutResponse> {
         self.read("GetRollout", request, |look, asked| {
             let service = lookup::service(&look.state, &asked.service_id)?;
             Ok(v1::GetRolloutResponse { rollout: Some(look.rollout(&service, None)?) })
@@ -33,7 +33,7 @@ impl Rollouts for Api {
     async fn watch_rollout(
         &self,
         request: Request<v1::WatchRolloutRequest>,
-    ) -> Answer<Self::WatchRolloutStream> {
+    ) -> RpcResult<Self::WatchRolloutStream> {
         let deploys = principal(&request).may(Permission::Deploy);
         let v1::WatchRolloutRequest { service_id, rollout_id } = request.into_inner();
         let work = Box::pin(async move {
@@ -49,7 +49,7 @@ impl Rollouts for Api {
     async fn list_rollouts(
         &self,
         request: Request<v1::ListRolloutsRequest>,
-    ) -> Answer<v1::ListRolloutsResponse> {
+    ) -> RpcResult<v1::ListRolloutsResponse> {
         self.read("ListRollouts", request, |look, asked| {
             let service = lookup::service(&look.state, &asked.service_id)?;
             Ok(v1::ListRolloutsResponse { rollouts: look.sources().rollouts(&service) })
@@ -60,7 +60,7 @@ impl Rollouts for Api {
     async fn pause_rollout(
         &self,
         request: Request<v1::PauseRolloutRequest>,
-    ) -> Answer<v1::PauseRolloutResponse> {
+    ) -> RpcResult<v1::PauseRolloutResponse> {
         let make = |asked: v1::PauseRolloutRequest, author: Author| async move {
             bounded("reason", &asked.reason)?;
             let pause = RolloutAction::Pause { reason: asked.reason };
@@ -74,7 +74,7 @@ impl Rollouts for Api {
     async fn resume_rollout(
         &self,
         request: Request<v1::ResumeRolloutRequest>,
-    ) -> Answer<v1::ResumeRolloutResponse> {
+    ) -> RpcResult<v1::ResumeRolloutResponse> {
         let make = |asked: v1::ResumeRolloutRequest, author: Author| async move {
             bounded("reason", &asked.reason)?;
             let steer = RolloutAction::Resume { reason: asked.reason };
@@ -88,7 +88,7 @@ impl Rollouts for Api {
     async fn promote_rollout(
         &self,
         request: Request<v1::PromoteRolloutRequest>,
-    ) -> Answer<v1::PromoteRolloutResponse> {
+    ) -> RpcResult<v1::PromoteRolloutResponse> {
         let make = |asked: v1::PromoteRolloutRequest, author: Author| async move {
             bounded("reason", &asked.reason)?;
             if let Some(step) = asked.step {
@@ -106,7 +106,7 @@ impl Rollouts for Api {
     async fn rollback_service(
         &self,
         request: Request<v1::RollbackServiceRequest>,
-    ) -> Answer<v1::RollbackServiceResponse> {
+    ) -> RpcResult<v1::RollbackServiceResponse> {
         let make = |asked, author| self.rollback(asked, author);
         self.write("RollbackService", CALL_TIMEOUT, request, make, rolled_back).await
     }
@@ -114,7 +114,7 @@ impl Rollouts for Api {
     async fn retry_rollout(
         &self,
         request: Request<v1::RetryRolloutRequest>,
-    ) -> Answer<v1::RetryRolloutResponse> {
+    ) -> RpcResult<v1::RetryRolloutResponse> {
         let make = |asked: v1::RetryRolloutRequest, author: Author| async move {
             bounded("reason", &asked.reason)?;
             let steer = RolloutAction::Retry { reason: asked.reason };
@@ -128,7 +128,7 @@ impl Rollouts for Api {
     async fn approve_rollout(
         &self,
         request: Request<v1::ApproveRolloutRequest>,
-    ) -> Answer<v1::ApproveRolloutResponse> {
+    ) -> RpcResult<v1::ApproveRolloutResponse> {
         let principal = principal(&request);
         let make = |asked: v1::ApproveRolloutRequest, author: Author| async move {
             bounded("comment", &asked.comment)?;
@@ -148,7 +148,7 @@ impl Rollouts for Api {
     async fn set_freeze(
         &self,
         request: Request<v1::SetFreezeRequest>,
-    ) -> Answer<v1::SetFreezeResponse> {
+    ) -> RpcResult<v1::SetFreezeResponse> {
         let name = request.get_ref().service_id.clone();
         let make = |asked, author| self.freeze(asked, author);
         let show =
@@ -159,7 +159,7 @@ impl Rollouts for Api {
     async fn list_freezes(
         &self,
         request: Request<v1::ListFreezesRequest>,
-    ) -> Answer<v1::ListFreezesResponse> {
+    ) -> RpcResult<v1::ListFreezesResponse> {
         self.read("ListFreezes", request, |look, _| {
             let state = &look.state;
             let mut services: Vec<_> = state.services().collect();

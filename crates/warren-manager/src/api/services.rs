@@ -5,7 +5,8 @@ use super::rollouts::bounded;
 use super::update::Resolved;
 use super::write::{Author, Written};
 use super::{
-    Answer, Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, files, lookup, plan, routes, update, versions,
+    Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, files, lookup, plan, routes, update,
+    versions,
 };
 use crate::access::{Permission, Principal};
 use futures::stream::BoxStream;
@@ -37,7 +38,7 @@ impl Services for Api {
     async fn create_service(
         &self,
         request: Request<v1::CreateServiceRequest>,
-    ) -> Answer<v1::CreateServiceResponse> {
+    ) -> RpcResult<v1::CreateServiceResponse> {
         let make = |asked, author| self.create(asked, author);
         let show =
             |written: &Written| Ok(v1::CreateServiceResponse { service: Some(written.service()?) });
@@ -47,7 +48,7 @@ impl Services for Api {
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,
-    ) -> Answer<v1::UpdateServiceResponse> {
+    ) -> RpcResult<v1::UpdateServiceResponse> {
         let planned = &OnceLock::new();
         let make = |asked, author| self.update(asked, author, planned);
         let show = |written: &Written| updated(written, planned.get().cloned());
@@ -57,7 +58,7 @@ impl Services for Api {
     async fn scale_service(
         &self,
         request: Request<v1::ScaleServiceRequest>,
-    ) -> Answer<v1::ScaleServiceResponse> {
+    ) -> RpcResult<v1::ScaleServiceResponse> {
         let make = |asked, author| self.scale(asked, author);
         let show =
             |written: &Written| Ok(v1::ScaleServiceResponse { service: Some(written.service()?) });
@@ -67,7 +68,7 @@ impl Services for Api {
     async fn restart_service(
         &self,
         request: Request<v1::RestartServiceRequest>,
-    ) -> Answer<v1::RestartServiceResponse> {
+    ) -> RpcResult<v1::RestartServiceResponse> {
         let make = |asked: v1::RestartServiceRequest, author: Author| async move {
             let service = lookup::service(&self.look().await?.state, &asked.service_id)?.id;
             let by = author.by.clone();
@@ -82,7 +83,7 @@ impl Services for Api {
     async fn delete_service(
         &self,
         request: Request<v1::DeleteServiceRequest>,
-    ) -> Answer<v1::DeleteServiceResponse> {
+    ) -> RpcResult<v1::DeleteServiceResponse> {
         let make = |asked: v1::DeleteServiceRequest, author: Author| async move {
             let service = lookup::service(&self.look().await?.state, &asked.service_id)?;
             self.may_change(&author.principal, &service)?;
@@ -96,7 +97,7 @@ impl Services for Api {
     async fn get_service(
         &self,
         request: Request<v1::GetServiceRequest>,
-    ) -> Answer<v1::GetServiceResponse> {
+    ) -> RpcResult<v1::GetServiceResponse> {
         self.read("GetService", request, |look, asked| {
             let service = lookup::service(&look.state, &asked.service_id)?;
             let sources = look.sources();
@@ -112,7 +113,7 @@ impl Services for Api {
     async fn list_services(
         &self,
         request: Request<v1::ListServicesRequest>,
-    ) -> Answer<v1::ListServicesResponse> {
+    ) -> RpcResult<v1::ListServicesResponse> {
         self.read("ListServices", request, |look, _| {
             let sources = look.sources();
             let mut services: Vec<_> = look.state.services().collect();
@@ -127,7 +128,7 @@ impl Services for Api {
     async fn watch_service(
         &self,
         request: Request<v1::WatchServiceRequest>,
-    ) -> Answer<Self::WatchServiceStream> {
+    ) -> RpcResult<Self::WatchServiceStream> {
         let deploys = principal(&request).may(Permission::Deploy);
         let text = request.into_inner().service_id;
         let work = Box::pin(async move {
@@ -140,7 +141,7 @@ impl Services for Api {
     async fn watch_traffic(
         &self,
         request: Request<v1::WatchTrafficRequest>,
-    ) -> Answer<Self::WatchTrafficStream> {
+    ) -> RpcResult<Self::WatchTrafficStream> {
         let text = request.into_inner().service_id;
         let work = Box::pin(async move { self.live_traffic(&text).await });
         self.call("WatchTraffic", CALL_TIMEOUT, work).await
@@ -149,7 +150,7 @@ impl Services for Api {
     async fn get_traffic_history(
         &self,
         request: Request<v1::GetTrafficHistoryRequest>,
-    ) -> Answer<v1::GetTrafficHistoryResponse> {
+    ) -> RpcResult<v1::GetTrafficHistoryResponse> {
         let text = request.into_inner().service_id;
         let work = Box::pin(async move { self.traffic_history(&text).await });
         self.call("GetTrafficHistory", CALL_TIMEOUT, work).await
@@ -158,13 +159,16 @@ impl Services for Api {
     async fn plan_rebalance(
         &self,
         request: Request<v1::PlanRebalanceRequest>,
-    ) -> Answer<v1::RebalancePlan> {
+    ) -> RpcResult<v1::RebalancePlan> {
         let service = request.into_inner().service_id;
         let work = Box::pin(async move { self.planned_rebalance(&service).await });
         self.call("PlanRebalance", CALL_TIMEOUT, work).await
     }
 
-    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> Answer<v1::RebalancePlan> {
+    async fn rebalance(
+        &self,
+        request: Request<v1::RebalanceRequest>,
+    ) -> RpcResult<v1::RebalancePlan> {
         let by = actor(&request);
         let service = request.into_inner().service_id;
         let work = Box::pin(async move { self.rebalanced(&service, &by).await });
@@ -174,21 +178,21 @@ impl Services for Api {
     async fn get_service_version(
         &self,
         request: Request<v1::GetServiceVersionRequest>,
-    ) -> Answer<v1::GetServiceVersionResponse> {
+    ) -> RpcResult<v1::GetServiceVersionResponse> {
         self.read("GetServiceVersion", request, versions::one).await
     }
 
     async fn list_versions(
         &self,
         request: Request<v1::ListVersionsRequest>,
-    ) -> Answer<v1::ListVersionsResponse> {
+    ) -> RpcResult<v1::ListVersionsResponse> {
         self.read("ListVersions", request, versions::all).await
     }
 
     async fn plan_update(
         &self,
         request: Request<v1::PlanUpdateRequest>,
-    ) -> Answer<v1::PlanUpdateResponse> {
+    ) -> RpcResult<v1::PlanUpdateResponse> {
         let principal = principal(&request);
         let work = Box::pin(self.plan(request.into_inner(), principal));
         self.call("PlanUpdate", CALL_TIMEOUT, work).await
@@ -197,7 +201,7 @@ impl Services for Api {
     async fn validate_services(
         &self,
         request: Request<v1::ValidateServicesRequest>,
-    ) -> Answer<v1::ValidateServicesResponse> {
+    ) -> RpcResult<v1::ValidateServicesResponse> {
         let (principal, mut last) = (principal(&request), String::new());
         let work = Box::pin(self.validate(request.into_inner(), &principal, &mut last));
         self.call("ValidateServices", RESOLVE_CALL_TIMEOUT, work).await.map_err(|mut status| {
@@ -211,7 +215,7 @@ impl Services for Api {
     async fn list_profiles(
         &self,
         _request: Request<v1::ListProfilesRequest>,
-    ) -> Answer<v1::ListProfilesResponse> {
+    ) -> RpcResult<v1::ListProfilesResponse> {
         let work = std::future::ready(Ok(Self::profiles()));
         self.call("ListProfiles", CALL_TIMEOUT, work).await
     }
@@ -219,14 +223,14 @@ impl Services for Api {
     async fn explain_route(
         &self,
         request: Request<v1::ExplainRouteRequest>,
-    ) -> Answer<v1::ExplainRouteResponse> {
+    ) -> RpcResult<v1::ExplainRouteResponse> {
         self.read("ExplainRoute", request, routes::explain).await
     }
 
     async fn explain_service(
         &self,
         request: Request<v1::ExplainServiceRequest>,
-    ) -> Answer<v1::ExplainServiceResponse> {
+    ) -> RpcResult<v1::ExplainServiceResponse> {
         self.read("ExplainService", request, |look, asked| self.explain(look, &asked.service_id))
             .await
     }
@@ -440,7 +444,7 @@ fn updated(
     written: &Written,
     plan: Option<v1::PlanUpdateResponse>,
 ) -> Result<v1::UpdateServiceResponse, ApiError> {
-    let mut answer = v1::UpdateServiceResponse {
+    let mut response = v1::UpdateServiceResponse {
         service: Some(written.service()?),
         changed: true,
         plan,
@@ -448,13 +452,13 @@ fn updated(
     };
     match &written.applied {
         Applied::Service { changed, revision, rollout, .. } => {
-            answer.changed = *changed;
-            answer.revision = revision.0;
-            answer.rollout_id = rollout.map(|id| id.to_string()).unwrap_or_default();
+            response.changed = *changed;
+            response.revision = revision.0;
+            response.rollout_id = rollout.map(|id| id.to_string()).unwrap_or_default();
         }
         Applied::Queued { rollout, .. } => {
-            answer.queued = true;
-            answer.rollout_id = rollout.to_string();
+            response.queued = true;
+            response.rollout_id = rollout.to_string();
         }
         Applied::Done
         | Applied::Node { .. }
@@ -466,7 +470,7 @@ fn updated(
         | Applied::Tasks(_)
         | Applied::Rollout { .. } => {}
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Refuses a change to constraints that no node meets if the service has tasks, because it could not keep them.

@@ -1,7 +1,7 @@
 //! Calls that list tasks, read their output and run commands in them.
 
 use super::actor::principal;
-use super::{Answer, Api, CALL_TIMEOUT, Look, lookup};
+use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
 use futures::stream::BoxStream;
 use tonic::{Request, Status, Streaming};
 use v1::tasks_server::Tasks;
@@ -15,17 +15,20 @@ impl Tasks for Api {
     async fn list_tasks(
         &self,
         request: Request<v1::ListTasksRequest>,
-    ) -> Answer<v1::ListTasksResponse> {
+    ) -> RpcResult<v1::ListTasksResponse> {
         self.read("ListTasks", request, listed).await
     }
 
-    async fn logs(&self, request: Request<v1::LogsRequest>) -> Answer<Self::LogsStream> {
+    async fn logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let principal = principal(&request);
         let request = request.into_inner();
         self.call("Logs", CALL_TIMEOUT, Box::pin(self.lines(request, principal))).await
     }
 
-    async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> Answer<Self::ExecStream> {
+    async fn exec(
+        &self,
+        request: Request<Streaming<v1::ExecRequest>>,
+    ) -> RpcResult<Self::ExecStream> {
         let principal = principal(&request);
         let requests = request.into_inner();
         self.call("Exec", CALL_TIMEOUT, Box::pin(self.executed(requests, principal))).await

@@ -3,7 +3,7 @@
 
 use super::nodes::node_labels;
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, proposed};
+use super::{Api, CALL_TIMEOUT, RpcResult, proposed};
 use crate::access::opens_calls;
 use crate::wall_clock::wall_now;
 use std::collections::BTreeSet;
@@ -44,7 +44,7 @@ impl Api {
     pub(super) async fn make_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
-    ) -> Answer<v1::CreateJoinTokenResponse> {
+    ) -> RpcResult<v1::CreateJoinTokenResponse> {
         let made = &OnceLock::new();
         let make = |asked: v1::CreateJoinTokenRequest, author: Author| async move {
             let role = text("role", &asked.role)?;
@@ -76,7 +76,7 @@ impl Api {
     pub(super) async fn make_access(
         &self,
         request: Request<v1::CreateAccessTokenRequest>,
-    ) -> Answer<v1::CreateAccessTokenResponse> {
+    ) -> RpcResult<v1::CreateAccessTokenResponse> {
         let made = &OnceLock::new();
         let make = |asked: v1::CreateAccessTokenRequest, author: Author| async move {
             let name = access_name(&asked.name)?;

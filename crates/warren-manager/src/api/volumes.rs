@@ -1,7 +1,7 @@
 //! Calls that show, create and delete volumes.
 
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, lookup};
+use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult, lookup};
 use crate::access::Permission;
 use tonic::Request;
 use v1::volumes_server::Volumes;
@@ -16,7 +16,7 @@ impl Volumes for Api {
     async fn create_volume(
         &self,
         request: Request<v1::CreateVolumeRequest>,
-    ) -> Answer<v1::CreateVolumeResponse> {
+    ) -> RpcResult<v1::CreateVolumeResponse> {
         let asked = request.get_ref().name.clone();
         let make = |asked: v1::CreateVolumeRequest, author: Author| async move {
             let name: VolumeName = text("name", &asked.name)?;
@@ -59,7 +59,7 @@ impl Volumes for Api {
     async fn list_volumes(
         &self,
         request: Request<v1::ListVolumesRequest>,
-    ) -> Answer<v1::ListVolumesResponse> {
+    ) -> RpcResult<v1::ListVolumesResponse> {
         self.read("ListVolumes", request, |look, _| {
             let sources = look.sources();
             let volumes = look.state.volumes().map(|volume| sources.volume(volume)).collect();
@@ -71,7 +71,7 @@ impl Volumes for Api {
     async fn get_volume(
         &self,
         request: Request<v1::GetVolumeRequest>,
-    ) -> Answer<v1::GetVolumeResponse> {
+    ) -> RpcResult<v1::GetVolumeResponse> {
         self.read("GetVolume", request, |look, asked| {
             let volume = look.volume(&text("name", &asked.name)?)?;
             Ok(v1::GetVolumeResponse { volume: Some(volume) })
@@ -82,7 +82,7 @@ impl Volumes for Api {
     async fn delete_volume(
         &self,
         request: Request<v1::DeleteVolumeRequest>,
-    ) -> Answer<v1::DeleteVolumeResponse> {
+    ) -> RpcResult<v1::DeleteVolumeResponse> {
         let make = |asked: v1::DeleteVolumeRequest, author: Author| async move {
             let name: VolumeName = text("name", &asked.name)?;
             self.look().await?.state.unused_volume(&name)?;
@@ -113,7 +113,7 @@ impl Volumes for Api {
     async fn forget_volume(
         &self,
         request: Request<v1::ForgetVolumeRequest>,
-    ) -> Answer<v1::ForgetVolumeResponse> {
+    ) -> RpcResult<v1::ForgetVolumeResponse> {
         let make = |asked: v1::ForgetVolumeRequest, author: Author| async move {
             let name: VolumeName = text("name", &asked.name)?;
             self.look().await?;

@@ -2,7 +2,7 @@
 //! it's applied once, and every retry gets the original result.
 
 use super::actor::principal;
-use super::{Answer, Api, Look, dashboard, lookup, proposed};
+use super::{Api, Look, RpcResult, dashboard, lookup, proposed};
 use crate::access::{Permission, Principal};
 use std::cell::Cell;
 use std::time::Duration;
@@ -145,7 +145,7 @@ impl Api {
         request: tonic::Request<M>,
         make: impl FnOnce(M, Author) -> W + Send,
         show: impl FnOnce(&Written) -> Result<T, ApiError> + Send,
-    ) -> Answer<T>
+    ) -> RpcResult<T>
     where
         M: Message,
         W: Future<Output = Result<Written, ApiError>> + Send,

@@ -197,7 +197,7 @@ impl Order {
             }
             if begun.elapsed() > LAG_TIMEOUT {
                 let (host, nodes) = (&self.host, behind.join(", "));
-                tracing::warn!(%host, nodes, "some entry points do not answer the ACME server");
+                tracing::warn!(%host, nodes, "some entry points do not respond to the ACME server");
                 return Ok(());
             }
             sleep(CHALLENGE_POLL_INTERVAL).await;

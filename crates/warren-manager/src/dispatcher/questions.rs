@@ -11,15 +11,15 @@ const OPEN_MAX: usize = 50;
 
 /// The in-flight queries to metrics servers.
 pub(crate) struct MetricQueries {
-    asker: MetricClient,
+    client: MetricClient,
     calls: JoinSet<Sample>,
     /// Each child task's query.
     open: HashMap<Id, MetricQuery>,
 }
 
 impl MetricQueries {
-    pub(crate) fn new(asker: MetricClient) -> Self {
-        Self { asker, calls: JoinSet::new(), open: HashMap::new() }
+    pub(crate) fn new(client: MetricClient) -> Self {
+        Self { client, calls: JoinSet::new(), open: HashMap::new() }
     }
 
     /// The next completed query and its result.
@@ -43,7 +43,7 @@ impl MetricQueries {
                 return;
             }
             if !self.open.values().any(|open| *open == question) {
-                let answered = self.asker.ask(state, question.clone());
+                let answered = self.client.ask(state, question.clone());
                 // Keep only the sample, since its text is visible to everyone in the rollout.
                 let call = self.calls.spawn(async move { answered.await.sample });
                 self.open.insert(call.id(), question);

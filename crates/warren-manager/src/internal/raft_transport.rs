@@ -110,7 +110,7 @@ impl Transport for RaftTransport {
             }
         };
         match timeout(limit, sent).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner().payload),
+            Ok(Ok(response)) => Ok(response.into_inner().payload),
             Ok(Err(status)) => Err(match status.code() {
                 Code::PermissionDenied => {
                     self.hear_refusal(&status);
@@ -152,8 +152,8 @@ impl RaftService {
         rpc: Rpc,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        let answer = self.raft.receive(rpc, &request.into_inner().payload).await;
-        let payload = answer.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let response = self.raft.receive(rpc, &request.into_inner().payload).await;
+        let payload = response.map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Response::new(RaftMessage { payload, ..RaftMessage::default() }))
     }
 }

@@ -184,7 +184,7 @@ impl internal::sessions_server::Sessions for Sessions {
         let first = timeout(HELLO_TIMEOUT, replies.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no id arrived in time"))??;
         let Some(Reply::Id(id)) = first.and_then(|first| first.reply) else {
-            return Err(Status::invalid_argument("the first message of an answer is its id"));
+            return Err(Status::invalid_argument("the first message of a response is its id"));
         };
         Ok(Response::new(self.manager.requests.answer(&id, replies)?))
     }

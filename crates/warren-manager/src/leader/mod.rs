@@ -81,7 +81,7 @@ pub struct ManagerHandle {
     pub(crate) wedged: watch::Receiver<Option<&'static str>>,
     /// Encrypts and decrypts secrets with the cluster's seal keys.
     pub(crate) secrets: Secrets,
-    pub(crate) metric_asker: MetricClient,
+    pub(crate) metric_client: MetricClient,
     pub(crate) requests: Requests,
     pub(crate) blobs: Blobs,
     /// The clients of attached runs.
@@ -133,7 +133,7 @@ impl Manager {
             term: term_seen,
             published: published_seen,
             wedged: wedged_seen,
-            metric_asker: MetricClient::new(servers, secrets.clone()),
+            metric_client: MetricClient::new(servers, secrets.clone()),
             secrets,
             requests: Requests::default(),
             blobs,
@@ -230,7 +230,7 @@ impl Manager {
         let (observed, observed_seen) = watch::channel(Observed::default());
         let (alive, dispatcher_alive) = watch::channel(Instant::now());
         let (busy, busy_since) = watch::channel(None);
-        let ManagerHandle { raft, secrets, metric_asker, watched, known_certificates, .. } =
+        let ManagerHandle { raft, secrets, metric_client, watched, known_certificates, .. } =
             self.handle.clone();
         let outputs = Outputs { observed, watched, alive };
         let (served, served_seen) = watch::channel(None);
@@ -240,7 +240,7 @@ impl Manager {
             term,
             (events.clone(), queue),
             served_seen,
-            MetricQueries::new(metric_asker),
+            MetricQueries::new(metric_client),
             outputs,
         );
         let reconciler = Reconciler {

@@ -109,7 +109,7 @@ impl Outbox {
             Done::Settled(outcome) => {
                 self.settling = false;
                 if let Err(error) = outcome {
-                    tracing::warn!(%error, "answers of hooks could not be written");
+                    tracing::warn!(%error, "hook responses could not be written");
                     self.not_before = Instant::now() + RETRY;
                 }
             }

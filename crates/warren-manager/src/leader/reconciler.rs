@@ -184,10 +184,10 @@ impl Reconciler {
             }
             match self.raft.propose(batch.clone()).await {
                 Ok(answers) => {
-                    for rejection in answers.iter().filter_map(|answer| answer.as_ref().err()) {
+                    for rejection in answers.iter().filter_map(|response| response.as_ref().err()) {
                         tracing::debug!(%rejection, "a planned command was refused");
                     }
-                    let rejected = answers.iter().filter(|answer| answer.is_err()).count();
+                    let rejected = answers.iter().filter(|response| response.is_err()).count();
                     outcome.rejected += rejected;
                     outcome.applied += answers.len() - rejected;
                 }

@@ -341,7 +341,7 @@ fn not_leading() -> ApiError {
 }
 
 fn lost(node: NodeId) -> ApiError {
-    let why = format!("the connection to {node} was lost before it had answered: try again");
+    let why = format!("the connection to {node} was lost before it responded: try again");
     ApiError::new(Code::Unavailable, why)
 }
 

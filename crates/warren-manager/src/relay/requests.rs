@@ -106,7 +106,7 @@ impl Requests {
         let (ends, ended) = oneshot::channel();
         let answer = ResponseStream { replies, _ends: ends };
         if caller.is_none_or(|caller| caller.send(answer).is_err()) {
-            return Err(Status::not_found("nobody waits for this answer"));
+            return Err(Status::not_found("nobody waits for this response"));
         }
         Ok(stream::once(ended).filter_map(|_| ready(None)).boxed())
     }

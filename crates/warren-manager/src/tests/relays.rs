@@ -42,8 +42,8 @@ struct Answer {
 impl Answer {
     async fn begin(node: &Attached, id: &[u8]) -> Result<Self, Status> {
         let (say, said) = mpsc::channel(1);
-        let answer = Reply::Id(id.to_vec());
-        say.send(internal::RelayReply { reply: Some(answer) }).await.unwrap();
+        let response = Reply::Id(id.to_vec());
+        say.send(internal::RelayReply { reply: Some(response) }).await.unwrap();
         let answered = node.leader.clone().answer_relay(ReceiverStream::new(said)).await?;
         Ok(Self { say, ended: answered.into_inner() })
     }
@@ -106,18 +106,18 @@ async fn an_image_is_resolved_by_the_first_node_that_can() {
     let mut second = Agent::new("b").attach(&site).await;
     let (wanted, exact) = (image(), format!("web@sha256:{}", "0a".repeat(32)));
     let resolve = relay.resolve(&wanted, PullPolicy::Missing);
-    let answer = async {
+    let response = async {
         let (id, asked) = request(&mut first).await;
         let Request::Resolve(asked) = asked else { panic!("{asked:?}") };
         assert_eq!((asked.image.as_str(), asked.pull.as_str()), ("web:v1", "missing"));
         let missing = internal::RelayError { code: 5, message: "no such image".to_owned() };
         Answer::begin(&first, &id).await.unwrap().reply(Reply::Error(missing)).await;
         let (id, _) = request(&mut second).await;
-        let mut answer = Answer::begin(&second, &id).await.unwrap();
-        answer.reply(Reply::Pinned(exact.clone())).await;
-        answer.ends().await;
+        let mut response = Answer::begin(&second, &id).await.unwrap();
+        response.reply(Reply::Pinned(exact.clone())).await;
+        response.ends().await;
     };
-    let (pinned, ()) = soon("an answer", async { tokio::join!(resolve, answer) }).await;
+    let (pinned, ()) = soon("an answer", async { tokio::join!(resolve, response) }).await;
     assert_eq!(pinned, Ok(PinnedImage(exact)));
     site.stop().await;
 }
@@ -130,15 +130,15 @@ async fn slow_reader_applies_backpressure_without_losing_replies() {
     let sent = AtomicUsize::new(0);
     let write = async {
         let (id, _) = request(&mut node).await;
-        let mut answer = Answer::begin(&node, &id).await.unwrap();
+        let mut response = Answer::begin(&node, &id).await.unwrap();
         for at_unix_ns in 0..PIECES as u64 {
             let line =
                 v1::LogsResponse { at_unix_ns, line: vec![b'x'; PIECE], ..Default::default() };
-            answer.reply(Reply::Log(line)).await;
+            response.reply(Reply::Log(line)).await;
             sent.fetch_add(PIECE, Ordering::SeqCst);
         }
-        answer.reply(Reply::End(internal::RelayEnd {})).await;
-        answer.ends().await;
+        response.reply(Reply::End(internal::RelayEnd {})).await;
+        response.ends().await;
     };
     let read = async {
         let mut replies = relay.logs(id, internal::RelayLogs::default(), "ann").await.unwrap();
@@ -174,7 +174,7 @@ async fn slow_command_applies_backpressure_without_delaying_heartbeats() {
         let (id, _) = request(&mut node).await;
         (Answer::begin(&node, &id).await.unwrap(), id)
     };
-    let (replies, (answer, id)) = soon("it begins", async { tokio::join!(exec, begin) }).await;
+    let (replies, (response, id)) = soon("it begins", async { tokio::join!(exec, begin) }).await;
     let mut input = input_of(&node, &id).await.unwrap();
     let waiting = soon("the input waits", at_rest(&taken)).await;
     assert!(waiting < IN_FLIGHT_MAX, "{waiting} bytes were taken that nobody has read");
@@ -186,7 +186,7 @@ async fn slow_command_applies_backpressure_without_delaying_heartbeats() {
         read += bytes.len();
     }
     assert_eq!(read, PIECE * PIECES);
-    drop((replies, answer));
+    drop((replies, response));
     site.stop().await;
 }
 
@@ -196,8 +196,8 @@ async fn node_can_respond_only_once_and_only_to_an_open_request() {
     let id: NodeId = node.welcome.node_id.parse().unwrap();
     let relay = site.handle.relay();
     let refused = async |node: &Attached, id: &[u8]| {
-        let (answer, input) = (Answer::begin(node, id).await, input_of(node, id).await);
-        answer.err().map(|status| status.code()) == Some(Code::NotFound)
+        let (response, input) = (Answer::begin(node, id).await, input_of(node, id).await);
+        response.err().map(|status| status.code()) == Some(Code::NotFound)
             && input.err().map(|status| status.code()) == Some(Code::NotFound)
     };
     assert!(refused(&node, &[7; 16]).await, "unknown id");
@@ -205,20 +205,21 @@ async fn node_can_respond_only_once_and_only_to_an_open_request() {
     let begin = async {
         let (id, asked) = request(&mut node).await;
         assert!(matches!(asked, Request::Exec(_)), "{asked:?}");
-        let answer = Answer::begin(&node, &id).await.unwrap();
+        let response = Answer::begin(&node, &id).await.unwrap();
         input_of(&node, &id).await.unwrap();
         assert!(refused(&node, &id).await, "it has already responded");
-        (answer, id)
+        (response, id)
     };
     let exec = relay.exec(id, v1::ExecStart::default(), stream::pending().boxed());
-    let (replies, (mut answer, id)) = soon("it begins", async { tokio::join!(exec, begin) }).await;
+    let (replies, (mut response, id)) =
+        soon("it begins", async { tokio::join!(exec, begin) }).await;
     let mut replies = replies.unwrap();
     let long = vec![0; PIECE + 1];
     let long = v1::ExecResponse { message: Some(v1::exec_response::Message::Stdout(long)) };
-    answer.reply(Reply::Exec(long)).await;
+    response.reply(Reply::Exec(long)).await;
     let told = soon("a refusal", replies.next()).await.unwrap().unwrap_err().to_string();
     assert!(told.contains("65537 bytes of output"), "{told}");
-    answer.ends().await;
+    response.ends().await;
     assert!(refused(&node, &id).await, "nobody waits any more");
     site.stop().await;
 }
@@ -234,12 +235,12 @@ async fn streams_end_when_the_caller_node_or_leader_goes_away() {
             Answer::begin(node, &id).await.unwrap()
         };
         let logs = relay.logs(id, internal::RelayLogs::default(), "ann");
-        let (replies, answer) = soon("it begins", async { tokio::join!(logs, begin) }).await;
-        (replies.unwrap(), answer)
+        let (replies, response) = soon("it begins", async { tokio::join!(logs, begin) }).await;
+        (replies.unwrap(), response)
     };
-    let (replies, mut answer) = open(&mut node).await;
+    let (replies, mut response) = open(&mut node).await;
     drop(replies);
-    answer.ends().await;
+    response.ends().await;
 
     let (mut replies, _answer) = open(&mut node).await;
     let agent = node.cut();
@@ -254,10 +255,10 @@ async fn streams_end_when_the_caller_node_or_leader_goes_away() {
     assert!(refused.message.contains("n1 is not connected"), "{refused}");
 
     let mut node = agent.attach(&site).await;
-    let (mut replies, mut answer) = open(&mut node).await;
+    let (mut replies, mut response) = open(&mut node).await;
     let ((), lost) = soon("all ends", async { tokio::join!(site.stop(), replies.next()) }).await;
     assert!(lost.unwrap().is_err(), "another leader may answer");
-    answer.ends().await;
+    response.ends().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -270,15 +271,15 @@ async fn a_node_reads_the_metrics_of_a_task_once() {
     let read = relay.read_metrics(id, TaskId(7), &scrapes);
     let values = vec![(Series { name: "jobs_total".to_owned(), ..Series::default() }, 3.0)];
     let wanted = TaskMetrics { task: TaskId(7), values, problems: SourceProblems::default() };
-    let answer = async {
+    let response = async {
         let (id, asked) = request(&mut node).await;
         let Request::ReadMetrics(asked) = asked else { panic!("{asked:?}") };
         assert_eq!((asked.task_id.as_str(), asked.scrapes.len()), ("t7", 1));
-        let mut answer = Answer::begin(&node, &id).await.unwrap();
-        answer.reply(Reply::TaskMetrics(task_metrics::render(&wanted))).await;
-        answer.ends().await;
+        let mut response = Answer::begin(&node, &id).await.unwrap();
+        response.reply(Reply::TaskMetrics(task_metrics::render(&wanted))).await;
+        response.ends().await;
     };
-    let (read, ()) = soon("an answer", async { tokio::join!(read, answer) }).await;
+    let (read, ()) = soon("an answer", async { tokio::join!(read, response) }).await;
     assert_eq!(read, Ok(wanted));
     site.stop().await;
 }
@@ -297,9 +298,9 @@ async fn the_leader_asks_for_the_size_of_a_volume_and_records_it() {
     let wanted = Request::MeasureVolume(internal::MeasureVolume { name: data.to_string() });
     assert_eq!(request, Some(wanted));
 
-    let mut answer = Answer::begin(&node, &id).await.unwrap();
-    answer.reply(Reply::VolumeSize(internal::VolumeSize { bytes: 7 << 20, partial: true })).await;
-    answer.ends().await;
+    let mut response = Answer::begin(&node, &id).await.unwrap();
+    response.reply(Reply::VolumeSize(internal::VolumeSize { bytes: 7 << 20, partial: true })).await;
+    response.ends().await;
     let known = site
         .until("its size is known", |state| state.volume(&data).and_then(|one| one.size).is_some());
     let state = node.during("its size is known", known).await;

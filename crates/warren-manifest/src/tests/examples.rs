@@ -12,9 +12,9 @@ fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs")
 }
 
-fn files(folder: &str, end: &str) -> Vec<(String, String)> {
+fn files(directory: &str, end: &str) -> Vec<(String, String)> {
     let entries =
-        std::fs::read_dir(docs().join(folder)).unwrap().map(|entry| entry.unwrap().path());
+        std::fs::read_dir(docs().join(directory)).unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> =
         entries.filter(|path| path.extension().is_some_and(|found| found == end)).collect();
     paths.sort();

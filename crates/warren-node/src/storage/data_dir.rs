@@ -226,9 +226,9 @@ impl DataDir {
     /// # Errors
     /// The file cannot be written.
     pub(crate) fn write_secret(&self, name: &str, bytes: &[u8]) -> Result {
-        if let Some(folder) = Path::new(name).parent() {
-            let folder = self.path.join(folder);
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        if let Some(directory) = Path::new(name).parent() {
+            let directory = self.path.join(directory);
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         }
         self.write_bytes(name, bytes)
     }

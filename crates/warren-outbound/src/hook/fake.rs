@@ -100,7 +100,7 @@ impl Script {
         };
         body.truncate(bytes_max);
         let status = StatusCode::from_u16(code);
-        let status = status.map_err(|_| lost("it answered with what is no status"))?;
+        let status = status.map_err(|_| lost("it responded with an invalid status"))?;
         Ok(Reply { host, status, body, headers: Default::default() })
     }
 }

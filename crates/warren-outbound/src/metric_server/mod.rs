@@ -67,7 +67,7 @@ async fn ask_by<F: Future<Output = Result<Reply, HookError>>>(
     secret: Option<&str>,
     post: impl FnOnce(HookUrl, Message) -> F,
 ) -> Answered {
-    let answer = match build_request(question, own, secret) {
+    let response = match build_request(question, own, secret) {
         Ok((url, message, read)) => match post(url, message).await {
             Ok(reply) if reply.body.len() > ANSWER_BYTES_MAX => {
                 let limit_mib = ANSWER_BYTES_MAX >> 20;
@@ -85,11 +85,11 @@ async fn ask_by<F: Future<Output = Result<Reply, HookError>>>(
         },
         Err(why) => Ok(Sample::Error(why)),
     };
-    let said = match &answer {
+    let said = match &response {
         Err(HookError::Refused { words, .. }) => words.clone(),
         Ok(_) | Err(_) => String::new(),
     };
-    let sample = match answer.unwrap_or_else(|error| Sample::Error(error.to_string())) {
+    let sample = match response.unwrap_or_else(|error| Sample::Error(error.to_string())) {
         // This ends up in the rollout's timeline.
         Sample::Error(why) => Sample::Error(first_words(why.as_bytes())),
         sample => sample,

@@ -235,8 +235,8 @@ async fn partitioned_leader_steps_down_and_acknowledges_nothing() {
     managers[0]
         .until("hears of the new leader", |state| label(state, "who").as_deref() == Some("new"))
         .await;
-    let answer = timeout(PATIENCE, lost.join_next()).await.unwrap().unwrap().unwrap();
-    assert!(answer.is_err(), "written by nobody, so acknowledged to nobody: {answer:?}");
+    let response = timeout(PATIENCE, lost.join_next()).await.unwrap().unwrap().unwrap();
+    assert!(response.is_err(), "written by nobody, so acknowledged to nobody: {response:?}");
     for manager in &managers {
         let new = |state: &Arc<State>| label(state, "who").as_deref() == Some("new");
         manager.until("has the write that was acknowledged", new).await;

@@ -41,7 +41,7 @@ async fn ask_leader<T>(
     loop {
         match ask(site.raft(site.leader().await)).await {
             Err(ProposeError::NotLeader { .. }) => {}
-            answer => return answer,
+            response => return response,
         }
     }
 }

@@ -152,14 +152,14 @@ impl Port {
             // The response to the first copy is lost.
             raft.receive(rpc, body).await.map_err(|error| error.to_string())?;
         }
-        let answer = raft.receive(rpc, body).await.map_err(|error| error.to_string());
+        let response = raft.receive(rpc, body).await.map_err(|error| error.to_string());
         let fate = self.network.draw_faults(to, self.from);
         sleep(fate.delay).await;
         // The link may have been cut while the response was on its way.
         if fate.lost || self.network.route(self.from, to).is_none() {
             return std::future::pending().await;
         }
-        answer
+        response
     }
 }
 

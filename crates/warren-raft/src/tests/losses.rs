@@ -162,8 +162,8 @@ async fn deleted_snapshot_is_rewritten_or_reported_with_a_remedy() {
 
     delete_snapshots(dirs[0].path());
     let text = refusal(&options).await;
-    let folder = dirs[0].path().join("raft/snapshots");
-    let named = format!("{} is damaged: the snapshot is missing", folder.display());
+    let directory = dirs[0].path().join("raft/snapshots");
+    let named = format!("{} is damaged: the snapshot is missing", directory.display());
     assert!(text.starts_with(&named), "{text}");
     assert!(text.contains("`warren node demote NAME`") && text.contains("restore a backup"));
 }

@@ -107,7 +107,7 @@ impl Guest {
     /// Normalizes HTML for golden files: one element per line, with per-session values removed.
     fn steady(&self, text: &str) -> String {
         let text = text.replace(&self.base, "/s/…/");
-        let changing = [r#"name="form_key" value=""#, r#"name="request" value=""#, "?v="];
+        let changing = [r#"name="csrf_token" value=""#, r#"name="request" value=""#, "?v="];
         let steady = changing.iter().fold(text, |text, begin| without_value(&text, begin));
         steady.replace("><", ">\n<")
     }

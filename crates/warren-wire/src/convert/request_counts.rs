@@ -137,7 +137,7 @@ pub fn parse_history(message: &internal::RequestHistory) -> Result<History, Fiel
     }
     let latencies = &message.latencies;
     if latencies.len() > BUCKETS || latencies.iter().any(|count| !ANSWERS.contains(count)) {
-        return Err(FieldError::new("latencies", "these are not numbers of answers"));
+        return Err(FieldError::new("latencies", "these are not response counts"));
     }
     let mut history = History::default();
     history.add_latencies(latencies);

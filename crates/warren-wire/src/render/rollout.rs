@@ -354,7 +354,7 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
         evidence: has_evidence.then(|| evidence.amount()),
         needed: NEEDED,
         finding: rollout.suspicion.clone().or(warning).unwrap_or_default(),
-        ill_tasks: evidence.ill_tasks(),
+        outlier_tasks: evidence.outlier_tasks(),
         flags: evidence.flags.clone(),
         endpoint,
         status: comparison.status.into(),

@@ -29,11 +29,11 @@ use crate::cluster::joined;
 use crate::node::{SOON, resolve};
 
 /// The services, each with its own strategy, port and way in. gRPC uses the port plus ten.
-const SERVICES: [(DeploymentStrategy, &str, u16, Entrance); 4] = [
-    (DeploymentStrategy::Rolling, "rolling", 18_081, Entrance::Route),
-    (DeploymentStrategy::Canary, "canary", CANARY_PORT, Entrance::PublishedPort),
-    (DeploymentStrategy::BlueGreen, "blue", 18_083, Entrance::VirtualAddress),
-    (DeploymentStrategy::Recreate, "recreate", 18_084, Entrance::VirtualAddress),
+const SERVICES: [(DeploymentStrategy, &str, u16, Ingress); 4] = [
+    (DeploymentStrategy::Rolling, "rolling", 18_081, Ingress::Route),
+    (DeploymentStrategy::Canary, "canary", CANARY_PORT, Ingress::PublishedPort),
+    (DeploymentStrategy::BlueGreen, "blue", 18_083, Ingress::VirtualAddress),
+    (DeploymentStrategy::Recreate, "recreate", 18_084, Ingress::VirtualAddress),
 ];
 /// The port that `wrk` uses.
 const CANARY_PORT: u16 = 18_082;
@@ -81,7 +81,7 @@ const SMALL: Size =
 
 /// How clients reach a service.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Entrance {
+enum Ingress {
     /// Over HTTPS.
     Route,
     PublishedPort,
@@ -254,18 +254,18 @@ impl Story {
     async fn start(
         &self,
         nodes: &[Node],
-        (strategy, name, port, entrance): (DeploymentStrategy, &str, u16, Entrance),
+        (strategy, name, port, ingress): (DeploymentStrategy, &str, u16, Ingress),
     ) -> anyhow::Result<Used> {
         let web = Web::create_published_of(&nodes[0], &self.image, name, 3, port).await?;
         let grpc = port + 10;
         nodes[0].ok(&["service", "update", name, &format!("--publish={grpc}:8080/http2")]).await?;
         let published: Vec<Site> = nodes.iter().map(|node| node.published(port).into()).collect();
-        let sites = match (entrance, &self.acme) {
-            (Entrance::Route, Some(acme)) => behind_route(nodes, name, acme).await?,
-            (Entrance::VirtualAddress, _) => self.at_virtual_address(nodes, name).await?,
-            (Entrance::Route | Entrance::PublishedPort, _) => published.clone(),
+        let sites = match (ingress, &self.acme) {
+            (Ingress::Route, Some(acme)) => behind_route(nodes, name, acme).await?,
+            (Ingress::VirtualAddress, _) => self.at_virtual_address(nodes, name).await?,
+            (Ingress::Route | Ingress::PublishedPort, _) => published.clone(),
         };
-        let network = self.last.as_deref().filter(|_| entrance == Entrance::VirtualAddress);
+        let network = self.last.as_deref().filter(|_| ingress == Ingress::VirtualAddress);
         let is_down = strategy == DeploymentStrategy::Recreate;
         let sockets = if is_down { RETURNING } else { self.size.sockets };
         // The calls use a published port.

@@ -20,8 +20,8 @@ pub struct Info {
 impl Run for Info {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let answer = client.clusters().get_cluster(request(v1::GetClusterRequest {})).await?;
-        output::print(self.output.output, &answer.into_inner(), text)
+        let response = client.clusters().get_cluster(request(v1::GetClusterRequest {})).await?;
+        output::print(self.output.output, &response.into_inner(), text)
     }
 }
 

@@ -156,12 +156,12 @@ impl LeaderClient {
             let mut last = Error::new(Exit::Unreachable, "no manager is known");
             for manager in self.managers.clone() {
                 match self.ask_one(&manager, done).await {
-                    Ok(answer) => {
-                        let others = answer.managers.iter().map(|other| other.address.clone());
+                    Ok(response) => {
+                        let others = response.managers.iter().map(|other| other.address.clone());
                         let new = others.filter(|address| !self.managers.contains(address));
                         let new: Vec<String> = new.collect();
                         self.managers.extend(new);
-                        return Ok(answer);
+                        return Ok(response);
                     }
                     // The leader's response is final.
                     Err((true, failure)) => return Err(failure),
@@ -187,9 +187,9 @@ impl LeaderClient {
         })?;
         let mut client = MembershipClient::new(channel);
         let asked = internal::LeaveRequest { done, force: self.force };
-        let answer = client.leave(request(asked)).await;
-        match answer {
-            Ok(answer) => Ok(answer.into_inner()),
+        let response = client.leave(request(asked)).await;
+        match response {
+            Ok(response) => Ok(response.into_inner()),
             // The node was removed by an earlier call whose response was lost.
             Err(status)
                 if done && matches!(status.code(), Code::NotFound | Code::PermissionDenied) =>

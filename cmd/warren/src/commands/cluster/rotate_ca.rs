@@ -110,7 +110,7 @@ async fn ask(client: &Client, start: bool) -> Result<v1::RotateCaResponse> {
             {
                 sleep(LOOK).await;
             }
-            answer => return Ok(answer?.into_inner()),
+            response => return Ok(response?.into_inner()),
         }
     }
 }

@@ -66,8 +66,8 @@ impl Run for Token {
         let role = self.role.word().to_owned();
         if self.revoke {
             let asked = v1::RevokeJoinTokensRequest { role: role.clone() };
-            let answer = client.clusters().revoke_join_tokens(change(asked)?).await?;
-            let tokens = match answer.into_inner().revoked {
+            let response = client.clusters().revoke_join_tokens(change(asked)?).await?;
+            let tokens = match response.into_inner().revoked {
                 0 => format!("there was no join token for {role}s"),
                 1 => format!("revoked 1 join token for {role}s"),
                 count => format!("revoked {count} join tokens for {role}s"),
@@ -81,14 +81,14 @@ impl Run for Token {
             rotate: self.rotate,
             labels: self.label.into_iter().collect(),
         };
-        let answer = client.clusters().create_join_token(change(asked)?).await?.into_inner();
+        let response = client.clusters().create_join_token(change(asked)?).await?.into_inner();
         if self.quiet && self.output.output == Format::Table {
-            return output::line(&answer.token);
+            return output::line(&response.token);
         }
-        output::print(self.output.output, &answer, |answer| {
-            let manager = answer.managers.first().map_or("HOST:7400", String::as_str);
-            let until = output::moment(answer.expires_unix_ms);
-            let join = join_command(manager, &answer.token);
+        output::print(self.output.output, &response, |response| {
+            let manager = response.managers.first().map_or("HOST:7400", String::as_str);
+            let until = output::moment(response.expires_unix_ms);
+            let join = join_command(manager, &response.token);
             format!("To add a {role}, run this on the machine (until {until}):\n\n    {join}\n")
         })
     }

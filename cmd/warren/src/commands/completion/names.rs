@@ -120,8 +120,8 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
         },
         Kind::Node => {
             let mut nodes = client.connect().await?.nodes();
-            let answer = nodes.list_nodes(v1::ListNodesRequest {}).await?.into_inner();
-            Ok(answer.nodes.into_iter().map(|node| node.hostname).collect())
+            let response = nodes.list_nodes(v1::ListNodesRequest {}).await?.into_inner();
+            Ok(response.nodes.into_iter().map(|node| node.hostname).collect())
         }
         Kind::App => {
             let list = client.connect().await?.apps().list_apps(v1::ListAppsRequest {}).await?;
@@ -136,26 +136,26 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
         Kind::Config => files(client, v1::FileKind::Config).await,
         Kind::Volume => {
             let mut volumes = client.connect().await?.volumes();
-            let answer = volumes.list_volumes(v1::ListVolumesRequest {}).await?.into_inner();
-            Ok(answer.volumes.into_iter().map(|volume| volume.name).collect())
+            let response = volumes.list_volumes(v1::ListVolumesRequest {}).await?.into_inner();
+            Ok(response.volumes.into_iter().map(|volume| volume.name).collect())
         }
         Kind::AnalysisTemplate => {
             let mut templates = client.connect().await?.analysis_templates();
             let asked = v1::ListAnalysisTemplatesRequest {};
-            let answer = templates.list_analysis_templates(asked).await?.into_inner();
-            Ok(answer.templates.into_iter().map(|template| template.name).collect())
+            let response = templates.list_analysis_templates(asked).await?.into_inner();
+            Ok(response.templates.into_iter().map(|template| template.name).collect())
         }
         Kind::Host => {
             let mut certificates = client.connect().await?.certificates();
             let asked = v1::ListCertificatesRequest {};
-            let answer = certificates.list_certificates(asked).await?.into_inner();
-            Ok(answer.certificates.into_iter().map(|one| one.host).collect())
+            let response = certificates.list_certificates(asked).await?.into_inner();
+            Ok(response.certificates.into_iter().map(|one| one.host).collect())
         }
         Kind::Token => {
             let mut cluster = client.connect().await?.clusters();
             let asked = v1::ListAccessTokensRequest {};
-            let answer = cluster.list_access_tokens(asked).await?.into_inner();
-            Ok(answer.tokens.into_iter().map(|token| token.name).collect())
+            let response = cluster.list_access_tokens(asked).await?.into_inner();
+            Ok(response.tokens.into_iter().map(|token| token.name).collect())
         }
         Kind::Context => Ok(Contexts::load()?.contexts.into_keys().collect()),
     }
@@ -163,22 +163,22 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
 
 async fn services(client: &ClientArgs, want: fn(&v1::Service) -> bool) -> Result<Vec<String>> {
     let mut services = client.connect().await?.services();
-    let answer = services.list_services(v1::ListServicesRequest {}).await?.into_inner();
-    let wanted = answer.services.into_iter().filter(want);
+    let response = services.list_services(v1::ListServicesRequest {}).await?.into_inner();
+    let wanted = response.services.into_iter().filter(want);
     Ok(wanted.filter_map(|service| Some(service.spec?.name)).collect())
 }
 
 async fn tasks(client: &ClientArgs, service: &str) -> Result<Vec<String>> {
     let asked = v1::ListTasksRequest { service_id: service.to_owned(), ..Default::default() };
-    let answer = client.connect().await?.tasks().list_tasks(asked).await?.into_inner();
-    let wanted = answer.tasks.into_iter().filter(|task| task.desired == "run");
+    let response = client.connect().await?.tasks().list_tasks(asked).await?.into_inner();
+    let wanted = response.tasks.into_iter().filter(|task| task.desired == "run");
     Ok(wanted.map(|task| format!("{}.{}", task.service, task.slot)).collect())
 }
 
 async fn files(client: &ClientArgs, kind: v1::FileKind) -> Result<Vec<String>> {
     let asked = v1::ListFilesRequest { kind: kind.into() };
-    let answer = client.connect().await?.files().list_files(asked).await?.into_inner();
-    Ok(answer.files.into_iter().map(|file| file.name).collect())
+    let response = client.connect().await?.files().list_files(asked).await?.into_inner();
+    Ok(response.files.into_iter().map(|file| file.name).collect())
 }
 
 #[cfg(test)]

@@ -47,8 +47,8 @@ mod tests {
 
     #[test]
     fn flags_override_existing_settings_and_keep_the_rest() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("warren.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("warren.toml");
         let first = with(&path, &given("hostname", "m1")).unwrap();
         assert_eq!(first, format!("{HEAD}hostname = \"m1\"\n"));
         std::fs::write(&path, "# mine\nhostname = \"m1\"\nlog = \"debug\"\n").unwrap();
@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn invalid_config_file_is_named_in_the_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("warren.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("warren.toml");
         std::fs::write(&path, "hostname = \n").unwrap();
         let failure = with(&path, &Settings::new()).unwrap_err();
         assert!(failure.message.contains("warren.toml"), "{failure}");

@@ -8,7 +8,7 @@ use warren_drivers::private;
 
 /// The paths of an installed Warren below the root of a file system.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct InstallPaths {
     root: PathBuf,
 }
 
@@ -20,7 +20,7 @@ const MANUAL: &str = "/usr/local/share/man/man1";
 const UNIT: &str = "/etc/systemd/system/warren.service";
 const PACKAGED_UNIT: &str = "/lib/systemd/system/warren.service";
 
-impl Places {
+impl InstallPaths {
     /// The paths below `root`. It is `/`, unless you are building a system image.
     pub fn below(root: &Path) -> Self {
         Self { root: root.to_owned() }
@@ -85,8 +85,8 @@ pub fn put(path: &Path, content: &[u8], mode: u32) -> Result<bool> {
         return Ok(false);
     }
     let failed = |error: std::io::Error| cannot("write", path, &error);
-    let folder = path.parent().unwrap_or(path);
-    DirBuilder::new().recursive(true).mode(0o755).create(folder).map_err(failed)?;
+    let directory = path.parent().unwrap_or(path);
+    DirBuilder::new().recursive(true).mode(0o755).create(directory).map_err(failed)?;
     private::replace(path, content, mode).map_err(failed)?;
     Ok(true)
 }
@@ -122,8 +122,8 @@ mod tests {
 
     #[test]
     fn a_file_is_written_once_with_its_mode() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("etc/warren.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("etc/warren.toml");
         assert!(put(&path, b"a = 1\n", 0o600).unwrap());
         assert!(!put(&path, b"a = 1\n", 0o600).unwrap());
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);

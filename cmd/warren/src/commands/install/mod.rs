@@ -13,7 +13,7 @@ use crate::config::{NodeFlags, node_config, settings};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use clap::{Args, ValueEnum};
-use files::Places;
+use files::InstallPaths;
 use nix::unistd::geteuid;
 use std::path::PathBuf;
 
@@ -66,11 +66,11 @@ impl Install {
             Some(UnitOf::Package) => return output::raw(files::packaged_unit()),
             None => {}
         }
-        let places = Places::below(&self.root);
-        let start = places.live() && !self.no_start;
-        check_prerequisites(&places, start)?;
-        if places.packaged() && places.binary().exists() {
-            let (binary, unit) = (places.binary(), places.unit());
+        let paths = InstallPaths::below(&self.root);
+        let start = paths.live() && !self.no_start;
+        check_prerequisites(&paths, start)?;
+        if paths.packaged() && paths.binary().exists() {
+            let (binary, unit) = (paths.binary(), paths.unit());
             let why =
                 format!("Warren is installed twice: by a package, and as {}", binary.display());
             let hint = format!(
@@ -82,7 +82,7 @@ impl Install {
         // Do not install settings that the node would refuse.
         let given = settings(&self.node, client, |name| std::env::var(name).ok())?;
         node_config(&given)?;
-        let config = places.config();
+        let config = paths.config();
         let text = config::with(&config, &given)?;
         let mut changed = Vec::new();
         let mut put = |path: PathBuf, content: &[u8], mode| -> Result {
@@ -92,13 +92,13 @@ impl Install {
             Ok(())
         };
         put(config, text.as_bytes(), MODE_SECRET)?;
-        if places.packaged() {
+        if paths.packaged() {
             output::say("a package installed the binary and its unit, so they are not changed");
         } else {
-            put(places.binary(), &own_binary()?, MODE_RUN)?;
-            put(places.unit(), files::own_unit().as_bytes(), MODE_READ)?;
+            put(paths.binary(), &own_binary()?, MODE_RUN)?;
+            put(paths.unit(), files::own_unit().as_bytes(), MODE_READ)?;
             for (name, page) in manual(tree)? {
-                files::put(&places.manual(&name), &page, MODE_READ)?;
+                files::put(&paths.manual(&name), &page, MODE_READ)?;
             }
         }
         if changed.is_empty() {
@@ -115,8 +115,8 @@ impl Install {
 }
 
 /// Checks whether the command can work, before it changes anything.
-fn check_prerequisites(places: &Places, start: bool) -> Result {
-    if places.live() && !geteuid().is_root() {
+fn check_prerequisites(paths: &InstallPaths, start: bool) -> Result {
+    if paths.live() && !geteuid().is_root() {
         return Err(Error::new(Exit::Failed, "only root may install or uninstall a node")
             .hint("run the same command with sudo"));
     }

@@ -1,6 +1,6 @@
 //! `warren uninstall`
 
-use super::files::{self, Places};
+use super::files::{self, InstallPaths};
 use super::{check_prerequisites, systemd};
 use crate::client::ClientArgs;
 use crate::commands::down::Down;
@@ -37,15 +37,15 @@ impl Uninstall {
     /// # Errors
     /// The user declined, the node does not stop, or a file cannot be deleted.
     pub async fn run(self, client: &ClientArgs, tree: clap::Command) -> Result {
-        let places = Places::below(&self.root);
-        check_prerequisites(&places, false)?;
-        let dir = if places.live() {
+        let paths = InstallPaths::below(&self.root);
+        check_prerequisites(&paths, false)?;
+        let dir = if paths.live() {
             client.data_dir()
         } else {
-            places.at(&client.data_dir().to_string_lossy())
+            paths.at(&client.data_dir().to_string_lossy())
         };
         confirm(self.yes, &question(&dir, self.purge))?;
-        if places.live() {
+        if paths.live() {
             self.stop(client).await?;
         }
         let mut gone = Vec::new();
@@ -55,20 +55,20 @@ impl Uninstall {
             }
             Ok(())
         };
-        if places.packaged() {
+        if paths.packaged() {
             output::say("a package installed the binary and its unit: remove the package as well");
         }
-        take(places.unit())?;
-        take(places.binary())?;
+        take(paths.unit())?;
+        take(paths.binary())?;
         for (name, _) in manual(tree)? {
-            files::remove(&places.manual(&name))?;
+            files::remove(&paths.manual(&name))?;
         }
         if self.purge {
-            take(places.config())?;
+            take(paths.config())?;
             take(dir.clone())?;
             take(warren_node::tasks_dir(&dir))?;
         }
-        if places.live() && systemd::runs() {
+        if paths.live() && systemd::runs() {
             systemd::ask(&["daemon-reload"])?;
         }
         if gone.is_empty() {
@@ -77,7 +77,7 @@ impl Uninstall {
         }
         output::say(format_args!("removed {}", gone.join(", ")));
         if !self.purge {
-            output::say(format_args!("kept {} and {}", places.config().display(), dir.display()));
+            output::say(format_args!("kept {} and {}", paths.config().display(), dir.display()));
         }
         output::say(
             "if the cluster continues without this node, run `warren node rm` on a manager",
@@ -90,7 +90,7 @@ impl Uninstall {
         if warren_node::running_process(&client.data_dir())?.is_some() {
             Down::quietly(self.keep_tasks).run(client).await?;
         }
-        if systemd::runs() && Places::below(std::path::Path::new("/")).unit().exists() {
+        if systemd::runs() && InstallPaths::below(std::path::Path::new("/")).unit().exists() {
             systemd::ask(&["disable", "--now", "warren"])?;
         }
         warren_node::end_data_plane(&client.data_dir()).await?;

@@ -85,8 +85,8 @@ impl Run for Drain {
 /// Names the tasks that cannot start elsewhere. If that is unknown, the node is drained anyway.
 async fn warn_about_volumes(client: &Client, node: &v1::Node) {
     let asked = request(v1::ListVolumesRequest {});
-    let Ok(answer) = client.volumes().list_volumes(asked).await else { return };
-    let volumes = answer.into_inner().volumes;
+    let Ok(response) = client.volumes().list_volumes(asked).await else { return };
+    let volumes = response.into_inner().volumes;
     let on_node = volumes.iter().filter(|volume| volume.node_id == node.id);
     let tasks: BTreeSet<&str> = on_node.flat_map(|v| &v.tasks).map(String::as_str).collect();
     if !tasks.is_empty() {
@@ -100,8 +100,8 @@ async fn warn_about_volumes(client: &Client, node: &v1::Node) {
 async fn drained(client: &Client, node: &str, left: &mut u32) -> Result<(), Option<Error>> {
     loop {
         let asked = v1::GetNodeRequest { node_id: node.to_owned() };
-        let answer = client.nodes().get_node(patient(asked)).await;
-        let tasks = answer.map_err(|status| Some(status.into()))?.into_inner();
+        let response = client.nodes().get_node(patient(asked)).await;
+        let tasks = response.map_err(|status| Some(status.into()))?.into_inner();
         let tasks = tasks.node.unwrap_or_default().tasks;
         if tasks == 0 {
             return Ok(());

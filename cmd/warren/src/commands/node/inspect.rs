@@ -25,8 +25,8 @@ impl Run for Inspect {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
         let asked = v1::GetNodeRequest { node_id: self.name.clone() };
-        let answer = client.nodes().get_node(request(asked)).await.map_err(of_node)?;
-        let node = answer.into_inner().node.unwrap_or_default();
+        let response = client.nodes().get_node(request(asked)).await.map_err(of_node)?;
+        let node = response.into_inner().node.unwrap_or_default();
         output::print(self.output.output, &node, table)
     }
 }

@@ -47,8 +47,8 @@ impl Run for Label {
         }
         let client = client.connect().await?;
         let asked = v1::LabelNodeRequest { node_id: self.name.clone(), set, remove };
-        let answer = client.nodes().label_node(change(asked)?).await.map_err(of_node)?;
-        let node = answer.into_inner().node.unwrap_or_default();
+        let response = client.nodes().label_node(change(asked)?).await.map_err(of_node)?;
+        let node = response.into_inner().node.unwrap_or_default();
         let labels: Vec<String> =
             node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         output::say(format_args!("{}: {}", node.hostname, labels.join(", ")));

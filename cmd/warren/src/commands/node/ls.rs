@@ -20,8 +20,8 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let answer = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await?;
-        output::print(self.output.output, &answer.into_inner().nodes, |nodes| {
+        let response = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await?;
+        output::print(self.output.output, &response.into_inner().nodes, |nodes| {
             let rows = nodes.iter().map(|node| {
                 let role = if node.leader { "leader" } else { node.role.as_str() };
                 let [cpu, memory] = output::usage(node.usage);

@@ -153,6 +153,6 @@ async fn set_availability(
         availability: availability.to_owned(),
         within_ms: within.map(millis),
     };
-    let answer = client.nodes().set_node_availability(change(asked)?).await.map_err(of_node)?;
-    Ok(answer.into_inner().node.unwrap_or_default())
+    let response = client.nodes().set_node_availability(change(asked)?).await.map_err(of_node)?;
+    Ok(response.into_inner().node.unwrap_or_default())
 }

@@ -81,8 +81,8 @@ impl Run for Pause {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
         let asked = v1::PauseRolloutRequest { service_id: self.name, reason };
-        let answer = client.rollouts().pause_rollout(change(asked)?).await.map_err(of_service)?;
-        say("paused", answer.into_inner().rollout);
+        let response = client.rollouts().pause_rollout(change(asked)?).await.map_err(of_service)?;
+        say("paused", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -103,8 +103,9 @@ impl Run for Resume {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
         let asked = v1::ResumeRolloutRequest { service_id: self.name, reason };
-        let answer = client.rollouts().resume_rollout(change(asked)?).await.map_err(of_service)?;
-        say("resumed", answer.into_inner().rollout);
+        let response =
+            client.rollouts().resume_rollout(change(asked)?).await.map_err(of_service)?;
+        say("resumed", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -142,8 +143,9 @@ impl Run for Promote {
             reason: self.reason.unwrap_or_default(),
             step: None,
         };
-        let answer = client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
-        say("promoted", answer.into_inner().rollout);
+        let response =
+            client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
+        say("promoted", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -167,8 +169,8 @@ impl Run for Retry {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
         let asked = v1::RetryRolloutRequest { service_id: self.name, reason };
-        let answer = client.rollouts().retry_rollout(change(asked)?).await.map_err(of_service)?;
-        say("retried", answer.into_inner().rollout);
+        let response = client.rollouts().retry_rollout(change(asked)?).await.map_err(of_service)?;
+        say("retried", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -192,8 +194,9 @@ impl Run for Approve {
         let client = client.connect().await?;
         let comment = self.comment.unwrap_or_default();
         let asked = v1::ApproveRolloutRequest { service_id: self.name, comment, step: self.step };
-        let answer = client.rollouts().approve_rollout(change(asked)?).await.map_err(of_service)?;
-        say("approved", answer.into_inner().rollout);
+        let response =
+            client.rollouts().approve_rollout(change(asked)?).await.map_err(of_service)?;
+        say("approved", response.into_inner().rollout);
         Ok(())
     }
 }

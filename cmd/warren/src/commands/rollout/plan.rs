@@ -29,8 +29,8 @@ impl Run for Plan {
         let service = client.service(&self.name).await?.service.unwrap_or_default();
         let update = Some(self.change.request(&service)?.0);
         let asked = v1::PlanUpdateRequest { update };
-        let answer = client.services().plan_update(request(asked)).await.map_err(of_service)?;
-        output::print(self.output.output, &answer.into_inner(), page)
+        let response = client.services().plan_update(request(asked)).await.map_err(of_service)?;
+        output::print(self.output.output, &response.into_inner(), page)
     }
 }
 

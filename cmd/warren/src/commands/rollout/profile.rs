@@ -90,8 +90,8 @@ fn blocks(profile: &v1::Profile) -> Result<String> {
 
 /// All profiles of the cluster.
 async fn profiles(client: &Client) -> Result<Vec<v1::Profile>> {
-    let answer = client.services().list_profiles(request(v1::ListProfilesRequest {})).await?;
-    Ok(answer.into_inner().profiles)
+    let response = client.services().list_profiles(request(v1::ListProfilesRequest {})).await?;
+    Ok(response.into_inner().profiles)
 }
 
 #[cfg(test)]

@@ -72,8 +72,9 @@ impl Run for Promote {
             reason: self.reason.unwrap_or_default(),
             ..Default::default()
         };
-        let answer = client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
-        say("promoted to the end", answer.into_inner().rollout);
+        let response =
+            client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
+        say("promoted to the end", response.into_inner().rollout);
         Ok(())
     }
 }

@@ -52,8 +52,9 @@ impl Run for Diff {
 
 async fn revision(client: &Client, name: &str, version: u32) -> Result<v1::Revision> {
     let asked = v1::GetServiceVersionRequest { service_id: name.to_owned(), version };
-    let answer = client.services().get_service_version(request(asked)).await.map_err(of_service)?;
-    Ok(answer.into_inner().revision.unwrap_or_default())
+    let response =
+        client.services().get_service_version(request(asked)).await.map_err(of_service)?;
+    Ok(response.into_inner().revision.unwrap_or_default())
 }
 
 /// The manifest of a version as lines, with the digest of its image.

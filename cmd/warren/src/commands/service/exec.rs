@@ -100,9 +100,9 @@ pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
     // The command may block on its output before it reads input, so sending must never block this loop.
     loop {
         tokio::select! {
-            answer = stream.message() => match answer? {
-                Some(answer) => {
-                    if let Some(code) = print(answer)? {
+            response = stream.message() => match response? {
+                Some(response) => {
+                    if let Some(code) = print(response)? {
                         return Ok(code);
                     }
                 }
@@ -121,8 +121,8 @@ async fn send(asks: &mpsc::Sender<v1::ExecRequest>, message: Asked) {
     let _ = asks.send(v1::ExecRequest { message: Some(message) }).await;
 }
 
-fn print(answer: v1::ExecResponse) -> Result<Option<i32>> {
-    match answer.message {
+fn print(response: v1::ExecResponse) -> Result<Option<i32>> {
+    match response.message {
         Some(Answered::Stdout(bytes)) => {
             let mut out = std::io::stdout().lock();
             out.write_all(&bytes)?;

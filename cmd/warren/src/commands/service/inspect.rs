@@ -44,9 +44,9 @@ impl Run for Inspect {
         let mut seen = client.service(&self.name).await?;
         if let Some(version) = self.version {
             let asked = v1::GetServiceVersionRequest { service_id: self.name.clone(), version };
-            let answer = client.services().get_service_version(request(asked)).await;
-            let answer = answer.map_err(of_service)?;
-            let revision = answer.into_inner().revision.unwrap_or_default();
+            let response = client.services().get_service_version(request(asked)).await;
+            let response = response.map_err(of_service)?;
+            let revision = response.into_inner().revision.unwrap_or_default();
             if self.output.output == Format::Json {
                 return output::line(output::json(&revision)?);
             }

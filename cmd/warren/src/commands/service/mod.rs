@@ -68,8 +68,9 @@ impl Run for Restart {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let asked = v1::RestartServiceRequest { service_id: self.name.clone() };
-        let answer = client.services().restart_service(change(asked)?).await.map_err(of_service)?;
-        let service = answer.into_inner().service.unwrap_or_default();
+        let response =
+            client.services().restart_service(change(asked)?).await.map_err(of_service)?;
+        let service = response.into_inner().service.unwrap_or_default();
         progress::wait(&client, &self.name, Goal::of(&service), &self.wait).await
     }
 }

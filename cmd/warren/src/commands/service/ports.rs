@@ -22,8 +22,8 @@ pub fn has_ports(service: &v1::Service) -> bool {
 pub async fn warn(client: &Client, name: &str) {
     let asked = request(v1::ExplainServiceRequest { service_id: name.to_owned() });
     let mut services = client.services();
-    if let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, services.explain_service(asked)).await {
-        warnings(name, &answer.into_inner().waits).iter().for_each(output::say);
+    if let Ok(Ok(response)) = timeout(ANSWER_TIMEOUT, services.explain_service(asked)).await {
+        warnings(name, &response.into_inner().waits).iter().for_each(output::say);
     }
 }
 

@@ -36,8 +36,8 @@ impl Run for Ps {
             node_id: self.node.unwrap_or_default(),
             include_runs: true,
         };
-        let answer = client.tasks().list_tasks(request(asked)).await.map_err(of_service)?;
-        let mut tasks = answer.into_inner().tasks;
+        let response = client.tasks().list_tasks(request(asked)).await.map_err(of_service)?;
+        let mut tasks = response.into_inner().tasks;
         if !self.all {
             tasks.retain(|task| !is_past(task));
         }

@@ -67,11 +67,11 @@ impl Run for Rollback {
 /// The cluster refused the rollback, or waiting ended first.
 pub async fn ask(client: &Client, asked: v1::RollbackServiceRequest, wait: &WaitArgs) -> Result {
     let name = asked.service_id.clone();
-    let answer = client.rollouts().rollback_service(change(asked)?).await.map_err(of_service)?;
-    let answer = answer.into_inner();
-    let rollout = answer.rollout.unwrap_or_default();
-    if !answer.dropped.is_empty() {
-        let (service, of) = (&rollout.service, &answer.dropped);
+    let response = client.rollouts().rollback_service(change(asked)?).await.map_err(of_service)?;
+    let response = response.into_inner();
+    let rollout = response.rollout.unwrap_or_default();
+    if !response.dropped.is_empty() {
+        let (service, of) = (&rollout.service, &response.dropped);
         output::say(format_args!("{service}: the queued update by {of} is dropped"));
     }
     if wait.detach {

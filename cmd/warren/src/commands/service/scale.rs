@@ -47,8 +47,8 @@ async fn scale(client: &Client, name: &str, replicas: u32, for_ms: u64) -> Resul
         expect_generation: 0,
         for_ms,
     };
-    let answer = client.services().scale_service(change(asked)?).await.map_err(of_service)?;
-    let service = answer.into_inner().service.unwrap_or_default();
+    let response = client.services().scale_service(change(asked)?).await.map_err(of_service)?;
+    let service = response.into_inner().service.unwrap_or_default();
     shared_volumes::warning(None, Some(&service)).iter().for_each(output::say);
     Ok(Goal::of(&service))
 }

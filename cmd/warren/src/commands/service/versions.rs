@@ -56,8 +56,8 @@ impl Run for Versions {
 /// The kept versions of a service, newest first.
 async fn revisions(client: &Client, name: &str) -> Result<Vec<v1::Revision>> {
     let asked = v1::ListVersionsRequest { service_id: name.to_owned() };
-    let answer = client.services().list_versions(request(asked)).await.map_err(of_service)?;
-    Ok(answer.into_inner().revisions)
+    let response = client.services().list_versions(request(asked)).await.map_err(of_service)?;
+    Ok(response.into_inner().revisions)
 }
 
 /// The last time when all tasks of this version were healthy.

@@ -110,7 +110,7 @@ impl Memory {
     /// An outlier: a stable task that had many more bad requests than the others before the rollout. It's reported, but
     /// stays in the comparison.
     #[must_use]
-    pub fn ill_task(&self) -> Option<TaskId> {
+    pub fn outlier_task(&self) -> Option<TaskId> {
         self.ladder?.ill
     }
 }

@@ -477,7 +477,7 @@ fn without_history_blocks_are_short_for_a_minute_after_each_change() {
 fn outlier_task_is_reported_and_still_compared() {
     let tasks = tasks(1..4, 1..2);
     let mut judge = judge_with(&recorded(&[0, 0, 20]), &traffic(&tasks));
-    assert_eq!(judge.memory().ill_task(), Some(TaskId(3)));
+    assert_eq!(judge.memory().outlier_task(), Some(TaskId(3)));
     let counts = report([1, 2, 3, 101].map(|task| (task, failed(0, 100))));
     assert!(judge.add(&traffic(&tasks), std::slice::from_ref(&counts)).is_none());
     assert!(judge.block.tasks.contains_key(&TaskId(3)));

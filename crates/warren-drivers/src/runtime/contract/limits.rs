@@ -63,14 +63,14 @@ pub async fn task_is_reachable_at_its_address(fixture: &dyn Fixture) -> Checked 
         let spec = bench.spec(task, &["serve", "8080"]);
         bench.run(&spec).await?;
         let target = SocketAddr::from((spec.address, 8080));
-        let answer = eventually("an answer", || async {
+        let response = eventually("an answer", || async {
             let Ok(mut stream) = TcpStream::connect(target).await else { return Ok(None) };
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await?;
-            Ok(Some(answer))
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await?;
+            Ok(Some(response))
         })
         .await?;
-        ensure!(answer == format!("t{task}\n"), "{answer:?}");
+        ensure!(response == format!("t{task}\n"), "{response:?}");
     }
     Ok(())
 }

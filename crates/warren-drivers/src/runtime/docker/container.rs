@@ -118,8 +118,8 @@ fn unmounted<'a>(volumes: &'a [String], mounts: &[spec::Mount]) -> Vec<&'a str> 
 
 /// The flag that would persist `path`, in a volume named after the service and the directory.
 fn flag(service: &ServiceName, path: &str) -> String {
-    let folder = Path::new(path).file_name().unwrap_or_default().to_string_lossy();
-    let name = VolumeName::parse(&format!("{service}-{folder}"));
+    let directory = Path::new(path).file_name().unwrap_or_default().to_string_lossy();
+    let name = VolumeName::parse(&format!("{service}-{directory}"));
     let name = name.map_or_else(|_| "NAME".to_owned(), String::from);
     format!("--mount source={name},target={path}")
 }

@@ -193,13 +193,13 @@ async fn ask_registry(
     let credentials = auth::credentials(name, options).await?;
     let user = credentials.as_ref().map(|it| it.username.clone().unwrap_or_default());
     let call = client.docker.inspect_registry_image(name, credentials);
-    let answer = match tokio::time::timeout(REGISTRY, call).await {
-        Ok(answer) => {
-            answer.map_err(|error| registry_error(client, name, user.as_deref(), &error))?
+    let response = match tokio::time::timeout(REGISTRY, call).await {
+        Ok(response) => {
+            response.map_err(|error| registry_error(client, name, user.as_deref(), &error))?
         }
         Err(_) => return Err(timeout(&format!("asking the registry for {name}"), REGISTRY)),
     };
-    let digest = answer.descriptor.digest.ok_or_else(|| {
+    let digest = response.descriptor.digest.ok_or_else(|| {
         client.unavailable(format!("the registry of {name} did not return a digest"))
     })?;
     Ok(PinnedImage(format!("{}@{digest}", repository(name))))

@@ -52,7 +52,7 @@ pub fn supervise_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut args = args.into_iter();
     command::close_inherited();
     let done = match args.next().as_ref().and_then(|arg| arg.to_str()) {
-        Some(RUN) => args.next().ok_or_else(|| io::Error::other("no folder")).and_then(run),
+        Some(RUN) => args.next().ok_or_else(|| io::Error::other("no directory")).and_then(run),
         Some(command::COMMAND) => command::exec_command(args),
         Some(proc::KILL) => {
             let user = args.next().and_then(|arg| arg.to_str()?.parse().ok());

@@ -6,7 +6,7 @@ mod render;
 use super::actor::principal;
 use super::rollouts::bounded;
 use super::write::{Author, Written};
-use super::{Answer, Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, apps};
+use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult, apps};
 use crate::access::{Permission, Principal};
 use poll::{POLL_TIMEOUT, failed};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +27,7 @@ impl v1::sources_server::Sources for Api {
     async fn add_source(
         &self,
         request: Request<v1::AddSourceRequest>,
-    ) -> Answer<v1::AddSourceResponse> {
+    ) -> RpcResult<v1::AddSourceResponse> {
         let (name, fingerprints) = (request.get_ref().name.clone(), &OnceLock::new());
         let make = |asked: v1::AddSourceRequest, author: Author| async move {
             let (name, adopt) = (text("name", &asked.name)?, asked.adopt);
@@ -49,7 +49,7 @@ impl v1::sources_server::Sources for Api {
     async fn delete_source(
         &self,
         request: Request<v1::SourceRequest>,
-    ) -> Answer<v1::DeleteSourceResponse> {
+    ) -> RpcResult<v1::DeleteSourceResponse> {
         let make = |asked: v1::SourceRequest, author: Author| async move {
             self.change_source(&author, text("name", &asked.name)?, SourceChange::Remove).await
         };
@@ -60,7 +60,7 @@ impl v1::sources_server::Sources for Api {
     async fn list_sources(
         &self,
         request: Request<v1::ListSourcesRequest>,
-    ) -> Answer<v1::ListSourcesResponse> {
+    ) -> RpcResult<v1::ListSourcesResponse> {
         self.read("ListSources", request, |look, _| {
             Ok(v1::ListSourcesResponse {
                 sources: look.state.sources().map(|it| self.show(look, it)).collect(),
@@ -72,7 +72,7 @@ impl v1::sources_server::Sources for Api {
     async fn plan_source(
         &self,
         request: Request<v1::SourceRequest>,
-    ) -> Answer<v1::PlanReleaseResponse> {
+    ) -> RpcResult<v1::PlanReleaseResponse> {
         let work = Box::pin(async move {
             let name = text("name", &request.get_ref().name)?;
             self.look().await?.state.source(&name)?;
@@ -97,13 +97,16 @@ impl v1::sources_server::Sources for Api {
         self.call("PlanSource", POLL_TIMEOUT, work).await
     }
 
-    async fn sync_source(&self, request: Request<v1::SyncSourceRequest>) -> Answer<v1::Source> {
+    async fn sync_source(&self, request: Request<v1::SyncSourceRequest>) -> RpcResult<v1::Source> {
         let principal = principal(&request);
         let work = Box::pin(async move { self.sync(request.into_inner(), &principal).await });
         self.call("SyncSource", POLL_TIMEOUT, work).await
     }
 
-    async fn steer_source(&self, request: Request<v1::SteerSourceRequest>) -> Answer<v1::Source> {
+    async fn steer_source(
+        &self,
+        request: Request<v1::SteerSourceRequest>,
+    ) -> RpcResult<v1::Source> {
         let name = request.get_ref().name.clone();
         let make = |asked: v1::SteerSourceRequest, author: Author| async move {
             bounded("reason", &asked.reason)?;

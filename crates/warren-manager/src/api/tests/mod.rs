@@ -98,7 +98,7 @@ impl Cluster {
             published: seen,
             wedged: watch::channel(None).1,
             secrets: Secrets::default(),
-            metric_asker: MetricClient::new(Arc::new(metric_servers.clone()), Secrets::default()),
+            metric_client: MetricClient::new(Arc::new(metric_servers.clone()), Secrets::default()),
             requests: Requests::default(),
             polls: crate::leader::polls::Polls::default(),
             attached: crate::leader::jobs::Attached::default(),

@@ -28,8 +28,8 @@ async fn response_reflects_its_own_write_and_no_later_one() {
     for replicas in 2..=60 {
         let mut services = cluster.services();
         writers.spawn(async move {
-            let answer = services.scale_service(scale(replicas)).await.unwrap().into_inner();
-            (replicas, answer.service.unwrap())
+            let response = services.scale_service(scale(replicas)).await.unwrap().into_inner();
+            (replicas, response.service.unwrap())
         });
     }
     let mut generations = Vec::new();

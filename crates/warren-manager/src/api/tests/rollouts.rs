@@ -53,8 +53,8 @@ impl Cluster {
     }
 
     async fn rollout(&self, service: &str) -> v1::Rollout {
-        let answer = self.rollouts().get_rollout(get(service)).await.unwrap();
-        answer.into_inner().rollout.unwrap()
+        let response = self.rollouts().get_rollout(get(service)).await.unwrap();
+        response.into_inner().rollout.unwrap()
     }
 
     /// A canary of `web` to `web:v2`, holding at its first step.
@@ -91,8 +91,8 @@ async fn a_rollout_is_shown_while_it_runs_and_afterwards() {
     assert_eq!(shown.rollout.unwrap().id, live.id);
 
     let request = v1::RollbackServiceRequest { reason: "errors".into(), ..back("web") };
-    let answer = cluster.rollouts().rollback_service(request).await.unwrap().into_inner();
-    let turned = answer.rollout.unwrap();
+    let response = cluster.rollouts().rollback_service(request).await.unwrap().into_inner();
+    let turned = response.rollout.unwrap();
     assert_eq!((turned.phase.as_str(), turned.trigger.as_str()), ("rolling-back", "manual"));
     cluster.moved(&service, Transition::Finish).await;
     let list = v1::ListRolloutsRequest { service_id: "web".into() };
@@ -394,8 +394,8 @@ async fn impossible_strategy_is_rejected_with_an_alternative() {
 #[tokio::test]
 async fn profiles_are_shown_with_all_their_settings() {
     let cluster = Cluster::start().await;
-    let answer = cluster.services().list_profiles(v1::ListProfilesRequest {}).await.unwrap();
-    let profiles = answer.into_inner().profiles;
+    let response = cluster.services().list_profiles(v1::ListProfilesRequest {}).await.unwrap();
+    let profiles = response.into_inner().profiles;
     let names: Vec<_> = profiles.iter().map(|profile| profile.name.as_str()).collect();
     assert_eq!(names, ["default", "llm", "progressive", "enterprise", "bluegreen-5m"]);
     assert_eq!(profiles[4].settings.clone().unwrap().update.unwrap().strategy, "blue-green");

@@ -61,11 +61,14 @@ async fn a_request_to_a_route_is_explained_without_sending_it() {
             headers: BTreeMap::from([("x-employee".to_owned(), employee.to_owned())]),
             client: String::new(),
         };
-        let answer = cluster.services().explain_route(asked).await.map_err(ApiError::from)?;
-        let answer = answer.into_inner();
-        assert_eq!((answer.service.as_str(), answer.route.as_str()), ("web", "shop.example/cart"));
-        let shares = answer.revisions.iter().map(|one| (one.revision, one.per_mille));
-        Ok::<_, ApiError>((shares.collect::<Vec<_>>(), answer.reason))
+        let response = cluster.services().explain_route(asked).await.map_err(ApiError::from)?;
+        let response = response.into_inner();
+        assert_eq!(
+            (response.service.as_str(), response.route.as_str()),
+            ("web", "shop.example/cart")
+        );
+        let shares = response.revisions.iter().map(|one| (one.revision, one.per_mille));
+        Ok::<_, ApiError>((shares.collect::<Vec<_>>(), response.reason))
     };
     let (nobody, why) = explained("/cart/7", "true").await.unwrap();
     assert!(nobody.is_empty() && why.contains("no task is ready"), "{why}");

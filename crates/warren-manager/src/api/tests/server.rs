@@ -35,8 +35,10 @@ async fn reflection_lists_the_public_services_and_no_others() {
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
     let answers = client.server_reflection_info(tokio_stream::once(ask)).await.unwrap();
-    let answer = next(&mut answers.into_inner()).await.unwrap().unwrap().message_response;
-    let Some(MessageResponse::ListServicesResponse(list)) = answer else { panic!("{answer:?}") };
+    let response = next(&mut answers.into_inner()).await.unwrap().unwrap().message_response;
+    let Some(MessageResponse::ListServicesResponse(list)) = response else {
+        panic!("{response:?}")
+    };
     let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
     for wanted in ["Services", "Tasks", "Nodes", "Clusters", "Events", "Rollouts"] {
         assert!(names.contains(&format!("warren.v1.{wanted}").as_str()), "{names:?}");
@@ -71,8 +73,8 @@ async fn excess_calls_on_one_connection_are_shed() {
         callers.spawn(async move { services.list_services(v1::ListServicesRequest {}).await });
     }
     let mut served = 0;
-    while let Some(answer) = timeout(SOON, callers.join_next()).await.unwrap() {
-        match answer.unwrap() {
+    while let Some(response) = timeout(SOON, callers.join_next()).await.unwrap() {
+        match response.unwrap() {
             Ok(_) => served += 1,
             Err(status) => assert_eq!(status.code(), Code::ResourceExhausted, "{status}"),
         }

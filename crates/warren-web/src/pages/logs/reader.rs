@@ -114,7 +114,7 @@ impl Reader {
 /// Asks for the output of tasks.
 async fn open(api: &Api, asked: v1::LogsRequest) -> Result<Lines, Failure> {
     match timeout(PAST_TIMEOUT, api.tasks().logs(asked)).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner().boxed()),
+        Ok(Ok(response)) => Ok(response.into_inner().boxed()),
         // The only task has not started yet.
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => Ok(stream::empty().boxed()),
         Ok(Err(status)) => Err(status.into()),

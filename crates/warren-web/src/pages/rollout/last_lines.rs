@@ -73,10 +73,10 @@ async fn last_lines(api: &Api, task: &v1::Task) -> LastLines {
 async fn add_lines(api: &Api, task: &v1::Task, lines: &mut Vec<String>) -> Result<String, Status> {
     let (task_id, tail) = (task.id.clone(), Some(LINES));
     let asked = v1::LogsRequest { task_id, tail, ..Default::default() };
-    let mut answer = api.tasks().logs(asked).await?.into_inner();
+    let mut response = api.tasks().logs(asked).await?.into_inner();
     // A node could send more than it was asked for.
     while lines.len() < LINES as usize {
-        let Some(line) = answer.message().await? else { break };
+        let Some(line) = response.message().await? else { break };
         if !line.problem.is_empty() {
             return Ok(line.problem);
         }

@@ -150,8 +150,8 @@ impl Simulate {
         let name = self.name.clone().unwrap_or_default();
         let service = client.service(&name).await?.service.unwrap_or_default();
         let asked = v1::ListVersionsRequest { service_id: name };
-        let answer = client.services().list_versions(request(asked)).await.map_err(of_service)?;
-        let revisions = answer.into_inner().revisions;
+        let response = client.services().list_versions(request(asked)).await.map_err(of_service)?;
+        let revisions = response.into_inner().revisions;
         let last = revisions.iter().map(|revision| revision.number).max().unwrap_or(1);
         let asked = v1::ListNodesRequest {};
         let nodes = client.nodes().list_nodes(request(asked)).await?.into_inner().nodes;
@@ -177,8 +177,8 @@ async fn templates_of(client: &Client, spec: &ServiceSpec) -> Result<Vec<Analysi
         return Ok(Vec::new());
     }
     let asked = request(v1::ListAnalysisTemplatesRequest {});
-    let answer = client.analysis_templates().list_analysis_templates(asked).await?;
-    answer.into_inner().templates.iter().map(read_template).collect()
+    let response = client.analysis_templates().list_analysis_templates(asked).await?;
+    response.into_inner().templates.iter().map(read_template).collect()
 }
 
 /// Converts a spec to what the simulation supports.
