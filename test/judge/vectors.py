@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Golden vectors of the judge: small inputs, and the numbers that the judge must get from them.
 
-    python3 test/judge/vectors.py > crates/warren-core/src/judge/vectors.json
+    python3 test/judge/vectors.py > crates/warren-core/src/analysis/judge/vectors.json
 
 This is a second implementation of what docs/reference/statistics.md describes, in plain Python without libraries. The tests
 of crates/warren-core/src/judge compare the Rust code with it. It takes a few seconds."""

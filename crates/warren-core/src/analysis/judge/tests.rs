@@ -84,7 +84,7 @@ fn read<T: DeserializeOwned>(value: &Value) -> T {
 
 /// The golden vectors of one function.
 fn vectors(function: &str) -> Vec<Value> {
-    let all: Value = serde_json::from_str(include_str!("../../judge/vectors.json")).unwrap();
+    let all: Value = serde_json::from_str(include_str!("vectors.json")).unwrap();
     let found = all["vectors"].as_array().unwrap().iter().filter(|vector| vector["fn"] == function);
     let found: Vec<Value> = found.cloned().collect();
     assert!(!found.is_empty(), "there are no vectors of {function}");
