@@ -3,8 +3,11 @@
 //! Stored types have `#[serde(deny_unknown_fields)]`, so an older release stops rather than dropping data it doesn't
 //! understand. `docs/adr/0031-storage-by-name.md` explains how to add a field without triggering that.
 
+mod reader;
+
+use reader::Reader;
+use rmp_serde::Serializer;
 use rmp_serde::config::BytesMode;
-use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -47,14 +50,14 @@ pub fn append<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) -> Result<(
 /// # Errors
 /// The bytes aren't a `T`, or have a field or variant that this build doesn't know.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    Ok(T::deserialize(&mut Deserializer::from_read_ref(bytes).with_human_readable())?)
+    decode_prefix(bytes).map(|(value, _)| value)
 }
 
-/// Like [`decode`], but also returns the bytes after the value. It's slower, so use it for headers.
+/// Like [`decode`], but also returns the bytes after the value.
 ///
 /// # Errors
 /// See [`decode`].
 pub fn decode_prefix<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<(T, &[u8]), DecodeError> {
-    let value = T::deserialize(&mut Deserializer::new(&mut bytes).with_human_readable())?;
+    let value = T::deserialize(&mut Reader::new(&mut bytes))?;
     Ok((value, bytes))
 }

@@ -84,6 +84,7 @@ const CORE: &[&str] = &[
     "imbl",
     "ipnet",
     "regex",
+    "rmp",
     "rmp-serde",
     "serde",
     "serde_bytes",

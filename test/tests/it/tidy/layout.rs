@@ -62,7 +62,8 @@ fn functions(code: &str) -> Vec<(usize, String, usize)> {
             count += usize::from(!line.trim().is_empty());
             for byte in line.bytes() {
                 match byte {
-                    b';' if !open && depth == 0 => break 'body,
+                    // A declaration, or a macro that gets its body as an argument.
+                    b';' | b')' if !open && depth == 0 => break 'body,
                     b'[' | b'(' if !open => depth += 1,
                     b']' | b')' if !open => depth -= 1,
                     b'{' => {
