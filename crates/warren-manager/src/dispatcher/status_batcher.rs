@@ -30,13 +30,12 @@ pub(crate) struct Ack {
     pub(crate) seq: u64,
 }
 
-/// Phase changes to write together, and the updates to acknowledge afterwards.
+/// Phase changes to write together.
 #[derive(Default)]
 struct Batch {
     edges: Vec<(NodeId, TaskEdge)>,
     /// Only for events, so they aren't written again after a failure.
     incidents: Vec<(TaskId, Incident)>,
-    acks: Vec<Ack>,
 }
 
 /// What to do with the collected updates.
@@ -59,6 +58,12 @@ pub(crate) struct StatusBatcher {
     /// When `waiting` must be written.
     due: Option<Instant>,
     writing: Option<Batch>,
+    /// How many phase changes have ever been added, and how many of them are written.
+    added: usize,
+    written: usize,
+    /// The updates to acknowledge, in order, each with the value that `written` must reach first. They mustn't wait
+    /// for the whole backlog, or every node would time out and add to it.
+    acks: Vec<(usize, Ack)>,
 }
 
 impl StatusBatcher {
@@ -94,6 +99,7 @@ impl StatusBatcher {
         if durable && !lost && state.task(id).is_some_and(|task| is_news(task)) {
             let edge = TaskEdge { task: id, phase: status.phase, end: status.end };
             self.waiting.edges.push((node, edge));
+            self.added += 1;
             self.due.get_or_insert(now + GATHER);
         }
     }
@@ -108,7 +114,7 @@ impl StatusBatcher {
 
     /// Acknowledges an update once everything before it is written.
     pub(crate) fn acknowledge(&mut self, ack: Ack) {
-        self.waiting.acks.push(ack);
+        self.acks.push((self.added, ack));
     }
 
     /// When to call [`Self::flush`] if nothing else happens.
@@ -123,7 +129,7 @@ impl StatusBatcher {
         }
         if self.waiting.edges.is_empty() && self.waiting.incidents.is_empty() {
             self.due = None;
-            let acks = std::mem::take(&mut self.waiting.acks);
+            let acks = self.due_acks();
             return if acks.is_empty() { Flush::Nothing } else { Flush::Acknowledge(acks) };
         }
         let full = self.waiting.edges.len() >= EDGES_MAX;
@@ -132,13 +138,9 @@ impl StatusBatcher {
         }
         let batch = std::mem::take(&mut self.waiting);
         let (now_edges, later) = batch.edges.split_at(batch.edges.len().min(EDGES_MAX));
-        let all = later.is_empty();
-        self.due = (!all).then_some(now);
+        self.due = (!later.is_empty()).then_some(now);
         self.waiting.edges = later.to_vec();
-        // An acknowledged update must be fully written, so only the last chunk carries the acks.
-        let (acks, keep) = if all { (batch.acks, Vec::new()) } else { (Vec::new(), batch.acks) };
-        self.waiting.acks = keep;
-        let writing = Batch { edges: now_edges.to_vec(), incidents: Vec::new(), acks };
+        let writing = Batch { edges: now_edges.to_vec(), incidents: Vec::new() };
         let (edges, mut commands) = (writing.edges.len(), commands(&writing.edges));
         if !batch.incidents.is_empty() {
             commands.push(Command::NoteIncidents { incidents: batch.incidents });
@@ -151,13 +153,18 @@ impl StatusBatcher {
     pub(crate) fn settled(&mut self, written: bool, now: Instant) -> Vec<Ack> {
         let Some(mut batch) = self.writing.take() else { return Vec::new() };
         if written {
-            return batch.acks;
+            self.written += batch.edges.len();
+            return self.due_acks();
         }
         batch.edges.append(&mut self.waiting.edges);
-        batch.acks.append(&mut self.waiting.acks);
         self.waiting = batch;
         self.due = Some(now + RETRY);
         Vec::new()
+    }
+
+    fn due_acks(&mut self) -> Vec<Ack> {
+        let due = self.acks.partition_point(|(after, _)| *after <= self.written);
+        self.acks.drain(..due).map(|(_, ack)| ack).collect()
     }
 }
 
@@ -303,7 +310,23 @@ mod tests {
             for speaker in &speakers {
                 prop_assert_eq!(&speaker.written, &speaker.edges);
             }
-            prop_assert!(batcher.waiting.acks.is_empty() && batcher.due().is_none());
+            prop_assert!(batcher.acks.is_empty() && batcher.due().is_none());
+        }
+    }
+
+    #[test]
+    fn backlog_does_not_delay_the_acks_of_written_updates() {
+        let world = World::with_tasks(1, 1);
+        let task = world.state.tasks().next().unwrap();
+        let (mut batcher, now) = (StatusBatcher::default(), Instant::now());
+        for seq in 0..3 * EDGES_MAX as u64 {
+            let status = crate::tests::agent::status(TaskPhase::Running, true);
+            batcher.add(&world.state, task.node, (task.id, status), now);
+            batcher.acknowledge(Ack { node: task.node, session: 1, seq });
+        }
+        for (is_written, acks) in [(true, EDGES_MAX), (false, 0), (true, EDGES_MAX)] {
+            assert!(matches!(batcher.flush(now + RETRY), Flush::Propose { .. }));
+            assert_eq!(batcher.settled(is_written, now).len(), acks);
         }
     }
 
