@@ -246,10 +246,8 @@ impl Agent {
             if let Some(answer) = self.hear(what)? {
                 say.send(message(answer)).await?;
             }
-            if tell_at.is_none() {
-                let soon = (!self.untold.is_empty()).then(|| Instant::now() + COALESCE);
-                tell_at = soon.or(self.again_at);
-            }
+            let soon = (!self.untold.is_empty()).then(|| Instant::now() + COALESCE);
+            tell_at = [tell_at, soon, self.again_at].into_iter().flatten().min();
         }
     }
 
