@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::path::PathBuf;
 use warren_core::command::{Command, Entry};
+use warren_core::time::WallTime;
 use warren_core::{State, codec};
 
 #[test]
@@ -39,6 +40,33 @@ fn released_logs_and_snapshots_replay_as_they_did() {
             "{} now yields:\n{state}",
             directory.display()
         );
+    }
+}
+
+/// A build with more template fields must still recognize the revisions that a release stored, or managers of the two
+/// would disagree about whether an update creates one.
+#[test]
+fn unchanged_specs_keep_their_released_revisions() {
+    for release in std::fs::read_dir(path("released")).unwrap() {
+        let snapshot = std::fs::read(release.unwrap().path().join("snapshot.msgpack")).unwrap();
+        let stored: State = codec::decode(&snapshot).unwrap();
+        let mut accepted = 0;
+        for service in stored.services() {
+            let command = Command::UpdateService {
+                service: service.id,
+                expect: service.generation,
+                spec: Box::new(service.spec.clone()),
+                by: service.changed_by.clone(),
+                cause: String::new(),
+                freeze_override: None,
+            };
+            let (mut state, index, at) = (stored.clone(), stored.applied(), stored.time());
+            accepted +=
+                u32::from(state.apply(Entry { index, at, wall: WallTime(0), command }).is_ok());
+            let after = state.service(service.id).unwrap();
+            assert_eq!((after.current, &after.revisions), (service.current, &service.revisions));
+        }
+        assert!(accepted > 0);
     }
 }
 
