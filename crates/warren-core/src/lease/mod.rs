@@ -96,7 +96,7 @@ pub fn check_leases(
             continue;
         }
         up += usize::from(counts(node));
-        let suspect = || Suspect::new(observed, (node.id, heard), now, leases.lease);
+        let suspect = || Suspect::new(state, observed, (node.id, heard), now, leases.lease);
         if silence < leases.lease {
             wake(&mut changes, heard.after(leases.lease));
         } else if silence < patience {

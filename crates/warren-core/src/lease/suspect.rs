@@ -2,6 +2,7 @@
 
 use crate::id::NodeId;
 use crate::observed::Observed;
+use crate::state::State;
 use crate::time::ClusterTime;
 use std::fmt;
 use std::time::Duration;
@@ -13,15 +14,16 @@ pub struct Suspect {
     pub node: NodeId,
     /// How long it has been silent.
     pub silence: Duration,
-    /// The nodes that were last asked to reach it. Empty if none could be asked.
-    pub asked: Vec<NodeId>,
-    /// The nodes that reach it.
-    pub reached: Vec<NodeId>,
+    /// The names of the nodes that were last asked to reach it. Empty if none could be asked.
+    pub asked: Vec<String>,
+    /// The names of the nodes that reach it.
+    pub reached: Vec<String>,
 }
 
 impl Suspect {
     /// What is known at `now` about a node that was last heard at `heard`.
     pub(super) fn new(
+        state: &State,
         observed: &Observed,
         (node, heard): (NodeId, ClusterTime),
         now: ClusterTime,
@@ -30,7 +32,8 @@ impl Suspect {
         let probes = observed.probes.get(&node);
         let asked = probes.map(|probes| probes.peers().to_vec()).unwrap_or_default();
         let reached = probes.map(|probes| probes.reaching(now, lease)).unwrap_or_default();
-        Self { node, silence: now.since(heard), asked, reached }
+        let names = |nodes: Vec<NodeId>| nodes.iter().map(|node| state.host(*node)).collect();
+        Self { node, silence: now.since(heard), asked: names(asked), reached: names(reached) }
     }
 }
 
@@ -52,8 +55,7 @@ impl fmt::Display for Suspect {
     }
 }
 
-/// Joins the names and chooses the verb, as in `n2 and n4 reach`.
-fn named(nodes: &[NodeId], one: &'static str, many: &'static str) -> (String, &'static str) {
-    let names: Vec<_> = nodes.iter().map(ToString::to_string).collect();
-    (names.join(" and "), if nodes.len() == 1 { one } else { many })
+/// Joins the names and chooses the verb, as in `berlin and paris reach`.
+fn named(names: &[String], one: &'static str, many: &'static str) -> (String, &'static str) {
+    (names.join(" and "), if names.len() == 1 { one } else { many })
 }

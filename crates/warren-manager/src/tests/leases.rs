@@ -57,14 +57,13 @@ async fn silent_node_stays_up_while_a_peer_reaches_it() {
     let mut stays = Agent::new("stays");
     stays.reaches = true;
     let mut stays = stays.attach(&site).await;
-    let peer = stays.welcome.node_id.parse().unwrap();
     drop(gone.cut());
 
     let twice = QUICK.lease * QUICK.grace * 2;
     let kept = site.published("it is silent for long and reached", |now| {
         now.suspects
             .iter()
-            .any(|one| one.node == id && one.silence > twice && one.reached == [peer])
+            .any(|one| one.node == id && one.silence > twice && one.reached == ["stays"])
     });
     stays.during("it is silent for long and reached", kept).await;
     assert!(site.state().node(id).unwrap().up && site.state().tasks_of(web).all(|t| t.serves()));

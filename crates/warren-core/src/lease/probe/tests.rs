@@ -162,7 +162,7 @@ fn brake_counts_only_unreachable_nodes() {
     assert_eq!(changes.held, None);
     assert_eq!(changes.commands, [Command::SetNodeUp { node: two[1], up: false }]);
     assert_eq!(changes.suspects.len(), 1);
-    assert_eq!(changes.suspects[0].reached, [site.nodes[1]]);
+    assert_eq!(changes.suspects[0].reached, ["n1"]);
 }
 
 #[test]

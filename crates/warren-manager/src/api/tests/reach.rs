@@ -179,14 +179,14 @@ async fn a_silent_node_is_shown_as_suspect_before_it_is_down() {
     let get = || v1::GetNodeRequest { node_id: "one".into() };
     let mut nodes = cluster.nodes();
     let silence = Duration::from_secs(12);
-    let reached = vec![NodeId(2), NodeId(4)];
+    let reached = vec!["w2".to_owned(), "w4".to_owned()];
     let suspect = Suspect { node, silence, asked: reached.clone(), reached };
     for (suspects, status) in [(vec![], "up"), (vec![suspect], "suspect")] {
         cluster.publish_with(Observed::default(), Report::default(), suspects);
         let shown = nodes.get_node(get()).await.unwrap().into_inner().node.unwrap();
         assert_eq!(shown.status, status);
         let told = shown.problems.concat();
-        assert_eq!(told.contains("silent for 12s, but n2 and n4 reach it"), status != "up");
+        assert_eq!(told.contains("silent for 12s, but w2 and w4 reach it"), status != "up");
         let all = v1::ExplainServiceRequest::default();
         let waits = cluster.services().explain_service(all).await.unwrap().into_inner().waits;
         let waits: Vec<_> = waits.into_iter().map(|wait| (wait.subject, wait.reason)).collect();
