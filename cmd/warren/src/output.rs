@@ -6,7 +6,10 @@ use clap::{Args, ValueEnum};
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
+use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
 use warren_core::safe_text;
 pub use warren_view::format::{duration, size, usage};
 
@@ -60,6 +63,25 @@ pub struct OutputArgs {
 pub fn raw(text: impl AsRef<[u8]>) -> Result {
     let mut out = std::io::stdout().lock();
     out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(unwritten)
+}
+
+/// Waits for the next item to print, unless the reader of standard output goes away first. Otherwise
+/// `warren service logs -f | grep -q ready` would hang until the service logs another line.
+///
+/// # Errors
+/// As [`raw`] after its reader has seen enough.
+pub async fn while_read<T>(next: impl Future<Output = T>) -> Result<T> {
+    // Regular files can't be polled, and have no reader to lose.
+    let closed = async {
+        let stdout = std::io::stdout().as_fd().try_clone_to_owned()?;
+        // The checked constructor would make standard output non-blocking.
+        pipe::Sender::from_owned_fd_unchecked(stdout)?.ready(Interest::ERROR).await
+    };
+    tokio::select! {
+        biased;
+        next = next => Ok(next),
+        Ok(_) = closed => Err(Error::code(0)),
+    }
 }
 
 fn unwritten(error: std::io::Error) -> Error {

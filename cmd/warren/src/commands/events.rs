@@ -48,7 +48,7 @@ impl Run for Events {
 async fn follow(client: &Client, asked: v1::WatchEventsRequest, format: Format) -> Result {
     let mut watch = client.watch(asked);
     loop {
-        match watch.next().await? {
+        match output::while_read(Box::pin(watch.next())).await?? {
             Update::Seen(batch) => {
                 watch.request.after_revision = Some(batch.revision);
                 print(&batch, format)?;

@@ -35,6 +35,20 @@ async fn succeed(command: &mut Command) -> anyhow::Result<String> {
 }
 
 #[tokio::test]
+async fn losing_the_reader_ends_a_quiet_stream() -> anyhow::Result<()> {
+    let home = tempfile::tempdir()?;
+    let _node = logged_in(home.path()).await?;
+    for call in [&["service", "logs", "web", "--follow", "--tail=1"][..], &["events", "--follow"]] {
+        let mut child = warren(home.path(), call)?.stdout(Stdio::piped()).spawn()?;
+        let mut lines = BufReader::new(child.stdout.take().context("stdout")?).lines();
+        timeout(SOON, lines.next_line()).await??.context("the call didn't open")?;
+        drop(lines);
+        ensure!(timeout(SOON, child.wait()).await??.success(), "{call:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn revoking_a_token_ends_its_open_calls() -> anyhow::Result<()> {
     let home = tempfile::tempdir()?;
     let node = logged_in(home.path()).await?;

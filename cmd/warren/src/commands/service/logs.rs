@@ -63,7 +63,7 @@ impl Run for Logs {
         let asked = self.request();
         let mut stream = client.tasks().logs(asked).await.map_err(of_service)?.into_inner();
         let mut problems = 0_usize;
-        while let Some(log) = stream.message().await? {
+        while let Some(log) = output::while_read(stream.message()).await?? {
             if log.problem.is_empty() {
                 self.print(&log)?;
             } else {
