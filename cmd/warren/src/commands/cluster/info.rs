@@ -54,7 +54,7 @@ fn votes(managers: &[v1::Manager]) -> String {
         (0, 3.., _) => {
             format!("cannot lose another until {} responds again or is replaced", down.join(", "))
         }
-        (0, _, 0..=2) => "cannot lose any: add managers until there are three".to_owned(),
+        (0, _, 0..=2) => "no fault tolerance: run at least three managers".to_owned(),
         (0, _, _) => "cannot lose any until the learners have caught up and vote".to_owned(),
     };
     format!("{}, {} up; {spare}", quorum.voters, quorum.up)
@@ -135,7 +135,7 @@ mod tests {
                 "3, 2 up; cannot lose another until m3 responds again or is replaced",
             ),
             (&[up, up, up, up, down], "5, 4 up; 1 of them can fail"),
-            (&[up, learner], "1, 1 up; cannot lose any: add managers until there are three"),
+            (&[up, learner], "1, 1 up; no fault tolerance: run at least three managers"),
             (
                 &[up, learner, learner],
                 "1, 1 up; cannot lose any until the learners have caught up and vote",

@@ -7,6 +7,7 @@ use crate::flags::ChangeFlags;
 use crate::output::{self, OutputArgs};
 use crate::rollout::span;
 use clap::Args;
+use warren_view::format::images;
 use warren_wire::v1;
 
 /// Preview an update without changing anything
@@ -30,11 +31,12 @@ impl Run for Plan {
         let update = Some(self.change.request(&service)?.0);
         let asked = v1::PlanUpdateRequest { update };
         let response = client.services().plan_update(request(asked)).await.map_err(of_service)?;
-        output::print(self.output.output, &response.into_inner(), page)
+        let image = service.spec.map(|spec| spec.image).unwrap_or_default();
+        output::print(self.output.output, &response.into_inner(), |plan| page(plan, &image))
     }
 }
 
-fn page(plan: &v1::PlanUpdateResponse) -> String {
+fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
     if !plan.changes {
         return "no rollout would start, because the tasks would not change\n".to_owned()
             + &notes(plan);
@@ -46,15 +48,16 @@ fn page(plan: &v1::PlanUpdateResponse) -> String {
     };
     let mut text = output::pairs(&[
         ("versions", if plan.from_revision == 0 { to } else { format!("{from} → {to}") }),
+        ("image", images(image, plan.spec.as_ref().map_or(image, |spec| &spec.image))),
         ("strategy", plan.strategy.clone()),
-        ("tasks", format!("{} wanted, {} at most", plan.replicas, plan.tasks_max)),
-        ("takes", format!("{} at least", span(plan.at_least_ms))),
+        ("tasks", format!("{}, up to {} during the rollout", plan.replicas, plan.tasks_max)),
+        ("takes", format!("at least {}", span(plan.at_least_ms))),
     ]);
     text.push_str("\nsteps:\n");
     for (i, step) in plan.steps.iter().enumerate() {
         let least = match step.at_least_ms {
             0 => String::new(),
-            ms => format!(" ({} at least)", span(ms)),
+            ms => format!(" (at least {})", span(ms)),
         };
         text.push_str(&format!("  {}. {}{least}\n", i + 1, step.text));
     }
@@ -92,18 +95,20 @@ mod tests {
             strategy: "canary".into(),
             from_revision: 1,
             to_revision: 2,
+            spec: Some(v1::ServiceSpec { image: "web:42".into(), ..Default::default() }),
             ..Default::default()
         };
         assert_eq!(
-            page(&plan),
+            page(&plan, "web:41"),
             "\
 versions: v1 → v2
+image:    web:41 → web:42
 strategy: canary
-tasks:    3 wanted, 6 at most
-takes:    5m10s at least
+tasks:    3, up to 6 during the rollout
+takes:    at least 5m10s
 
 steps:
-  1. 10% of the traffic (5m10s at least)
+  1. 10% of the traffic (at least 5m10s)
   2. stop v1
 
 rolls back if:
@@ -114,6 +119,6 @@ note:
 "
         );
         let same = v1::PlanUpdateResponse::default();
-        assert!(page(&same).starts_with("no rollout would start"));
+        assert!(page(&same, "").starts_with("no rollout would start"));
     }
 }

@@ -8,13 +8,14 @@ use crate::flags::SpecFlags;
 use crate::output;
 use crate::progress::{self, Goal, WaitArgs};
 use clap::Args;
+use std::io::IsTerminal as _;
 use warren_core::spec::{ServiceName, ServiceSpec};
 use warren_wire::{convert, v1};
 
 /// Create a service and wait until it runs
 ///
-/// This prints the ID of the service. With `--restart never`, a service without ports or checks is a one-off command,
-/// such as a migration: Warren waits for it to exit, prints its output, and fails if it does.
+/// Scripts get the service's ID on standard output. With `--restart never`, a service without ports or checks is a
+/// one-off command, such as a migration: Warren waits for it to exit, prints its output, and fails if it does.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service create web --image web:v1 --replicas 3 --port http=8080 --publish 80:http",
@@ -39,7 +40,9 @@ impl Run for Create {
         let asked = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
         let made = client.services().create_service(change(asked)?).await?;
         let service = made.into_inner().service.unwrap_or_default();
-        output::or_unread(output::line(&service.id))?;
+        if !std::io::stdout().is_terminal() {
+            output::or_unread(output::line(&service.id))?;
+        }
         let warning = shared_volumes::warning(None, Some(&service));
         note.iter().chain(&warning).for_each(output::say);
         progress::wait(&client, self.name.as_str(), Goal::of(&service), &self.wait).await?;
