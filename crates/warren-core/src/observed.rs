@@ -5,7 +5,7 @@ use crate::analysis::checks::Measurements;
 use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
-use crate::rollout::{Evidence, Trigger};
+use crate::rollout::{Comparison, Evidence, Trigger};
 use crate::time::ClusterTime;
 use crate::units::{Bytes, MilliCpu};
 use imbl::{OrdMap, OrdSet};
@@ -174,6 +174,8 @@ pub struct Judgement {
     pub warning: Option<String>,
     /// Whether the service gets no requests at all, so that there is no point in waiting for them.
     pub is_quiet: bool,
+    /// The endpoints with the most requests to the new revision, busiest first. They're only for display.
+    pub endpoints: Vec<(String, Comparison)>,
 }
 
 /// The indirect probes of a silent node, and their results. They're discarded when the leader hears from the node

@@ -1,9 +1,7 @@
 //! Rollout analysis verdicts on the new version.
 
+use crate::format::counted;
 use warren_wire::{Signs, v1};
-
-/// Cap on the displayed evidence; more digits wouldn't tell the reader anything.
-const EVIDENCE_SHOWN: f64 = 1e6;
 
 /// The verdict on one metric.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,12 +38,8 @@ fn of_judge(seen: &v1::RequestAnalysis) -> MetricVerdict {
         ("", _, signs) => signs.to_string(),
         (finding, _, _) => format!("worse than the old version: {finding}"),
     };
-    let then = if seen.mode == "observe" { "reported" } else { "fails" };
-    let measured = match seen.evidence.map(|evidence| evidence.min(EVIDENCE_SHOWN)) {
-        Some(evidence) => format!("evidence {evidence:.0}, {then} at {}", seen.needed),
-        None => "–".to_owned(),
-    };
-    let metric = "errors and latency of all requests".to_owned();
+    let measured = counted(usize::try_from(seen.new_requests).unwrap_or(usize::MAX), "request");
+    let metric = "errors, latency".to_owned();
     MetricVerdict { metric, limit: String::new(), result, measured, counted: String::new() }
 }
 

@@ -30,9 +30,7 @@ pub(super) async fn show(
 }
 
 async fn content(visit: &Visit, service: &str) -> Result<Markup, Failure> {
-    visit.hide_from_guests("the settings of versions")?;
-    let asked = read(v1::ListVersionsRequest { service_id: service.to_owned() });
-    let versions = visit.api().services().list_versions(asked).await?.into_inner().revisions;
+    let versions = versions(visit, service).await?;
     let chosen = FIELDS.map(|(field, _)| {
         let number = visit.fields.number(field).ok();
         versions.iter().find(|version| Some(version.number) == number)
@@ -46,6 +44,19 @@ async fn content(visit: &Visit, service: &str) -> Result<Markup, Failure> {
     };
     let lines = changed(&compare(&settings(from), &settings(to)));
     Ok(html! { (choice(visit, &versions)) (page(from, to, &lines)) })
+}
+
+async fn versions(visit: &Visit, service: &str) -> Result<Vec<v1::Revision>, Failure> {
+    visit.hide_from_guests("the settings of versions")?;
+    let asked = read(v1::ListVersionsRequest { service_id: service.to_owned() });
+    Ok(visit.api().services().list_versions(asked).await?.into_inner().revisions)
+}
+
+/// The settings that a rollout changes. `None` for guests, and if either version can't be read.
+pub(super) async fn of_rollout(visit: &Visit, rollout: &v1::Rollout) -> Option<Vec<DiffLine>> {
+    let versions = versions(visit, &rollout.service).await.ok()?;
+    let of = |number| versions.iter().find(|version| version.number == number).map(settings);
+    Some(changed(&compare(&of(rollout.from_revision)?, &of(rollout.to_revision)?)))
 }
 
 /// The form that chooses the versions.
@@ -74,14 +85,21 @@ fn page(from: &v1::Revision, to: &v1::Revision, lines: &[DiffLine]) -> Markup {
             p { "v" (from.number) " and v" (to.number) " run the same." }
         } @else {
             p { "Only settings that differ are shown. They have the names that a manifest uses." }
-            pre.diff {
-                @for line in lines {
-                    @let text = format!("{} {}\n", line.sign, line.text);
-                    @match line.sign {
-                        '-' => del { (text) },
-                        '+' => ins { (text) },
-                        _ => (text),
-                    }
+            (diff(lines))
+        }
+    }
+}
+
+/// The lines of a diff, with their signs.
+pub(super) fn diff(lines: &[DiffLine]) -> Markup {
+    html! {
+        pre.diff {
+            @for line in lines {
+                @let text = format!("{} {}\n", line.sign, line.text);
+                @match line.sign {
+                    '-' => del { (text) },
+                    '+' => ins { (text) },
+                    _ => (text),
                 }
             }
         }

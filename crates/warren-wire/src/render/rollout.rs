@@ -343,6 +343,12 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
     let warning = judgement.and_then(|judgement| judgement.warning.clone());
     let (endpoint, comparison) =
         evidence.culprit.clone().unwrap_or((String::new(), evidence.comparison));
+    let endpoints = judgement.iter().flat_map(|judgement| &judgement.endpoints);
+    let endpoints = endpoints.map(|(endpoint, comparison)| v1::EndpointFigures {
+        endpoint: endpoint.clone(),
+        new_figures: Some(figures(comparison.new)),
+        stable_figures: Some(figures(comparison.stable)),
+    });
     // During a warm-up, the judge restarts at each finding, so its evidence says nothing.
     let has_evidence = !evidence.judges.is_empty() && evidence.pending != Some(Pending::WarmUp);
     v1::RequestAnalysis {
@@ -357,6 +363,7 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
         outlier_tasks: evidence.outlier_tasks(),
         flags: evidence.flags.clone(),
         endpoint,
+        endpoints: endpoints.collect(),
         status: comparison.status.into(),
         new_figures: Some(figures(comparison.new)),
         stable_figures: Some(figures(comparison.stable)),

@@ -71,6 +71,8 @@ async fn watch_a_canary(stage: &Stage) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
+    mouse.sees("What changed").await?;
+    mouse.sees("GET /").await?;
     stage.show("rollout", Some("light")).await?;
     for person in stage.people() {
         person.sees("v2 has all traffic and is the stable version.").await?;

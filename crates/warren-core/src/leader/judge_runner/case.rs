@@ -358,11 +358,13 @@ impl Case {
             culprit: self.culprit.clone(),
             flags: self.flags(scene),
         };
+        let busiest = self.endpoints.busiest();
         Judgement {
             evidence,
             finding: self.finding.clone(),
             warning: self.warning.clone(),
             is_quiet: self.is_quiet(scene),
+            endpoints: busiest.map(|(name, pair)| (name.to_string(), comparison(pair))).collect(),
         }
     }
 

@@ -22,6 +22,8 @@ const BLAMED: f64 = 0.35;
 const AIMED: f64 = 0.2;
 /// How many removed endpoints are reported.
 const FLAGS_MAX: usize = 3;
+/// How many endpoints are shown during a rollout, whose page should fit on one screen.
+const SHOWN_MAX: usize = 5;
 
 /// What one node's proxy counted in a cell.
 pub(super) type Report = (NodeId, ServiceCounts);
@@ -94,6 +96,13 @@ impl Endpoints {
             });
             self.0.extend(all.into_iter().take(KEPT_MAX));
         }
+    }
+
+    /// The endpoints with the most requests to the new version, busiest first.
+    pub(super) fn busiest(&self) -> impl Iterator<Item = (&HttpEndpoint, &Pair)> {
+        let mut used: Vec<_> = self.0.iter().filter(|(_, pair)| pair.new.total() > 0).collect();
+        used.sort_by_key(|(_, pair)| std::cmp::Reverse(pair.new.total()));
+        used.into_iter().take(SHOWN_MAX)
     }
 
     /// Whether an endpoint of the stable version distorts the whole service's figures for `metric`.

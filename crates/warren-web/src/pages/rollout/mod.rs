@@ -2,12 +2,13 @@
 //! and whether anybody has to act.
 
 mod compare;
+mod endpoints;
 mod last_lines;
 mod tasks;
 pub(super) mod verdicts;
 
-use super::actions;
 use super::node::is_live;
+use super::{actions, version_diff};
 use crate::api::read;
 use crate::chart;
 use crate::failure::Failure;
@@ -21,12 +22,15 @@ use axum::response::Response;
 use maud::{Markup, html};
 use std::time::Duration;
 use warren_view::comparison::traffic;
+use warren_view::diff::DiffLine;
 use warren_view::format::{duration, image, share, step, way};
 use warren_view::summary::{RolloutState, Summary};
 use warren_wire::v1;
 
 /// How many of the last events the page shows.
-const MOMENTS_SHOWN: usize = 8;
+const MOMENTS_SHOWN: usize = 6;
+/// The phases that every step goes through. They're only on the page with all events.
+const ROUTINE: [&str; 5] = ["scaling", "promoting", "shifting", "holding", "gating"];
 
 struct RolloutPage {
     service: String,
@@ -42,6 +46,8 @@ struct Data {
     /// The tasks of the service, by slot, newest first within one.
     tasks: Vec<v1::Task>,
     last: last_lines::Last,
+    /// The settings that differ between the two versions.
+    changes: Vec<DiffLine>,
 }
 
 /// Shows the page.
@@ -69,7 +75,8 @@ impl Page for RolloutPage {
         // Leave out the tasks that had exited before this rollout began.
         tasks.retain(|task| is_live(task) || task.phase_age_ms <= chart::age_ms(&rollout));
         let last = self.last.read(api, &tasks::dead(&tasks, &rollout)).await;
-        let data = Data { rollout, samples, tasks, last };
+        let changes = version_diff::of_rollout(visit, &rollout).await.unwrap_or_default();
+        let data = Data { rollout, samples, tasks, last, changes };
         let title = format!("{} {}", data.rollout.service, way(&data.rollout));
         Ok(View { title, parts: parts(visit, &data), ..View::default() })
     }
@@ -87,7 +94,8 @@ fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
         Part::new("charts", chart::traffic(&data.samples, rollout)),
         Part::new("tasks", tasks::table(&data.tasks, rollout, &data.last)),
         Part::new("compare", compare::table(data)),
-        Part::new("about", about(rollout)),
+        Part::new("about", about(rollout, &data.changes)),
+        Part::new("endpoints", endpoints::table(rollout)),
         Part::new("verdicts", verdicts::table(rollout)),
     ]
 }
@@ -191,17 +199,19 @@ fn steps(rollout: &v1::Rollout) -> Markup {
     }
 }
 
-/// Who has started the rollout and why, and what has happened since.
-fn about(rollout: &v1::Rollout) -> Markup {
-    let from = rollout.timeline.len().saturating_sub(MOMENTS_SHOWN);
+/// What the rollout changes, who started it and why, and what has happened since.
+fn about(rollout: &v1::Rollout, changes: &[DiffLine]) -> Markup {
+    let moments =
+        rollout.timeline.iter().rev().filter(|moment| !ROUTINE.contains(&&*moment.action));
     html! {
+        @if !changes.is_empty() { h2 { "What changed" } (version_diff::diff(changes)) }
         h2 { "Timeline" }
         p {
             (rollout.started_by) " started it at " (moment(rollout.started_unix_ms))
             @if !rollout.cause.is_empty() { ": " (rollout.cause) }
         }
         ol.moments {
-            @for moment in rollout.timeline.iter().skip(from).rev() {
+            @for moment in moments.take(MOMENTS_SHOWN) {
                 li {
                     span.after { "+" (duration(Duration::from_millis(moment.after_ms))) }
                     " " (moment.text)

@@ -50,7 +50,7 @@ mod tests {
         });
         let text = table(&rollout).into_string();
         for part in [
-            "<td>not worse than the old version</td><td>evidence 1, fails at 200<small>",
+            "<td>not worse than the old version</td><td>52 requests<small>",
             "error_rate<small>bad if &gt; 1%, from proxy: error_rate</small></th>",
             "<td>passed</td><td>0.10% in 1000 requests<small>3 good and 0 bad measurements",
         ] {
