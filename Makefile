@@ -11,7 +11,7 @@ STEPS ?= 1000000
 TIME ?= 600
 
 help: ## show this list
-	@printf 'Warren. Needs the Rust toolchain; Docker is used where it answers.\n\n'
+	@printf 'Warren. Needs the Rust toolchain; Docker is used if it's running.\n\n'
 	@sed -n 's|^\([a-z0-9-]*\):.*## \(.*\)|  make \1\t\2|p' $(MAKEFILE_LIST) | expand -t 23
 
 demo: ## see Warren run, heal, scale and update a service, then clean up (four minutes); STAY=1 keeps it until Ctrl-C
@@ -29,12 +29,12 @@ check: ## quick feedback: unit tests, a short simulation and the tidy rules
 lint: ## check formatting and run clippy; changes nothing
 	@./test/run lint
 
-fix: ## format, apply what clippy can mend, write the generated pages again
+fix: ## format, apply clippy's fixes and regenerate the reference
 	$(CARGO) fmt
 	$(CARGO) clippy --workspace --all-targets --features warren-test/tools --fix --allow-dirty --allow-staged --quiet
 	$(MAKE) --no-print-directory reference
 
-reference: ## write the generated pages of docs/reference again
+reference: ## regenerate docs/reference
 	@./test/run reference
 
 test: ## what CI runs: install missing test programs, lint, and run every test (needs root)
@@ -49,16 +49,16 @@ upgrade-test: ## build a mock next release, and upgrade a cluster to it under lo
 fuzz: ## fuzz the parsers of untrusted input: make fuzz [TIME=600] [TARGETS=manifest]
 	@./test/run fuzz $(TIME) $(TARGETS)
 
-coverage: ## measure how many lines of the crates without clusters their tests run: more than 80 %
+coverage: ## measure line coverage without the cluster tests, which must exceed 80%
 	@./test/run coverage
 
-sim: ## one random history of rollouts in the simulated cluster, as a failed test names it: make sim SEED=7 [MANAGERS=3]
+sim: ## replay one simulation seed: make sim SEED=7 [MANAGERS=3]
 	@./test/run sim $(SEED) $(MANAGERS)
 
-sim-long: ## a million steps of such histories: make sim-long STEPS=1000000 FIRST=1 [MANAGERS=3]
+sim-long: ## simulate a million steps: make sim-long STEPS=1000000 FIRST=1 [MANAGERS=3]
 	@./test/run sim-long $(STEPS) $(FIRST) $(MANAGERS)
 
-mutants: ## make bugs in core on purpose, one at a time, and say which test sees each (half an hour)
+mutants: ## run mutation tests on warren-core (half an hour)
 	@./test/run mutants $(MUTANTS)
 
 docs: ## build the documentation site in target/book, and check its links
@@ -70,10 +70,10 @@ screenshots: ## pictures of the dashboard: all pages in target/tmp/dashboard, an
 e2e: ## only the tests that start real clusters: make e2e [ONLY=apps::shop]
 	@./test/run e2e '$(value ONLY)'
 
-bench: ## measure Warren beside its peers; ratios of one run
+bench: ## benchmark Warren against comparable tools
 	@./test/run bench
 
-kernel: ## the tests of WireGuard and of slow wires, in a virtual machine with Debian's kernel
+kernel: ## run the WireGuard and slow-network tests in a VM with Debian's kernel
 	@./test/run kernel
 
 torture: ## kill a writing store 200 times and look for every acknowledged write
