@@ -146,7 +146,8 @@ fn ended(rollout: &v1::Rollout, new: &str) -> String {
         "completed" => format!("{new} has all traffic and is the stable version."),
         "rolled-back" => format!("{new} was rolled back{reason}"),
         "" => format!("{new} is being rolled back{reason}"),
-        outcome => format!("The rollout of {new} is {outcome}{reason}"),
+        "failed" => format!("The rollout of {new} failed{reason}"),
+        outcome => format!("The rollout of {new} was {outcome}{reason}"),
     }
 }
 

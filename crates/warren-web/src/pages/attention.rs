@@ -98,7 +98,7 @@ fn stats(data: &ClusterData) -> Markup {
     let [requests, errors, _] = traffic(sum);
     html! {
         dl.stats {
-            div { dt { "Requests" } dd { (requests) } }
+            div { dt { "Requests, all services" } dd { (requests) } }
             div { dt { "Errors" } dd { (errors) } }
             @if !data.nodes.is_empty() { div { dt { "Nodes up" } dd { (up) "/" (data.nodes.len()) } } }
             div { dt { "Tasks ready" } dd { (ready) "/" (desired) } }
