@@ -73,7 +73,7 @@ async fn watch_a_canary(stage: &Stage) -> anyhow::Result<()> {
     .await?;
     mouse.sees("What changed").await?;
     mouse.sees("GET /").await?;
-    stage.show("rollout", Some("light")).await?;
+    stage.show("rollout", None).await?;
     for person in stage.people() {
         person.sees("v2 has all traffic and is the stable version.").await?;
     }
