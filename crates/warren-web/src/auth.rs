@@ -2,9 +2,9 @@
 
 use crate::api::{Api, Transport};
 use crate::assets;
+use crate::connection_limiter::ConnectionLimiter;
 use crate::failure::Failure;
 use crate::frame;
-use crate::places::ConnectionLimiter;
 use crate::sessions::{SESSION_LIFE, Session, Sessions, Started, Visitor};
 use crate::visit::{CSRF_FIELD, Fields, Visit};
 use axum::Router;

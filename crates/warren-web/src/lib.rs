@@ -21,9 +21,8 @@ mod assets;
 mod auth;
 mod caller;
 mod chart;
+mod connection_limiter;
 mod failure;
-#[cfg(test)]
-mod fake_cluster;
 #[cfg(test)]
 #[path = "../../warren-view/src/tests/mod.rs"]
 mod fixture;
@@ -33,7 +32,6 @@ mod live;
 mod markup;
 mod page;
 mod pages;
-mod places;
 mod server;
 mod sessions;
 mod signals;

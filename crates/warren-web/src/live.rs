@@ -166,10 +166,10 @@ fn lost(failure: &Failure) -> Event {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_cluster;
     use crate::page::{Part, Signal};
     use crate::sessions::Visitor;
     use crate::sessions::tests::visitor;
+    use crate::tests::fake_cluster;
     use crate::visit::tests::{visit, visit_of};
     use axum::body::to_bytes;
     use std::sync::Mutex;

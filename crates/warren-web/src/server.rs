@@ -2,9 +2,9 @@
 
 use crate::api::{Api, Transport, limited};
 use crate::auth::{Auth, AuthMode};
+use crate::connection_limiter::ConnectionLimiter;
 use crate::failure::Failure;
 use crate::pages;
-use crate::places::ConnectionLimiter;
 use crate::sessions::{SESSION_LIFE, Use, Visitor};
 use axum::body::Body;
 use axum::http::Request;

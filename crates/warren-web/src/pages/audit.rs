@@ -154,9 +154,9 @@ fn table(newest: &Newest<v1::AuditEntry>) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_cluster;
     use crate::sessions::Visitor;
     use crate::sessions::tests::visitor;
+    use crate::tests::fake_cluster;
     use crate::visit::tests::visit_of;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};

@@ -115,9 +115,9 @@ fn table(newest: &Newest<v1::Event>) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_cluster::{self, Answer};
     use crate::sessions::Visitor;
     use crate::sessions::tests::visitor;
+    use crate::tests::fake_cluster::{self, Answer};
     use crate::visit::Fields;
     use crate::visit::tests::visit_of;
     use std::time::Duration;

@@ -131,9 +131,9 @@ fn table(nodes: &[v1::Node], places: Option<&Placement>) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_cluster;
     use crate::sessions::Visitor;
     use crate::sessions::tests::visitor;
+    use crate::tests::fake_cluster;
     use crate::visit::Fields;
     use crate::visit::tests::visit_of;
     use std::time::Duration;

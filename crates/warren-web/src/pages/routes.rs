@@ -203,7 +203,7 @@ fn state(certificate: Option<&v1::HostCertificate>) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_cluster;
+    use crate::tests::fake_cluster;
     use tonic::Status;
     use warren_wire::request::Message;
 

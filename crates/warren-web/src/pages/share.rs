@@ -121,8 +121,8 @@ fn created(visit: &Visit, Invitation { link, until_unix_ms }: &Invitation) -> Ma
 mod tests {
     use super::*;
     use crate::caller::tests::caller;
-    use crate::fake_cluster;
     use crate::sessions::tests::visitor;
+    use crate::tests::fake_cluster;
     use crate::visit::Fields;
     use crate::visit::tests::visit_of;
     use warren_wire::pki::TokenSecret;

@@ -1,15 +1,16 @@
 //! Tests of all pages against a small shop's cluster: golden HTML, link targets and escaping.
 
+pub(crate) mod fake_cluster;
 mod shop;
 
 use crate::api::Api;
 use crate::auth::{Auth, AuthMode};
-use crate::fake_cluster::{self, Answer};
 use crate::pages;
 use crate::sessions::{SESSION_LIFE, Use, Visitor};
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use expect_test::expect_file;
+use fake_cluster::Answer;
 use shop::Shop;
 use std::collections::BTreeSet;
 use tokio::time::Instant;

@@ -1,8 +1,8 @@
 //! The cluster of a small shop, for tests of all pages: a canary is in progress, a service crashes, and a node is down.
 
 use crate::caller::tests::caller;
-use crate::fake_cluster::Answer;
 use crate::fixture::canary;
+use crate::tests::fake_cluster::Answer;
 use tonic::Status;
 use warren_wire::request::Message;
 use warren_wire::v1;

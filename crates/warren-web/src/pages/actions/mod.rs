@@ -304,10 +304,10 @@ async fn look(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_cluster;
     use crate::fixture::canary;
     use crate::sessions::Visitor;
     use crate::sessions::tests::visitor;
+    use crate::tests::fake_cluster;
     use crate::visit::tests::{visit, visit_of};
     use crate::visit::{Fields, REQUEST};
     use std::sync::{Arc, Mutex};

@@ -251,9 +251,9 @@ fn lines(lines: &[Line], now_unix_ms: u64) -> Markup {
 mod tests {
     use super::log::tests::line;
     use super::*;
-    use crate::fake_cluster;
     use crate::sessions::Visitor;
     use crate::sessions::tests::visitor;
+    use crate::tests::fake_cluster;
     use crate::visit::tests::visit_of;
     use std::time::Duration;
     use warren_wire::request::Message;

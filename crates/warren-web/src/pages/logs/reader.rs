@@ -159,7 +159,7 @@ async fn read(
 mod tests {
     use super::super::log::tests::line;
     use super::*;
-    use crate::fake_cluster;
+    use crate::tests::fake_cluster;
     use std::sync::{Arc, Mutex};
     use warren_wire::request::Message;
 

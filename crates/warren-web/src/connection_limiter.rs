@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 /// A fixed number of permits, each for one connection or pending login of an unauthenticated client.
 #[derive(Debug)]
 pub(crate) struct ConnectionLimiter {
-    most: usize,
+    max: usize,
     taken: Mutex<Taken>,
 }
 
@@ -21,31 +21,31 @@ struct Taken {
 
 /// A permit, released on drop.
 #[derive(Debug)]
-#[must_use = "without this, the place is free again"]
+#[must_use = "the permit is released when it's dropped"]
 pub(crate) struct Permit {
-    places: Arc<ConnectionLimiter>,
+    limiter: Arc<ConnectionLimiter>,
     number: u64,
 }
 
 impl ConnectionLimiter {
-    /// Creates a limiter with `most` permits.
-    pub(crate) fn new(most: usize) -> Arc<Self> {
-        Arc::new(Self { most, taken: Mutex::default() })
+    /// Creates a limiter with `max` permits.
+    pub(crate) fn new(max: usize) -> Arc<Self> {
+        Arc::new(Self { max, taken: Mutex::default() })
     }
 
-    /// Acquires a permit, evicting the oldest holder if none is free. `gives_way` is cancelled when this permit is
+    /// Acquires a permit, evicting the oldest holder if none is free. `evicted` is cancelled when this permit is
     /// evicted in turn.
-    pub(crate) fn take(self: &Arc<Self>, gives_way: &CancellationToken) -> Permit {
+    pub(crate) fn take(self: &Arc<Self>, evicted: &CancellationToken) -> Permit {
         let mut taken = self.taken();
-        if taken.holders.len() >= self.most
+        if taken.holders.len() >= self.max
             && let Some((_, oldest)) = taken.holders.pop_first()
         {
             oldest.cancel();
         }
         taken.newest += 1;
         let number = taken.newest;
-        taken.holders.insert(number, gives_way.clone());
-        Permit { places: Arc::clone(self), number }
+        taken.holders.insert(number, evicted.clone());
+        Permit { limiter: Arc::clone(self), number }
     }
 
     fn taken(&self) -> MutexGuard<'_, Taken> {
@@ -55,7 +55,7 @@ impl ConnectionLimiter {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.places.taken().holders.remove(&self.number);
+        self.limiter.taken().holders.remove(&self.number);
     }
 }
 
@@ -65,15 +65,15 @@ mod tests {
 
     #[test]
     fn oldest_permit_is_evicted_and_dropping_one_frees_it() {
-        let places = ConnectionLimiter::new(2);
+        let limiter = ConnectionLimiter::new(2);
         let holders = [(); 4].map(|()| CancellationToken::new());
         let gone = || holders.each_ref().map(CancellationToken::is_cancelled);
-        let _first = places.take(&holders[0]);
-        let second = places.take(&holders[1]);
+        let _first = limiter.take(&holders[0]);
+        let second = limiter.take(&holders[1]);
         drop(second);
-        let _third = places.take(&holders[2]);
+        let _third = limiter.take(&holders[2]);
         assert_eq!(gone(), [false; 4]);
-        let _fourth = places.take(&holders[3]);
+        let _fourth = limiter.take(&holders[3]);
         assert_eq!(gone(), [true, false, false, false]);
     }
 }
