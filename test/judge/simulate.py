@@ -109,18 +109,18 @@ def groups(d):
     return (xc, nc, X, Q), (xc, nc, xs[:, :, :mm]*ax, ns[:, :, :mm]*a)
 def ladder(h, base, ev, bar):
     """Smallest block length at which no stable task, taken as the canary against the others, would have been accused in the history h.
-    ev(h, j, D) -> e-values of task j. One task that is accused even at the longest length is ill, not bursty: set aside."""
+    ev(h, j, D) -> e-values of task j. One task that is accused even at the longest length is an outlier, not bursty: set aside."""
     rps = h['rps']; h = {k: h[k] for k in ('xs', 'ns', 'xp') if k in h}; N = len(h['ns']); one = np.full(h['ns'].shape[1], 1/H)   # a stable task carries 1/H
     def worst(L, i):
         pl = plan(L, one, rps, base); return np.stack([process(ev({k: v[i] for k, v in h.items()}, j, pl), pl).max(1) for j in range(H)], 1)
-    W = worst(LADDER[-1], np.arange(N)); ill = np.where(W.max(1) >= PLACEBO_BAR, W.argmax(1), -1)
+    W = worst(LADDER[-1], np.arange(N)); outlier = np.where(W.max(1) >= PLACEBO_BAR, W.argmax(1), -1)
     D = np.full(N, LADDER[-1]); todo = np.arange(N)
     for L in LADDER[:-1]:
-        w = worst(L, todo); w[np.arange(H)[None] == ill[todo][:, None]] = 0
+        w = worst(L, todo); w[np.arange(H)[None] == outlier[todo][:, None]] = 0
         ok = w.max(1) < bar; D[todo[ok]] = L; todo = todo[~ok]
         if not len(todo): break
     return D
-PLACEBO_BAR = 10.                                  # accused at 32 s with this much: the task is ill
+PLACEBO_BAR = 10.                                  # accused at 32 s with this much: the task is an outlier
 def err_placebo(h, j, D):
     xs, ns = h['xs'], h['ns']; s = slice(j, j+1); X, Q = xs.sum(2, keepdims=True), ns.sum(2, keepdims=True)
     return evalue((xs[:, :, s], ns[:, :, s], X-xs[:, :, s], Q-ns[:, :, s]), D, ratio=RATIO, delta=DELTA)

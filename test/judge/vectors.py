@@ -124,11 +124,11 @@ def worst(cells, at_least, tolerance):
 def ladder(cells):
     table = [worst(cells, at_least, ERRORS) for at_least in LADDER]
     last = table[-1]
-    ill = last.index(max(last)) if max(last) >= 10.0 else None
+    outlier = last.index(max(last)) if max(last) >= 10.0 else None
     for at_least, row in zip(LADDER[:-1], table):
-        if max(e for task, e in enumerate(row) if task != ill) < 10.0:
-            return dict(seconds=at_least, ill=ill, worst=table)
-    return dict(seconds=LADDER[-1], ill=ill, worst=table)
+        if max(e for task, e in enumerate(row) if task != outlier) < 10.0:
+            return dict(seconds=at_least, outlier=outlier, worst=table)
+    return dict(seconds=LADDER[-1], outlier=outlier, worst=table)
 
 
 # ---------------------------------------------------------------- cases
@@ -270,7 +270,7 @@ def ladder_cases():
     cases = (
         ("calm", 20, scattered),
         ("one task stalls for 12 s", 20, scattered + stall),
-        ("one task stalls for 12 s, another is ill", 20, scattered + stall + [(cell, 4, 2) for cell in range(0, 900, 2)]),
+        ("one task stalls for 12 s, another is an outlier", 20, scattered + stall + [(cell, 4, 2) for cell in range(0, 900, 2)]),
         ("retry loops of 20 s", 20, [(cell, cell // 90 % 5, 3) for cell in range(900) if cell % 90 < 10]),
         ("few requests", 1, [(cell, cell // 35 % 5, 1) for cell in range(0, 900, 35)]),
     )

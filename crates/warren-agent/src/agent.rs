@@ -249,8 +249,8 @@ impl EventLoop {
         let state = self.worker.turn(self.session.desired(), now);
         self.session.publish_worker_state(state, &self.worker, now);
         self.session.measure_tasks(&self.worker);
-        let places = Arc::clone(self.worker.places());
-        self.subjects.send_replace(self.worker.runtime().cloned().map(|it| (it, places)));
+        let containers = Arc::clone(self.worker.containers());
+        self.subjects.send_replace(self.worker.runtime().cloned().map(|it| (it, containers)));
         metrics::warren_agent_session_connected().set(f64::from(self.session.is_connected()));
     }
 }

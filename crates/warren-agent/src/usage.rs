@@ -43,10 +43,10 @@ pub(crate) async fn measure(subjects: watch::Receiver<Subjects>, out: watch::Sen
         sleep(TICK).await;
         let (subjects, last) = (subjects.borrow().clone(), Arc::clone(&out.borrow()));
         let mut samples = Vec::new();
-        if let Some((runtime, places)) = &subjects {
-            for (task, place) in places.iter().filter(|(_, place)| place.run.is_some()) {
-                let last = last.get(task).filter(|last| last.run == place.run);
-                samples.push(sample(&**runtime, *task, place, last));
+        if let Some((runtime, containers)) = &subjects {
+            for (task, current) in containers.iter().filter(|(_, current)| current.run.is_some()) {
+                let last = last.get(task).filter(|last| last.run == current.run);
+                samples.push(sample(&**runtime, *task, current, last));
             }
         }
         let samples: Vec<_> =
@@ -58,14 +58,14 @@ pub(crate) async fn measure(subjects: watch::Receiver<Subjects>, out: watch::Sen
 async fn sample(
     runtime: &dyn ContainerRuntime,
     task: TaskId,
-    place: &TaskContainer,
+    current: &TaskContainer,
     last: Option<&Sample>,
 ) -> Option<(TaskId, Sample)> {
     let is_fresh = |last: &&Sample| last.usage.cpu.is_some() && last.at.elapsed() < READ_EVERY;
     if let Some(fresh) = last.filter(is_fresh) {
         return Some((task, fresh.clone()));
     }
-    let stats = timeout(READ_EVERY, runtime.stats(&place.container)).await.ok()?.ok()?;
+    let stats = timeout(READ_EVERY, runtime.stats(&current.container)).await.ok()?.ok()?;
     let at = Instant::now();
     let cpu = last.and_then(|last| {
         let used = stats.cpu.checked_sub(last.cpu_time)?.as_micros();
@@ -74,6 +74,6 @@ async fn sample(
     let usage = Usage { cpu, memory: Some(stats.memory) };
     Some((
         task,
-        Sample { usage, name: place.title.clone(), run: place.run, at, cpu_time: stats.cpu },
+        Sample { usage, name: current.title.clone(), run: current.run, at, cpu_time: stats.cpu },
     ))
 }

@@ -237,8 +237,8 @@ mod tests {
         assert_eq!(of("scaling", 0, 0), (RolloutState::Fine, "v2 has no tasks yet.".into()));
         let starting = (RolloutState::Fine, "v2 is starting: 1 of 4 tasks ready.".into());
         assert_eq!(of("scaling", 4, 1), starting);
-        let ill = (RolloutState::Suspicious, "v2 is not healthy: 1 of 4 tasks ready.".into());
-        assert_eq!(of("holding", 4, 1), ill);
+        let unhealthy = (RolloutState::Suspicious, "v2 is not healthy: 1 of 4 tasks ready.".into());
+        assert_eq!(of("holding", 4, 1), unhealthy);
     }
 
     #[test]

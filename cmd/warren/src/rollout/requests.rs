@@ -100,8 +100,8 @@ pub mod tests {
 
     #[test]
     fn outlier_task_is_named_and_rollback_names_its_versions() {
-        let ill = with(|seen| seen.outlier_tasks = vec!["t7 failed more requests".into()]);
-        assert_eq!(ill[2], "t7 failed more requests");
+        let outlier = with(|seen| seen.outlier_tasks = vec!["t7 failed more requests".into()]);
+        assert_eq!(outlier[2], "t7 failed more requests");
         let (kind, from_revision, to_revision) = ("rollback".into(), 3, 1);
         let back = v1::Rollout { kind, from_revision, to_revision, ..failing(3.4) };
         assert_eq!(requests(&back)[0], "25 of 52 to v1 failed, 1 of 981 to v3");

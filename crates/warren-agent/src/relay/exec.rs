@@ -32,14 +32,14 @@ const DEFAULT_SIZE: TtySize = TtySize { rows: 24, columns: 80 };
 pub(super) async fn begin(
     start: v1::ExecStart,
     runtime: &dyn ContainerRuntime,
-    mut places: TaskContainers,
+    mut containers: TaskContainers,
 ) -> Result<ExecSession, Status> {
     let task: TaskId =
         start.task_id.parse().map_err(|error| Status::invalid_argument(format!("{error}")))?;
     let tty = start.tty.then(|| start.size.as_ref().map_or(DEFAULT_SIZE, size));
     if start.attach {
         let attach = async {
-            let created = places.wait_for(|places| places.contains_key(&task)).await;
+            let created = containers.wait_for(|containers| containers.contains_key(&task)).await;
             let container = created.ok()?.get(&task)?.container.clone();
             Some(runtime.start_attached(&container, tty, start.interactive).await)
         };
@@ -51,7 +51,7 @@ pub(super) async fn begin(
     if start.command.is_empty() {
         return Err(Status::invalid_argument("there is no command to run: name an executable"));
     }
-    let placed = places.borrow().get(&task).cloned();
+    let placed = containers.borrow().get(&task).cloned();
     let placed = placed.filter(|placed| placed.run.is_some()).ok_or_else(|| {
         Status::failed_precondition(format!("{task} does not run on this node now"))
     })?;

@@ -28,7 +28,7 @@ type Lines = mpsc::Receiver<v1::LogsResponse>;
 pub(super) async fn run(
     ask: internal::RelayLogs,
     runtime: &Arc<dyn ContainerRuntime>,
-    places: &TaskContainers,
+    containers: &TaskContainers,
     replies: &Replies,
 ) -> Result<(), Status> {
     if ask.task_ids.len() > TASKS_MAX {
@@ -42,8 +42,8 @@ pub(super) async fn run(
         let invalid = |_| Status::invalid_argument(format!("{id:?} is not the id of a task"));
         let task = id.parse().map_err(invalid)?;
         let rest = LogOptions { follow: false, tail: ask.tail, since };
-        let (runtime, places) = (Arc::clone(runtime), places.clone());
-        readers.push(Reader { task, runtime, places, rest, failed: false });
+        let (runtime, containers) = (Arc::clone(runtime), containers.clone());
+        readers.push(Reader { task, runtime, containers, rest, failed: false });
     }
     let (lines, read) = start(&mut readers, false);
     try_join(by_time(lines, replies), read).await?;
@@ -103,7 +103,7 @@ async fn by_time(lines: Vec<Lines>, replies: &Replies) -> Result<(), Status> {
 struct Reader {
     task: TaskId,
     runtime: Arc<dyn ContainerRuntime>,
-    places: TaskContainers,
+    containers: TaskContainers,
     /// The part of the log that was not read yet.
     rest: LogOptions,
     failed: bool,
@@ -113,7 +113,7 @@ impl Reader {
     /// Reads the existing lines and, with `follow`, all later ones, across restarts of the task.
     async fn run(&mut self, follow: bool, lines: mpsc::Sender<v1::LogsResponse>) {
         while !self.failed {
-            let placed = self.places.borrow_and_update().get(&self.task).cloned();
+            let placed = self.containers.borrow_and_update().get(&self.task).cloned();
             let (title, read) = match &placed {
                 Some(placed) => (placed.title.clone(), self.read(placed, follow, &lines).await),
                 None => (String::new(), Err("it has no container on this node".to_owned())),
@@ -137,12 +137,12 @@ impl Reader {
     /// Waits for the next run of the task. Returns `false` if its container is gone.
     async fn next_run(&mut self, ended: Option<u64>) -> bool {
         let task = self.task;
-        let another = self.places.wait_for(|places| {
-            places.get(&task).is_none_or(|placed| {
+        let another = self.containers.wait_for(|containers| {
+            containers.get(&task).is_none_or(|placed| {
                 placed.is_spent || (placed.run.is_some() && placed.run != ended)
             })
         });
-        another.await.is_ok_and(|places| places.contains_key(&task))
+        another.await.is_ok_and(|containers| containers.contains_key(&task))
     }
 
     async fn read(

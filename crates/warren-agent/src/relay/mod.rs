@@ -52,7 +52,7 @@ pub(crate) struct Relays {
     lookups: Arc<Semaphore>,
     logs: Arc<Semaphore>,
     execs: Arc<Semaphore>,
-    places: TaskContainers,
+    containers: TaskContainers,
     /// The channel to the leader, while there is a session.
     link: watch::Receiver<Option<Channel>>,
 }
@@ -64,16 +64,16 @@ struct Replies(mpsc::Sender<internal::RelayReply>);
 struct Accepted {
     request: Request,
     runtime: Arc<dyn ContainerRuntime>,
-    places: TaskContainers,
+    containers: TaskContainers,
     assignments: Arc<Assignments>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Relays {
-    pub(crate) fn new(places: TaskContainers, link: watch::Receiver<Option<Channel>>) -> Self {
+    pub(crate) fn new(containers: TaskContainers, link: watch::Receiver<Option<Channel>>) -> Self {
         let [lookups, logs, execs] =
             [LOOKUPS_MAX, LOGS_MAX, EXECS_MAX].map(|most| Arc::new(Semaphore::new(most)));
-        Self { answers: JoinSet::new(), lookups, logs, execs, places, link }
+        Self { answers: JoinSet::new(), lookups, logs, execs, containers, link }
     }
 
     /// Starts handling a request.
@@ -122,8 +122,8 @@ impl Relays {
                 "this node already {what} for {most} requests, which is its limit: end some, or try again later"
             ))
         })?;
-        let (places, assignments) = (self.places.clone(), Arc::clone(assignments));
-        Ok(Accepted { request, runtime, places, assignments, _permit: room })
+        let (containers, assignments) = (self.containers.clone(), Arc::clone(assignments));
+        Ok(Accepted { request, runtime, containers, assignments, _permit: room })
     }
 
     /// Cancels all requests, because their session is gone.
@@ -188,7 +188,7 @@ impl Accepted {
         input: internal::FetchInputRequest,
         leader: SessionsClient<Channel>,
     ) -> Result<(), Status> {
-        let Self { request, runtime, places, assignments, _permit } = self;
+        let Self { request, runtime, containers, assignments, _permit } = self;
         match request {
             Request::Resolve(ask) => resolve(ask, &runtime, replies).await,
             Request::CheckLogin(ask) => runtime.check_login(&login(ask)).await.map_err(failed),
@@ -210,9 +210,9 @@ impl Accepted {
                 replies.send(Reply::VolumeSize(internal::VolumeSize { bytes, partial })).await
             }
             Request::ReadMetrics(ask) => read_metrics(&ask, &assignments, replies).await,
-            Request::Logs(ask) => logs::run(ask, &runtime, &places, replies).await,
+            Request::Logs(ask) => logs::run(ask, &runtime, &containers, replies).await,
             Request::Exec(start) => {
-                let session = exec::begin(start, &*runtime, places).await?;
+                let session = exec::begin(start, &*runtime, containers).await?;
                 exec::run(session, input, leader, replies).await
             }
         }
@@ -231,13 +231,13 @@ async fn read_metrics(
     let id = &ask.task_id;
     let invalid = |_| Status::invalid_argument(format!("{id:?} is not the id of a task"));
     let task: TaskId = id.parse().map_err(invalid)?;
-    let places = task_metrics::parse_scrapes(&ask.scrapes);
-    let places = places.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let scrapes = task_metrics::parse_scrapes(&ask.scrapes);
+    let scrapes = scrapes.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let assignment = assignments.get(&task).ok_or_else(|| {
         Status::failed_precondition(format!("{task} does not run on this node now"))
     })?;
     let mut metrics = TaskMetrics { task, values: Vec::new(), problems: SourceProblems::default() };
-    scrape::read(&places, assignment.address, &assignment.template.ports, &mut metrics).await;
+    scrape::read(&scrapes, assignment.address, &assignment.template.ports, &mut metrics).await;
     replies.send(Reply::TaskMetrics(task_metrics::render(&metrics))).await
 }
 

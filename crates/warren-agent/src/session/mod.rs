@@ -73,7 +73,7 @@ pub(super) struct LeaderSession {
     /// Why there is no session, as it was last logged.
     last_failure: String,
     publish: Publisher,
-    places: watch::Sender<Arc<BTreeMap<TaskId, TaskContainer>>>,
+    containers: watch::Sender<Arc<BTreeMap<TaskId, TaskContainer>>>,
     hello: watch::Sender<internal::Hello>,
     keep: watch::Sender<Arc<Cached>>,
 }
@@ -87,7 +87,7 @@ impl LeaderSession {
         keep: watch::Sender<Arc<Cached>>,
         link: watch::Receiver<Option<Channel>>,
     ) -> Self {
-        let (places, places_news) = watch::channel(Arc::default());
+        let (containers, containers_rx) = watch::channel(Arc::default());
         let (hello, _) = watch::channel(internal::Hello::default());
         publish.traffic.send_replace(Arc::clone(&cached.traffic));
         publish.membership.send_replace(cached.membership.clone());
@@ -109,13 +109,13 @@ impl LeaderSession {
             link: None,
             answered: Tick::default(),
             traffic_lease: TrafficLease::default(),
-            relays: Relays::new(places_news, link),
+            relays: Relays::new(containers_rx, link),
             task_meter: TaskMeter::default(),
             load: LoadMeter::default(),
             recent: cached.images.clone(),
             last_failure: String::new(),
             publish,
-            places,
+            containers,
             hello,
             keep,
         };
@@ -424,7 +424,7 @@ impl LeaderSession {
             }
         }
         metrics::warren_agent_held().set(f64::from(!self.held().is_empty()));
-        publish(&self.places, Arc::clone(worker.places()));
+        publish(&self.containers, Arc::clone(worker.containers()));
         let view = Arc::clone(&self.publish.traffic.borrow());
         let exists = |name: &_| view.epoch == 0 || view.services.contains_key(name);
         image_gc::remember(

@@ -116,10 +116,11 @@ impl TaskMeter {
     ) -> BTreeMap<(TaskId, u64), MeteredTask> {
         let wanted = assignments.iter().filter(|(_, assignment)| assignment.want == Want::Run);
         let metered = wanted.filter_map(|(task, assignment)| {
-            let (query, place) = (self.queries.get(&assignment.name)?, worker.places().get(task)?);
+            let (query, current) =
+                (self.queries.get(&assignment.name)?, worker.containers().get(task)?);
             let entry = MeteredTask {
                 task: *task,
-                container: place.container.clone(),
+                container: current.container.clone(),
                 address: assignment.address,
                 ports: assignment.template.ports.clone(),
                 cpu: assignment.template.resources.cpus.unwrap_or(facts.cpu),
@@ -127,7 +128,7 @@ impl TaskMeter {
                 oom_kills: worker.oom_kills(*task),
                 query: Arc::clone(query),
             };
-            Some(((*task, place.run?), entry))
+            Some(((*task, current.run?), entry))
         });
         metered.collect()
     }

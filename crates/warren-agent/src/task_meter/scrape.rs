@@ -7,22 +7,22 @@ use warren_core::analysis::checks::{Exposition, Scrape, Series, TaskMetrics};
 use warren_core::spec::Port;
 use warren_drivers::scrape::scrape;
 
-/// Scrapes all `places` on the task with this address and these ports, and adds the results to `metrics`.
+/// Runs all `scrapes` against the task with this address and these ports, and adds the results to `metrics`.
 pub(crate) async fn read(
-    places: &[Scrape],
+    scrapes: &[Scrape],
     address: Ipv4Addr,
     ports: &[Port],
     metrics: &mut TaskMetrics,
 ) {
-    let pages = places.iter().map(|place| read_page(place, address, ports));
+    let pages = scrapes.iter().map(|page| read_page(page, address, ports));
     for page in join_all(pages).await {
         let page = page.and_then(|page| refuse_known(page, metrics));
         add(&mut metrics.values, &mut metrics.problems.scrape, page);
     }
 }
 
-async fn read_page(place: &Scrape, address: Ipv4Addr, ports: &[Port]) -> Values {
-    let Scrape { target, names } = place;
+async fn read_page(page: &Scrape, address: Ipv4Addr, ports: &[Port]) -> Values {
+    let Scrape { target, names } = page;
     let port = target.port_of(ports).ok_or(
         "the service has no TCP port: name the port of its metrics, as in the source scrape=9100",
     )?;

@@ -75,7 +75,7 @@ struct Listing {
     containers: Vec<converge::Container>,
     /// The running containers, with what their probes need.
     running: BTreeMap<TaskId, Container>,
-    places: Arc<BTreeMap<TaskId, TaskContainer>>,
+    by_task: Arc<BTreeMap<TaskId, TaskContainer>>,
 }
 
 pub(super) struct Worker {
@@ -186,10 +186,10 @@ impl Worker {
         }
     }
 
-    pub(super) fn places(&self) -> &Arc<BTreeMap<TaskId, TaskContainer>> {
-        static NOWHERE: std::sync::LazyLock<Arc<BTreeMap<TaskId, TaskContainer>>> =
+    pub(super) fn containers(&self) -> &Arc<BTreeMap<TaskId, TaskContainer>> {
+        static EMPTY: std::sync::LazyLock<Arc<BTreeMap<TaskId, TaskContainer>>> =
             std::sync::LazyLock::new(Arc::default);
-        self.listing.as_ref().map_or(&NOWHERE, |listing| &listing.places)
+        self.listing.as_ref().map_or(&EMPTY, |listing| &listing.by_task)
     }
 
     /// When the worker must act even if nothing happens.
@@ -340,7 +340,7 @@ impl Worker {
             self.list_at = now;
         }
         let mut listing = Listing::default();
-        let mut places = BTreeMap::new();
+        let mut by_task = BTreeMap::new();
         for container in containers {
             let seen = runtime::container(container);
             let run = match seen.state {
@@ -353,13 +353,13 @@ impl Worker {
             let labels = &container.labels;
             let title = labels.slot.task_name(&labels.service);
             let is_spent = labels.slot.is_run() && seen.state != State::Created;
-            places.insert(
+            by_task.insert(
                 seen.task,
                 TaskContainer { container: container.id.clone(), title, run, is_spent },
             );
             listing.containers.push(seen);
         }
-        listing.places = Arc::new(places);
+        listing.by_task = Arc::new(by_task);
         self.listing = Some(listing);
     }
 

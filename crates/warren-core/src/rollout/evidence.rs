@@ -140,8 +140,9 @@ impl Evidence {
     #[must_use]
     pub fn outlier_tasks(&self) -> Vec<String> {
         let judges = self.judges.iter();
-        let ill = judges.filter_map(|(metric, memory)| Some((*metric, memory.outlier_task()?)));
-        let sentences = ill.map(|(metric, task)| {
+        let outliers =
+            judges.filter_map(|(metric, memory)| Some((*metric, memory.outlier_task()?)));
+        let sentences = outliers.map(|(metric, task)| {
             let was = match metric {
                 Metric::Errors | Metric::Unsuccessful => "failed more requests",
                 Metric::Stalls | Metric::Latency => "was slower",

@@ -35,7 +35,7 @@ impl Cluster {
 
     /// Sets the percentage of its requests that a task fails.
     pub(crate) fn fail_requests(&mut self, task: TaskId, percent: u32) {
-        self.world.requests.ill.insert(task, percent);
+        self.world.requests.outliers.insert(task, percent);
     }
 
     /// Starts to count requests, if a rollout needs that.

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! `requests 10` sets the number of requests per second to each service with published ports. Proxies only count them
-//! during rollouts, because that takes long. After `remember`, they always count them, as real ones do. `ill web 2 20`
+//! during rollouts, because that takes long. After `remember`, they always count them, as real ones do. `fail web 2 20`
 //! makes the task in slot 2 fail 20 % of its requests. All metrics are good until a fault, such as
 //! `metric:v2:memory=95%`. `client /boom 30` adds 30 requests per second to one path, and between `mute` and `unmute`,
 //! no proxy's counts reach the leader.
@@ -98,9 +98,8 @@ impl Scenario {
         let flags = Flags::read(rest)?;
         let answer = match *verb {
             "cluster" | "advance" | "wait" | "kill" | "start" | "drain" | "activate" | "fault"
-            | "turn" | "crash" | "ill" | "requests" | "remember" | "client" | "mute" | "unmute" => {
-                self.world(verb, &flags)?
-            }
+            | "turn" | "crash" | "fail" | "requests" | "remember" | "client" | "mute"
+            | "unmute" => self.world(verb, &flags)?,
             "now" => {
                 return Ok(format!(
                     "{}\n",
@@ -164,7 +163,7 @@ impl Scenario {
                 let task =
                     self.cluster.state().tasks_of(service.id).filter(of).map(|task| task.id).last();
                 let task = task.ok_or("no task runs in that slot")?;
-                if verb == "ill" {
+                if verb == "fail" {
                     self.cluster.fail_requests(task, flags.number(2)?);
                 } else {
                     self.cluster.kill(task);

@@ -56,7 +56,7 @@ pub(crate) struct Requests {
     /// When each task that's warming up had its first request, in milliseconds.
     first_requests: BTreeMap<TaskId, u64>,
     /// The percentage of requests that fail, for individual tasks.
-    pub(crate) ill: BTreeMap<TaskId, u32>,
+    pub(crate) outliers: BTreeMap<TaskId, u32>,
     /// Whether proxies keep a request history for each service.
     pub(crate) are_remembered: bool,
     recorders: BTreeMap<(NodeId, ServiceName), Recorder>,
@@ -72,7 +72,7 @@ impl Default for Requests {
             turns: BTreeMap::new(),
             faults: Vec::new(),
             first_requests: BTreeMap::new(),
-            ill: BTreeMap::new(),
+            outliers: BTreeMap::new(),
             are_remembered: false,
             recorders: BTreeMap::new(),
         }
@@ -204,9 +204,10 @@ impl World {
 
     /// How a task responds to one request, with which HTTP status if it's unsuccessful, and how long that takes.
     fn serve_request(&mut self, to: &Backend, path: &str) -> (RequestOutcome, u16, Duration) {
-        let Requests { faults, ill, first_requests, .. } = &mut self.requests;
+        let Requests { faults, outliers, first_requests, .. } = &mut self.requests;
         let mut took = Duration::from_micros(self.rng.between(RESPONSE_TIME.0, RESPONSE_TIME.1));
-        let (mut fail, mut reject) = (ill.get(&to.task).map_or(0, |percent| percent * 10), 0_u64);
+        let (mut fail, mut reject) =
+            (outliers.get(&to.task).map_or(0, |percent| percent * 10), 0_u64);
         let mut warmed = |time: Duration| {
             let age = self.now - *first_requests.entry(to.task).or_insert(self.now);
             Duration::from_millis(age).div_duration_f64(time).min(1.0)

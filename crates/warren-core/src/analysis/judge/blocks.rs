@@ -32,7 +32,7 @@ pub(super) struct Ladder {
     /// The shortest length at which no stable task would have raised a false alarm.
     pub(super) seconds: u64,
     /// An outlier: a stable task that would have raised an alarm at any length.
-    pub(super) ill: Option<TaskId>,
+    pub(super) outlier: Option<TaskId>,
 }
 
 /// The shortest suitable length of a block. The split changed `since_change` seconds ago.
@@ -59,8 +59,8 @@ pub(super) fn ladder(metric: Metric, history: &[TaskRequests]) -> Option<Ladder>
         return None;
     }
     let longest = peak_evidence(metric, history, &tasks, LONGEST).into_iter();
-    let ill = longest.filter(|(_, evidence)| *evidence >= OUTLIER_EVIDENCE);
-    let ill = ill.max_by(|(_, a), (_, b)| a.total_cmp(b)).map(|(task, _)| task);
+    let outlier = longest.filter(|(_, evidence)| *evidence >= OUTLIER_EVIDENCE);
+    let outlier = outlier.max_by(|(_, a), (_, b)| a.total_cmp(b)).map(|(task, _)| task);
     // Latency is tested at three quantiles, so it's more likely to look bad by chance.
     let limit = match metric {
         Metric::Errors | Metric::Stalls | Metric::Unsuccessful => 10.0,
@@ -68,9 +68,9 @@ pub(super) fn ladder(metric: Metric, history: &[TaskRequests]) -> Option<Ladder>
     };
     let suits = |seconds: &u64| {
         let found = peak_evidence(metric, history, &tasks, *seconds);
-        found.into_iter().all(|(task, evidence)| Some(task) == ill || evidence < limit)
+        found.into_iter().all(|(task, evidence)| Some(task) == outlier || evidence < limit)
     };
-    Some(Ladder { seconds: LADDER.into_iter().find(suits).unwrap_or(LONGEST), ill })
+    Some(Ladder { seconds: LADDER.into_iter().find(suits).unwrap_or(LONGEST), outlier })
 }
 
 /// The peak evidence against each task, treating it as the canary and the others as stable.

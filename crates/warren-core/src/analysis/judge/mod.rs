@@ -111,7 +111,7 @@ impl Memory {
     /// stays in the comparison.
     #[must_use]
     pub fn outlier_task(&self) -> Option<TaskId> {
-        self.ladder?.ill
+        self.ladder?.outlier
     }
 }
 

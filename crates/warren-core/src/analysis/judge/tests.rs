@@ -214,7 +214,8 @@ fn ladders_are_golden() {
             history[cell].get_mut(&task).unwrap().add(&sides([bad, 0, bad, 0]));
         }
         let found = blocks::ladder(Metric::Errors, &history).unwrap();
-        let wanted = Ladder { seconds: read(&output["seconds"]), ill: read(&output["ill"]) };
+        let wanted =
+            Ladder { seconds: read(&output["seconds"]), outlier: read(&output["outlier"]) };
         assert_eq!(found, wanted, "{name}");
         let tasks: BTreeSet<TaskId> = tasks.collect();
         let worst: Vec<Vec<f64>> = read(&output["worst"]);
