@@ -25,6 +25,8 @@ pub struct Observed {
     pub probes: OrdMap<NodeId, Probes>,
     /// The judges' results for the new revisions of rollouts. Only revisions that have had requests are listed.
     pub judgements: OrdMap<RolloutId, Judgement>,
+    /// The rollouts of services for which no proxy remembers a request, or has reported one since.
+    pub idle: OrdSet<RolloutId>,
     /// Alerts about recently accepted revisions that aren't committed yet.
     pub alerts: OrdMap<RolloutId, String>,
     /// The newest measurements of the metrics of rollouts, which are not part of the state yet.

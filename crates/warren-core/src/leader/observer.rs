@@ -212,6 +212,9 @@ impl Observer {
         if let Some(service) = state.service_named(service) {
             let view = LeaderView { state, observed: &self.observed, now };
             self.judges.remember(view, service, (node, history));
+            if let Some(live) = service.analysed().filter(|it| self.judges.was_idle(view, it.id)) {
+                self.changed |= self.observed.idle.insert(live.id).is_none();
+            }
         }
     }
 
@@ -233,6 +236,9 @@ impl Observer {
             })
         });
         self.observed.judgements = judgements;
+        let idle = std::mem::take(&mut self.observed.idle);
+        self.observed.idle = idle.iter().copied().filter(|id| self.judges.is_unused(*id)).collect();
+        self.changed |= idle != self.observed.idle;
         let view = LeaderView { state, observed: &self.observed, now };
         let measurements = self.measurer.measure(view);
         self.changed |= !measurements.is_empty();

@@ -15,7 +15,7 @@ use crate::rollout::{
     self, EVIDENCE_EVERY, Evidence, Facts, MetricFacts, RevisionTasks, Rollout, TaskGoal,
     Transition,
 };
-use crate::spec::{Baseline, METRIC_SPAN_MIN, TriggerAction};
+use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy, TriggerAction};
 use crate::time::ClusterTime;
 use crate::traffic;
 use crate::units::Weight;
@@ -174,7 +174,20 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let others = |task: &&TaskView<'_>| task.revision != from && task.revision != to;
         self.drain(self.tasks.iter().filter(others));
         let goal = self.goal(to, true, room);
-        self.reconcile_slots(goal, &new, Some(count), report)
+        self.reconcile_slots(goal, &new, Some(count.max(self.head_start())), report)
+    }
+
+    /// A rolling update normally tries one new task alone, so that it gets enough requests to warm up and be judged.
+    /// For an idle service, that would only cost a round, so the whole first batch starts with it. The step still needs
+    /// just one task, and the others stop again if requests turn up after all.
+    fn head_start(&self) -> u32 {
+        let (Self { planner, service, live, .. }, replicas) = (self, self.wanted.count());
+        let limits = ReplacementLimits::new(&live.settings, &service.spec.template, replicas);
+        let is_idle = live.strategy == Strategy::Rolling
+            && planner.observed.idle.contains(&live.id)
+            && service.analysed().is_some()
+            && service.measured().is_none();
+        if is_idle { limits.parallelism.min(limits.surge).min(replicas) } else { 0 }
     }
 
     /// How many tasks of the stable revision have to be as young as the new ones, to be compared with them.

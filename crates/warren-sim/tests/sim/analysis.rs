@@ -144,6 +144,19 @@ fn only_a_service_with_recent_requests_waits_for_more() {
 }
 
 #[test]
+fn only_an_idle_service_starts_its_first_batch_at_once() {
+    for (before, during, expected) in [(0, 0, 4), (5, 0, 1), (5, 5, 1), (0, 5, 1)] {
+        let seen = play(&format!(
+            "> cluster 3\n> remember\n> requests {before}\n> create web --replicas 12 --image web:1 --publish 8080:80\n\
+             > wait web completed\n> advance 1m\n> update web --image web:2 --parallelism 4 --max-surge 6\n\
+             > advance 3s\n> requests {during}\n> wait web holding\n> tasks web\n"
+        ));
+        let is_new = |line: &&str| line.contains("  v2  ") && line.ends_with("ready");
+        assert_eq!(seen.lines().filter(is_new).count(), expected, "{seen}");
+    }
+}
+
+#[test]
 fn gate_without_requests_pauses_the_rollout() {
     let canary = "--strategy canary --canary-steps 25:1m,100:1m --analyze";
     let seen = roll_out(

@@ -371,10 +371,14 @@ impl Case {
     /// Whether all nodes have reported for a while, and none has seen a request. For an idle service, it's enough to
     /// wait for the report with the last requests before the rollout, which the history lacks.
     fn is_quiet(&self, scene: &Scene<'_>) -> bool {
-        let Sides { new, stable } = self.requests;
         let is_idle = self.was_idle && scene.now > scene.live.started.after(CELL);
         let enough = if is_idle { CELL } else { QUIET_AFTER };
-        self.watched >= enough && new.all + stable.all + self.all.stable.total() == 0
+        self.watched >= enough && self.is_unused()
+    }
+
+    /// Whether neither revision has had a request during the rollout.
+    pub(super) fn is_unused(&self) -> bool {
+        self.requests.new.all + self.requests.stable.all + self.all.stable.total() == 0
     }
 
     /// Whether the new version has clearly more bad requests than the stable one, which may still be chance.

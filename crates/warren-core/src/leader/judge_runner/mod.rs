@@ -68,7 +68,25 @@ struct Collected {
     history: History,
 }
 
+impl Collected {
+    /// Whether every node has sent its history, and none has a request in it.
+    fn is_idle(&self, view: LeaderView<'_>) -> bool {
+        view.state.nodes().all(|node| !node.up || self.nodes.contains(&node.id))
+            && self.history.cells().all(|cell| cell.requests == 0)
+    }
+}
+
 impl Judges {
+    /// Whether no proxy remembers a request from before the rollout. Only known until its new revision gets traffic.
+    pub(crate) fn was_idle(&self, view: LeaderView<'_>, rollout: RolloutId) -> bool {
+        self.histories.get(&rollout).is_some_and(|collected| collected.is_idle(view))
+    }
+
+    /// Whether the rollout is being judged, and no request has been reported during it.
+    pub(crate) fn is_unused(&self, rollout: RolloutId) -> bool {
+        self.cases.get(&rollout).is_some_and(Case::is_unused)
+    }
+
     /// Notes that a node's proxy has sent a report, which may be empty.
     pub(crate) fn heard(&mut self, node: NodeId, now: ClusterTime) {
         self.reported.insert(node, now);
@@ -158,9 +176,8 @@ impl Judges {
                 let is_warm = sample.filter_map(|task| view.state.task(task)).all(is_old);
                 case.remember(&collected.history, is_warm);
                 // Without a ready task, requests are rejected rather than counted.
-                case.was_idle = tasks.values().any(|judged| !judged.is_new)
-                    && collected.history.cells().all(|cell| cell.requests == 0)
-                    && view.state.nodes().all(|it| !it.up || collected.nodes.contains(&it.id));
+                case.was_idle =
+                    tasks.values().any(|judged| !judged.is_new) && collected.is_idle(view);
             }
             let reports = reports.remove(&service.spec.name).unwrap_or_default();
             case.end_cell(&scene, &reports);
