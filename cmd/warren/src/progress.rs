@@ -232,10 +232,14 @@ fn standing(seen: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
     if service.generation < generation {
         return GoalStatus::OnTheWay;
     }
+    // Tasks that crashed until their database was up may stay ready this time.
+    let restarted = || seen.tasks.iter().filter(|task| task.restarts() > 1 && !has_ended(task));
+    let may_recover = restarted().next().is_some() && restarted().all(v1::Task::ready);
     match service.status.as_str() {
         "completed" => GoalStatus::Reached,
         _ if is_job(service) => GoalStatus::Reached,
         "failed" => GoalStatus::Stuck(format!("it failed and will not restart: {}", why(seen))),
+        "crash-looping" if may_recover => GoalStatus::OnTheWay,
         "crash-looping" => GoalStatus::Stuck(format!("its tasks keep failing: {}", why(seen))),
         "deleting" => GoalStatus::Stuck("it is being deleted".into()),
         _ if is_one_off(service) => GoalStatus::OnTheWay,
@@ -578,6 +582,16 @@ mod tests {
             panic!("not stuck");
         };
         assert!(why.contains("web.1: exited with 1"), "{why}");
+    }
+
+    #[test]
+    fn task_that_is_up_again_gets_a_chance_to_recover() {
+        let status = |ready| {
+            let task = v1::Task { restarts: Some(2), ..task(1, 2, "running", ready) };
+            standing(&seen("crash-looping", vec![task]), GOAL)
+        };
+        assert_eq!(status(true), GoalStatus::OnTheWay);
+        assert!(matches!(status(false), GoalStatus::Stuck(_)));
     }
 
     #[test]

@@ -47,7 +47,9 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
     }
     report.running = count(tasks, |task| task.is_live() && task.phase == TaskPhase::Running);
     report.ready = count(tasks, |task| task.is_serving());
-    report.status = status(service, tasks, &report);
+    let recovers_at = recovers_at(service, tasks).filter(|at| *at > planner.now);
+    recovers_at.into_iter().for_each(|at| planner.wake(at));
+    report.status = status(service, tasks, &report, recovers_at.is_some());
     report.generation = service.generation;
     planner.plan.report.services.insert(service.id, report);
 }
@@ -136,7 +138,19 @@ fn delete(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) 
     report
 }
 
-fn status(service: &Service, tasks: &[TaskView<'_>], report: &ServiceReport) -> ServiceStatus {
+/// When the tasks that are up again after several crashes will have been ready for `min_ready`. Without a health check,
+/// a task is ready as soon as it starts, so a crash loop would otherwise show as running between its crashes.
+fn recovers_at(service: &Service, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
+    let crashed = tasks.iter().filter(|it| it.is_wanted() && it.restarts() >= CRASH_LOOP_RESTARTS);
+    Some(crashed.filter_map(TaskView::ready_since).max()?.after(service.spec.update.min_ready))
+}
+
+fn status(
+    service: &Service,
+    tasks: &[TaskView<'_>],
+    report: &ServiceReport,
+    is_recovering: bool,
+) -> ServiceStatus {
     let crashing = |task: &TaskView<'_>| {
         task.is_wanted() && task.restarts() >= CRASH_LOOP_RESTARTS && task.ready_since().is_none()
     };
@@ -147,9 +161,10 @@ fn status(service: &Service, tasks: &[TaskView<'_>], report: &ServiceReport) -> 
     let done = report.completed + report.failed;
     let short = report.ready + done < report.desired;
     let nowhere = report.desired == 0 && service.spec.mode == Mode::Global;
+    let is_failing = short && (tasks.iter().any(crashing) || !service.failures.is_empty());
     if service.deleting {
         ServiceStatus::Deleting
-    } else if short && (tasks.iter().any(crashing) || !service.failures.is_empty()) {
+    } else if is_failing || is_recovering {
         ServiceStatus::CrashLooping
     } else if updating || tasks.iter().any(old) {
         ServiceStatus::Updating
@@ -161,5 +176,31 @@ fn status(service: &Service, tasks: &[TaskView<'_>], report: &ServiceReport) -> 
         ServiceStatus::Completed
     } else {
         ServiceStatus::Running
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observed::TaskObserved;
+    use crate::plan::tests::World;
+
+    #[test]
+    fn crash_loop_lasts_until_the_task_has_stayed_ready() {
+        let mut world = World::with_nodes(&["a"]);
+        let web = world.feed.create("web", 1);
+        world.settle();
+        let (state, now) = (&world.feed.state, world.now);
+        let task = state.tasks_of(web).next().unwrap().id;
+        let recovered = now.after(state.service(web).unwrap().spec.update.min_ready);
+        let mut status = |restarts, at| {
+            let heard = TaskObserved { restarts, ..TaskObserved::running(Some(now)) };
+            world.observed.tasks.insert(task, heard);
+            let plan = crate::plan::plan(state, &world.observed, at);
+            (plan.report.services[&web].status, plan.wake_at)
+        };
+        assert_eq!(status(1, now), (ServiceStatus::Running, None));
+        assert_eq!(status(2, now), (ServiceStatus::CrashLooping, Some(recovered)));
+        assert_eq!(status(2, recovered), (ServiceStatus::Running, None));
     }
 }
