@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+use warren_wire::cookie_values;
 use warren_wire::pki::{AccessToken, TokenSecret};
 
 /// Maximum form size. Users type a few sentences, and percent-encoding triples each non-ASCII byte.
@@ -344,11 +345,8 @@ impl Auth {
     /// The session whose cookie the browser has sent.
     pub(crate) fn session(&self, headers: &HeaderMap) -> Option<Arc<Session>> {
         let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let pairs = all.flat_map(|value| value.split(';')).filter_map(|one| one.split_once('='));
-        let mut own = pairs.filter(|(name, _)| name.trim() == self.cookie());
-        own.find_map(|(_, value)| {
-            self.sessions.find(&TokenSecret::parse(value.trim())?, Instant::now())
-        })
+        all.flat_map(|header| cookie_values(header, self.cookie()))
+            .find_map(|value| self.sessions.find(&TokenSecret::parse(value)?, Instant::now()))
     }
 }
 

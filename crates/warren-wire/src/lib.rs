@@ -20,6 +20,7 @@ pub mod web_address;
 pub use warren_core::analysis::judge::Signs;
 /// Core's sanitization of untrusted text, for clients that only know the API.
 pub use warren_core::safe_text;
+pub use warren_core::traffic::route::cookie_values;
 pub use warren_core::units::{latency, percent};
 
 pub use generated::internal::v1 as internal;

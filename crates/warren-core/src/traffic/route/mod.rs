@@ -14,8 +14,8 @@ mod rules;
 mod turns;
 
 pub use asset::is_fingerprinted;
-pub use rules::Caller;
 use rules::Rules;
+pub use rules::{Caller, cookie_values};
 pub use turns::Turns;
 
 use crate::id::{NodeId, RevisionNumber, TaskId};

@@ -30,12 +30,16 @@ impl Caller<'_> {
 
     /// The values of a cookie.
     pub(super) fn cookies<'s>(&'s self, name: &'s str) -> impl Iterator<Item = &'s str> {
-        let pairs = (self.headers)("cookie").into_iter().flat_map(|header| header.split(';'));
-        pairs.filter_map(move |pair| {
-            let (key, value) = pair.trim().split_once('=')?;
-            (key == name).then_some(value)
-        })
+        (self.headers)("cookie").into_iter().flat_map(move |header| cookie_values(header, name))
     }
+}
+
+/// The values of all cookies with this name in one `Cookie` header (RFC 6265 §5.4), neither unquoted nor decoded.
+pub fn cookie_values<'a>(header: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+    header.split(';').filter_map(move |pair| {
+        let (key, value) = pair.trim().split_once('=')?;
+        (key == name).then_some(value)
+    })
 }
 
 /// The rules of a service, compiled for matching requests.
