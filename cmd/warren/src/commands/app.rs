@@ -104,7 +104,7 @@ impl Run for Logs {
         });
         let (mut ends, mut result) =
             (futures::stream::iter(logs).buffer_unordered(at_once), Ok(()));
-        while let Some(ended) = ends.next().await {
+        while let Some(ended) = output::while_read(ends.next()).await? {
             match ended {
                 // Nobody reads any more.
                 Err(error) if error.exit == 0 => return Err(error),

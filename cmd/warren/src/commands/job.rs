@@ -192,7 +192,8 @@ impl Run for Logs {
             .find(&client, "has started", |run| !run.task_id.is_empty() || !runs::has_ended(run))
             .await?;
         if self.follow && !runs::has_ended(&run) {
-            return runs::follow(&client, run, runs::print_raw).await.map(drop);
+            let follow = Box::pin(runs::follow(&client, run, runs::print_raw));
+            return output::while_read(follow).await?.map(drop);
         }
         if run.task_id.is_empty() {
             return Err(Error::new(

@@ -37,8 +37,15 @@ async fn succeed(command: &mut Command) -> anyhow::Result<String> {
 #[tokio::test]
 async fn losing_the_reader_ends_a_quiet_stream() -> anyhow::Result<()> {
     let home = tempfile::tempdir()?;
-    let _node = logged_in(home.path()).await?;
-    for call in [&["service", "logs", "web", "--follow", "--tail=1"][..], &["events", "--follow"]] {
+    let node = logged_in(home.path()).await?;
+    let create = ["service", "create", "dump", "--mode=job", "--image=/bin/sh", "--"];
+    node.ok(&[&create[..], &["-c", "echo started; exec sleep 999"]].concat()).await?;
+    node.ok(&["job", "run", "dump", "--detach"]).await?;
+    for call in [
+        &["service", "logs", "web", "--follow", "--tail=1"][..],
+        &["job", "logs", "dump", "--follow"],
+        &["events", "--follow"],
+    ] {
         let mut child = warren(home.path(), call)?.stdout(Stdio::piped()).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().context("stdout")?).lines();
         timeout(SOON, lines.next_line()).await??.context("the call didn't open")?;
