@@ -157,7 +157,7 @@ impl StatusBatcher {
             return self.due_acks();
         }
         batch.edges.append(&mut self.waiting.edges);
-        self.waiting = batch;
+        self.waiting.edges = batch.edges;
         self.due = Some(now + RETRY);
         Vec::new()
     }
@@ -328,6 +328,18 @@ mod tests {
             assert!(matches!(batcher.flush(now + RETRY), Flush::Propose { .. }));
             assert_eq!(batcher.settled(is_written, now).len(), acks);
         }
+    }
+
+    #[test]
+    fn failed_write_keeps_the_incidents_that_arrived_during_it() {
+        let (mut batcher, now) = (StatusBatcher::default(), Instant::now());
+        let incident = |kills| vec![(TaskId(1), Incident::OutOfMemory { kills })];
+        batcher.note(incident(1), now);
+        assert!(matches!(batcher.flush(now + GATHER), Flush::Propose { .. }));
+        batcher.note(incident(2), now);
+        batcher.settled(false, now);
+        let commands = vec![Command::NoteIncidents { incidents: incident(2) }];
+        assert_eq!(batcher.flush(now + RETRY), Flush::Propose { edges: 0, commands });
     }
 
     #[test]
