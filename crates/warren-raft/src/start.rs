@@ -127,7 +127,9 @@ fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Confi
         // it would write different entries with the same log IDs.
         enable_leader_restore: Some(false),
         backoff: BACKOFF.to_owned(),
-        max_payload_entries: APPEND_ENTRIES_MAX,
+        // If a batch's response is lost and the leader then purges its start, the follower gets a snapshot. That must
+        // not end inside the batch: openraft would move its I/O cursor backwards, and stall until the next entry.
+        max_payload_entries: APPEND_ENTRIES_MAX.min(snapshots.keep.max(1)),
         // The proposer requests snapshots. It also considers the bytes in the log, and whether the disk has room.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: snapshots.keep,

@@ -92,7 +92,7 @@ pub(crate) fn options(data_dir: &Path, store: StoreKind) -> Options {
         had_log: false,
         address: String::new(),
         timers: quick(),
-        snapshots: SnapshotPolicy { entries: 1 << 40, bytes: 1 << 40, keep: 4 },
+        snapshots: SnapshotPolicy { entries: 1 << 40, bytes: 1 << 40, keep: 512 },
         transport: Arc::new(Alone),
     }
 }
@@ -130,7 +130,7 @@ pub(crate) struct TestCluster {
 impl TestCluster {
     /// This many in-memory managers, all voters, with [`found`] applied to their state.
     pub(crate) async fn new(count: u64) -> Self {
-        let never = SnapshotPolicy { entries: 1 << 40, bytes: 1 << 40, keep: 4 };
+        let never = SnapshotPolicy { entries: 1 << 40, bytes: 1 << 40, keep: 512 };
         Self::with(count, never, TIMERS.propose).await
     }
 
