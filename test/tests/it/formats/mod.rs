@@ -6,6 +6,7 @@
 
 #![cfg(test)]
 
+mod names;
 mod script;
 
 use rmpv::Value;
