@@ -52,10 +52,4 @@ fn main() -> ExitCode {
 }
 
 #[cfg(test)]
-mod tests {
-    #[test]
-    fn core_dumps_are_disabled() {
-        super::disable_core_dumps();
-        assert_eq!(nix::sys::prctl::get_dumpable(), Ok(false));
-    }
-}
+mod tests;

@@ -420,6 +420,39 @@ mod tests {
     }
 
     #[test]
+    fn guide_samples_are_current() {
+        let side = |requests, errors, us| {
+            let (median_us, p95_us) = (Some(us), Some(us + 20_000));
+            Some(v1::RequestFigures { requests, errors, rejected: 0, median_us, p95_us })
+        };
+        let analysis = v1::RequestAnalysis {
+            endpoint: "POST /checkout".into(),
+            status: 500,
+            stable_figures: side(52, 0, 31_000),
+            new_figures: side(6, 6, 29_000),
+            flags: vec!["GET /search now returns 404".into()],
+            ..Default::default()
+        };
+        let good = v1::Rollout {
+            analysis: Some(analysis),
+            duration_ms: 200_000,
+            verdict: "errors 0.1% → 0.1%, p95 91ms → 74ms over 1458 requests".into(),
+            ..ended("completed", "update")
+        };
+        let sample = |anchor, text: String| crate::tests::sample("analysis.md", anchor, &text);
+        sample("<!-- sample: accepted", verdict(&good, &awaiting(0)).unwrap());
+        let bad = v1::Rollout {
+            outcome: "rolled-back".into(),
+            trigger: "error_rate".into(),
+            duration_ms: 58_000,
+            reason: "after 26s at 25%, POST /checkout is failing. …".into(),
+            ..good
+        };
+        let (error, figures) = (verdict(&bad, &awaiting(0)).unwrap_err(), explain::figures(&bad));
+        sample("<!-- sample: rolled", format!("error: {}\n{}", error.message, figures.unwrap()));
+    }
+
+    #[test]
     fn the_exit_code_says_how_a_rollout_ended() {
         // The service went from v1 to v2. Some commands want v2, and a rollback wants v1.
         for (outcome, forward, back) in [

@@ -135,6 +135,16 @@ mod tests {
     use super::super::requests::tests::failing;
     use super::super::tests::canary;
     use super::*;
+    use crate::tests::{excerpt, sample};
+
+    #[test]
+    fn guide_samples_are_current() {
+        let state = excerpt(&page(&canary()), "state");
+        sample("deployment-strategies.md", "$ warren rollout status web", &state);
+        let mut text = "…".to_owned();
+        list(&mut text, "requests", requests(&failing(35.0), true).into_iter());
+        sample("analysis.md", "# warren rollout status web --verbose", &text);
+    }
 
     // req: B21
     #[test]

@@ -115,6 +115,18 @@ fn text(cluster: &v1::GetClusterResponse) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{excerpt, sample};
+
+    #[test]
+    fn guide_sample_is_current() {
+        let cluster = v1::GetClusterResponse {
+            feature_level: 1,
+            level_held_back_by: vec!["worker-2".into()],
+            version: "0.2.0".into(),
+            ..Default::default()
+        };
+        sample("upgrade.md", "<!-- sample: level", &excerpt(&text(&cluster), "level"));
+    }
 
     #[test]
     fn fault_tolerance_accounts_for_managers_that_are_down() {

@@ -170,6 +170,20 @@ mod tests {
         v1::WatchTrafficResponse { revisions: vec![old, new], nodes: 3 }
     }
 
+    #[test]
+    fn guide_sample_is_current() {
+        let mut seen = canary();
+        seen.revisions[1] = v1::RevisionTraffic {
+            revision: 2,
+            per_mille: Some(100),
+            requests_per_second: 137.0,
+            errors_per_second: 0.1,
+            in_flight: 1,
+            ..seen.revisions[0]
+        };
+        crate::tests::sample("traffic.md", "# warren service traffic web", &table("web", &seen));
+    }
+
     // req: C8, D36
     #[test]
     fn each_version_has_its_requests_errors_and_latency() {
