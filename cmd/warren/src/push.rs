@@ -174,7 +174,7 @@ impl Saved {
         if !found.platforms.contains(&self.platform) {
             let wanted = found.platforms.first().map_or("PLATFORM", String::as_str);
             return Err(tonic::Status::failed_precondition(format!(
-                "the image is for {}, and no node with Docker is: build it with `docker build --platform {wanted}`",
+                "the image is for {}, which no Docker node runs: build it with `docker build --platform {wanted}`",
                 self.platform
             )));
         }

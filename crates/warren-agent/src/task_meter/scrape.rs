@@ -39,7 +39,7 @@ fn refuse_known(page: Vec<(Series, f64)>, metrics: &TaskMetrics) -> Values {
     let is_known = |series: &Series| metrics.values.iter().any(|(known, _)| known == series);
     match page.iter().find(|(series, _)| is_known(series)) {
         Some((series, _)) => Err(format!(
-            "the task serves {} at two places: rename one of them, or give it another label",
+            "the task serves {} on two endpoints: rename one of them, or give it another label",
             series.name
         )),
         None => Ok(page),

@@ -55,7 +55,7 @@ pub(super) fn describe_unmet(broken: &Constraint, node: &Node) -> String {
             if !node.labels.contains_key(key) && node.own_labels.contains_key(key) =>
         {
             format!(
-                "{broken} (only the node itself says {key}: set it with `warren node label`, or ask for node.self.{key})"
+                "{broken} ({key} is only self-reported: set it with `warren node label`, or use node.self.{key})"
             )
         }
         Subject::Label(_)

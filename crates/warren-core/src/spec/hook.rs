@@ -169,7 +169,7 @@ impl Hook {
         }
         if self.format == HookFormat::Slack && self.on.is_gate() {
             let problem = format!(
-                "{} is a gate, and a chat cannot answer one: use the point event or rollback",
+                "{} is a gate, which Slack can't approve: use `on: event` or `on: rollback`",
                 self.on
             );
             return Err(FieldError::new("format", problem));

@@ -179,7 +179,7 @@ impl Api {
         let platform = format!("{:.32}/{:.32}", word("os"), word("architecture"));
         let known = platforms(&self.state());
         if !known.contains(&platform) {
-            let message = format!("the image is for {platform:?}, and no node with Docker is");
+            let message = format!("the image is for {platform:?}, which no Docker node runs");
             let wanted = known.first().map_or("PLATFORM", String::as_str);
             return Err(ApiError::new(Code::FailedPrecondition, message)
                 .hint(format!("build it with `docker build --platform {wanted}`")));

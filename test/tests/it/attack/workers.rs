@@ -183,7 +183,7 @@ async fn claims() -> anyhow::Result<()> {
         let beat = Message::Heartbeat(internal::Heartbeat::default());
         session.say.send(AgentMessage { message: Some(beat) }).await?;
         let why = manager.ok(&["why", "pay"]).await?;
-        ensure!(why.contains("only the node itself says pci"), "{why}");
+        ensure!(why.contains("pci is only self-reported"), "{why}");
         Ok(why)
     });
     why.await?;

@@ -107,7 +107,7 @@ pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
                     }
                 }
                 None => {
-                    let why = "the connection ended before the command";
+                    let why = "the connection closed before the command exited";
                     return Err(Error::new(Exit::Failed, why));
                 }
             },

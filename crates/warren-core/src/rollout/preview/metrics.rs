@@ -66,7 +66,7 @@ pub(super) fn describe(spec: &ServiceSpec, new: &str, preview: &mut Preview) {
     let of_requests = |rule: &Rule| rule.check.source == MetricSource::Proxy;
     let (requests, tasks): (Vec<_>, Vec<_>) = missing.into_iter().partition(of_requests);
     let why_requests = "Warren only sees requests that come through a route, a published port or a virtual address";
-    let why_tasks = "The tasks have no TCP port at which Warren could read them";
+    let why_tasks = "The tasks have no TCP port to scrape them from";
     for (missing, why) in [(requests, why_requests), (tasks, why_tasks)] {
         let names = names(&missing);
         if !names.is_empty() {

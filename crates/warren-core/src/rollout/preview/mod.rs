@@ -172,7 +172,7 @@ fn unchanged(service: &Service, spec: &ServiceSpec) -> String {
     } else if service.rollout.is_some() && rules(old) != rules(spec) {
         "the rules for requests apply at once"
     } else {
-        "the next rollout has them"
+        "and they apply from the next rollout"
     };
     format!("only settings differ from {current}: no task is replaced, {effect}")
 }
@@ -282,7 +282,7 @@ impl Course<'_> {
         self.hooks(preview, HookPoint::PreRollout);
         for step in &self.spec.template.pre_start {
             let words: Vec<_> = step.command.iter().chain(&step.args).map(String::as_str).collect();
-            let text = format!("run `{}` once, unless this version has already", words.join(" "));
+            let text = format!("run `{}` once for this version", words.join(" "));
             preview.steps.push(Planned { text, at_least: Duration::ZERO });
         }
     }
