@@ -39,7 +39,13 @@ fn cases() -> Vec<Case> {
     vec![
         case("queued", Rolling, Settings::default(), "cancelled"),
         case("preparing", Canary, Settings { approve: one(), ..Default::default() }, "cancelled"),
-        case("updating", Rolling, slowly(), "rolled-back"),
+        // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to update.
+        case(
+            "updating",
+            Rolling,
+            Settings { analysis: Some("off".into()), ..slowly() },
+            "rolled-back",
+        ),
         case("scaling", BlueGreen, slowly(), "rolled-back"),
         case("holding", Canary, stepping(&[(50, LONG_MS), (100, 0)]), "rolled-back"),
         case("gating", Canary, asking, "rolled-back"),

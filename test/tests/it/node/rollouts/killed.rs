@@ -90,7 +90,10 @@ fn change(name: &str, version: &'static str) -> Change {
     let mut stepping = steps(&[(50, 2500), (100, 2000)]);
     stepping[0].approve = Some(ApprovalRule { roles: vec![], min: Some(1) });
     let (strategy, config, faults) = match name {
-        "rolling" => (DeploymentStrategy::Rolling, slow, vec![]),
+        // One at a time, or both new tasks would start in the trial, leaving nothing to update.
+        "rolling" => {
+            (DeploymentStrategy::Rolling, Settings { parallelism: Some(1), ..slow }, vec![])
+        }
         "canary" => {
             let config = Settings { steps: stepping, scale_down_delay_ms: Some(2000), ..slow };
             (DeploymentStrategy::Canary, config, vec![])

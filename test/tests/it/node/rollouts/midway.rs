@@ -62,8 +62,14 @@ async fn scaled(
     replicas: u32,
     strategy: DeploymentStrategy,
 ) -> anyhow::Result<()> {
-    web.update(&Change { strategy, ..canary("v2", 1000) }).await?;
+    let mut change = Change { strategy, ..canary("v2", 1000) };
     let phase = if strategy == DeploymentStrategy::Canary { "holding" } else { "updating" };
+    if phase == "updating" {
+        // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to update.
+        change.config.analysis = Some("off".into());
+        change.config.min_ready_ms = Some(2000);
+    }
+    web.update(&change).await?;
     web.reach(phase).await?;
     web.scale(replicas).await?;
     let ended = web.end().await?;
