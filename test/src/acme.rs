@@ -26,7 +26,7 @@ pub struct Acme {
     _program: Program,
     /// The DNS server that it uses.
     pub names: Names,
-    folder: TempDir,
+    dir: TempDir,
     address: SocketAddr,
     /// Where the server has its own certificate authority.
     management: SocketAddr,
@@ -42,10 +42,10 @@ impl Acme {
     /// The server does not respond in time.
     pub async fn start(ip: Ipv4Addr) -> anyhow::Result<Option<Self>> {
         let names = Names::start_at(ip).await?;
-        let folder = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
         let (address, management) = (pool::lasting_at(ip), pool::lasting_at(ip));
         let [authority, key, config] =
-            [AUTHORITY, "key.pem", "config.json"].map(|name| folder.path().join(name));
+            [AUTHORITY, "key.pem", "config.json"].map(|name| dir.path().join(name));
         let own = Certificate::create(&[&ip.to_string()], 2999)?;
         std::fs::write(&authority, &own.chain)?;
         std::fs::write(&key, &own.key)?;
@@ -66,10 +66,10 @@ impl Acme {
             // As with public CAs, a second order for a name reuses the authorization.
             .env("PEBBLE_AUTHZREUSE", "100")
             .env("PEBBLE_VA_NOSLEEP", "1");
-        let program = Program::start_if_installed(&mut pebble, &folder.path().join("log"));
+        let program = Program::start_if_installed(&mut pebble, &dir.path().join("log"));
         let Some(program) = program.context("pebble starts")? else { return Ok(None) };
         let tls = trusting(&own.chain)?;
-        let server = Self { _program: program, names, folder, address, management, tls };
+        let server = Self { _program: program, names, dir, address, management, tls };
         wait::until("the ACME server answers", READY_TIME_MAX, async || {
             server.get(server.address, "/dir").await.with_context(|| server.log())
         })
@@ -82,7 +82,7 @@ impl Acme {
     pub fn arguments(&self) -> [String; 3] {
         [
             format!("--acme-directory=https://{}/dir", self.address),
-            format!("--acme-ca={}", self.folder.path().join(AUTHORITY).display()),
+            format!("--acme-ca={}", self.dir.path().join(AUTHORITY).display()),
             format!("--dns-upstreams={}", self.names.address()),
         ]
     }
@@ -98,7 +98,7 @@ impl Acme {
     /// The log so far.
     #[must_use]
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     async fn get(&self, address: SocketAddr, path: &str) -> anyhow::Result<String> {

@@ -22,16 +22,16 @@ pub fn warren() -> anyhow::Result<&'static Path> {
         if let Some(path) = std::env::var_os("WARREN_BIN") {
             return Ok(path.into());
         }
-        let folder = profile_folder()?;
+        let dir = profile_dir()?;
         let mut cargo = cargo();
         // Builds exactly the binaries that `make test` builds before the tests. A different selection would enable
         // different library features, and rebuild half of them.
         cargo.args(["build", "--workspace", "--bin", "warren", "--bin", "sweep"]);
-        if folder.ends_with("release") {
+        if dir.ends_with("release") {
             cargo.arg("--release");
         }
-        build(&folder, "warren", &mut cargo)?;
-        Ok(folder.join("warren"))
+        build(&dir, "warren", &mut cargo)?;
+        Ok(dir.join("warren"))
     })
 }
 
@@ -46,13 +46,13 @@ pub fn web() -> anyhow::Result<&'static Path> {
         if let Some(path) = std::env::var_os("WARREN_WEB_BIN") {
             return Ok(path.into());
         }
-        let folder = profile_folder()?.with_file_name("release");
+        let dir = profile_dir()?.with_file_name("release");
         let mut cargo = cargo();
         // The same command as in `make example`, so the binary is only built once.
         cargo.args(["rustc", "--release", "--package", "web-app", "--bin", "web"]);
         cargo.args(["--", "-C", "target-feature=+crt-static"]);
-        build(&folder, "web", &mut cargo)?;
-        Ok(folder.join("web"))
+        build(&dir, "web", &mut cargo)?;
+        Ok(dir.join("web"))
     })
 }
 
@@ -62,8 +62,8 @@ pub fn web() -> anyhow::Result<&'static Path> {
 /// # Errors
 /// The program cannot be copied.
 pub fn for_every_user(program: &Path) -> anyhow::Result<PathBuf> {
-    let is_open = |folder: &Path| {
-        std::fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 != 0)
+    let is_open = |dir: &Path| {
+        std::fs::metadata(dir).is_ok_and(|found| found.permissions().mode() & 0o001 != 0)
     };
     if program.ancestors().skip(1).all(is_open) {
         return Ok(program.to_owned());
@@ -88,11 +88,11 @@ fn remembered(
 }
 
 /// The directory where cargo put the running test: `target/debug` or `target/release`.
-pub(crate) fn profile_folder() -> anyhow::Result<PathBuf> {
+pub(crate) fn profile_dir() -> anyhow::Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let folder = test.parent().context("a program lies in a folder")?;
-    let folder = if folder.ends_with("deps") { folder.parent() } else { Some(folder) };
-    Ok(folder.context("cargo's target folder")?.to_path_buf())
+    let dir = test.parent().context("a binary has a parent directory")?;
+    let dir = if dir.ends_with("deps") { dir.parent() } else { Some(dir) };
+    Ok(dir.context("cargo's target directory")?.to_path_buf())
 }
 
 fn cargo() -> Command {
@@ -102,9 +102,9 @@ fn cargo() -> Command {
 }
 
 /// Runs cargo under a lock, so that parallel tests wait for one build instead of repeating it.
-fn build(folder: &Path, name: &str, cargo: &mut Command) -> anyhow::Result<()> {
-    std::fs::create_dir_all(folder)?;
-    let lock = File::create(folder.join(format!("{name}.test-lock")))?;
+fn build(dir: &Path, name: &str, cargo: &mut Command) -> anyhow::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    let lock = File::create(dir.join(format!("{name}.test-lock")))?;
     lock.lock()?;
     let status = cargo.status().with_context(|| format!("cargo builds {name}"))?;
     ensure!(status.success(), "{name} could not be built: {status}");

@@ -64,7 +64,7 @@ pub const LOOKS: [Look; 3] = [
 pub struct Browser {
     driver: SocketAddr,
     session: String,
-    folder: TempDir,
+    dir: TempDir,
     program: Program,
 }
 
@@ -75,13 +75,13 @@ impl Browser {
     /// # Errors
     /// The browser does not start in time. The message contains its log.
     pub async fn start() -> anyhow::Result<Option<Self>> {
-        let folder = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
         let driver = pool::lasting();
         let mut command = Command::new("chromedriver");
-        command.arg(format!("--port={}", driver.port())).env("HOME", folder.path());
-        let program = Program::start_if_installed(&mut command, &folder.path().join("log"));
+        command.arg(format!("--port={}", driver.port())).env("HOME", dir.path());
+        let program = Program::start_if_installed(&mut command, &dir.path().join("log"));
         let Some(program) = program.context("chromedriver starts")? else { return Ok(None) };
-        let mut browser = Self { driver, session: String::new(), folder, program };
+        let mut browser = Self { driver, session: String::new(), dir, program };
         wait::until("the driver of the browser answers", COMMAND_TIME_MAX, async || {
             browser.send(Request::get("/status"), "").await
         })
@@ -101,7 +101,7 @@ impl Browser {
             "--no-proxy-server".to_owned(),
             "--hide-scrollbars".to_owned(),
             "--lang=en-GB".to_owned(),
-            format!("--user-data-dir={}", self.folder.path().join("profile").display()),
+            format!("--user-data-dir={}", self.dir.path().join("profile").display()),
         ];
         let wanted = json!({
             // Tests wait for page content, not for the last image to load.
@@ -283,16 +283,16 @@ impl Browser {
         let body = Full::new(Bytes::copy_from_slice(body.as_bytes())).boxed_unsync();
         let request = request.header("content-type", "application/json").body(body)?;
         let path = request.uri().path().to_owned();
-        let answer = Client::new(self.driver).send_within(request, COMMAND_TIME_MAX).await;
-        let (status, text) = http::read(answer.with_context(|| path.clone())?).await?;
-        let mut answer: Value = serde_json::from_str(&text)?;
-        let value = answer["value"].take();
+        let response = Client::new(self.driver).send_within(request, COMMAND_TIME_MAX).await;
+        let (status, text) = http::read(response.with_context(|| path.clone())?).await?;
+        let mut response: Value = serde_json::from_str(&text)?;
+        let value = response["value"].take();
         ensure!(status == 200, "{path}: {}", value["message"].as_str().unwrap_or(&text));
         Ok(value)
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 }
 
@@ -301,6 +301,6 @@ impl Drop for Browser {
         let _ = self.program.0.kill();
         let _ = self.program.0.wait();
         // The driver has no time to close the browser, so find that by the profile path in its arguments.
-        sweep::processes_below(self.folder.path());
+        sweep::processes_below(self.dir.path());
     }
 }

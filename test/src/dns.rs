@@ -10,7 +10,7 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// The query timeout, over all retransmissions.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The transport of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub async fn ask(
             Over::Tcp => by_tcp(server, &packet).await,
         }
     };
-    let answer = tokio::time::timeout(ANSWER_TIME_MAX, exchange)
+    let answer = tokio::time::timeout(RESPONSE_TIME_MAX, exchange)
         .await
         .with_context(|| format!("{server} does not respond for {name} over {over:?}"))??;
     let answer = Message::from_vec(&answer)?;

@@ -21,7 +21,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The request timeout. Every server is local, so a slower one is faulty.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The body of a request of a [`Client`].
 pub type Body = UnsyncBoxBody<Bytes, Infallible>;
@@ -93,7 +93,7 @@ impl Site {
         stream: TcpStream,
     ) -> anyhow::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(self.host.clone())?;
-        let stream = timeout(ANSWER_TIME_MAX, tls.connect(name, stream)).await;
+        let stream = timeout(RESPONSE_TIME_MAX, tls.connect(name, stream)).await;
         stream.context("no TLS in time")?.with_context(|| format!("TLS with {}", self.host))
     }
 }
@@ -136,7 +136,7 @@ impl Client {
     /// # Errors
     /// No answer arrives in time.
     pub async fn send(&mut self, request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
-        self.send_within(request, ANSWER_TIME_MAX).await
+        self.send_within(request, RESPONSE_TIME_MAX).await
     }
 
     /// Like [`Self::send`], for a response that may take up to `limit`.
@@ -158,8 +158,8 @@ impl Client {
             self.open = Some(self.site.connect().await?);
         }
         let open = self.open.as_mut().context("the connection was just opened")?;
-        let answer = timeout(limit, open.send_request(request)).await;
-        Ok(answer.context("no answer in time")??)
+        let response = timeout(limit, open.send_request(request)).await;
+        Ok(response.context("no answer in time")??)
     }
 }
 
@@ -173,9 +173,9 @@ pub fn no_body() -> Body {
 ///
 /// # Errors
 /// The rest does not arrive in time.
-pub async fn read(answer: Response<Incoming>) -> anyhow::Result<(u16, String)> {
-    let status = answer.status().as_u16();
-    let body = timeout(ANSWER_TIME_MAX, answer.into_body().collect()).await;
+pub async fn read(response: Response<Incoming>) -> anyhow::Result<(u16, String)> {
+    let status = response.status().as_u16();
+    let body = timeout(RESPONSE_TIME_MAX, response.into_body().collect()).await;
     let body = body.context("only a part of the answer in time")??.to_bytes();
     Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }
@@ -206,6 +206,6 @@ async fn request(
     let request = Request::builder().method(method).uri(path).header("connection", "close");
     let request = request.body(body)?;
     let exchange = async { read(Client::new(address).send(request).await?).await };
-    let answer = timeout(ANSWER_TIME_MAX, exchange).await.context("no answer in time");
-    answer.flatten().with_context(|| format!("{method} http://{address}{path}"))
+    let response = timeout(RESPONSE_TIME_MAX, exchange).await.context("no answer in time");
+    response.flatten().with_context(|| format!("{method} http://{address}{path}"))
 }

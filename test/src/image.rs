@@ -17,13 +17,13 @@ use crate::binary;
 pub const REPOSITORY: &str = "warren-test-web";
 /// The timeout of a request to the engine. Without an engine, the socket fails at once. A running engine may be busy
 /// with the containers of other tests.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A client for the local engine, or `None` if there isn't one, in which case the test calls [`crate::skip`].
 pub async fn docker() -> Option<Docker> {
     let docker = Docker::connect_with_local_defaults().ok()?.negotiate_version().await.ok()?;
-    let answer = tokio::time::timeout(ANSWER_TIME_MAX, docker.ping()).await;
-    answer.is_ok_and(|ping| ping.is_ok()).then_some(docker)
+    let response = tokio::time::timeout(RESPONSE_TIME_MAX, docker.ping()).await;
+    response.is_ok_and(|ping| ping.is_ok()).then_some(docker)
 }
 
 /// Creates an image of the workload that reports `version`, and returns its name. The name contains a digest of the
@@ -91,9 +91,9 @@ pub(crate) async fn load(
     ];
     files.extend(names.iter().zip(layers).map(|(name, layer)| (&**name, 0o644, &**layer)));
     let body = bollard::body_full(tar(&files).into());
-    let mut answers = docker.import_image(ImportImageOptions::default(), body, None);
-    while let Some(answer) = answers.next().await {
-        if let Some(error) = answer?.error_detail.and_then(|error| error.message) {
+    let mut responses = docker.import_image(ImportImageOptions::default(), body, None);
+    while let Some(response) = responses.next().await {
+        if let Some(error) = response?.error_detail.and_then(|error| error.message) {
             bail!("the engine rejects {name}: {error}");
         }
     }

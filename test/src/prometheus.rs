@@ -18,7 +18,7 @@ const READY_TIME_MAX: Duration = Duration::from_secs(30);
 pub struct Prometheus {
     // Dropped first, because the server writes to its directory.
     _program: Program,
-    folder: TempDir,
+    dir: TempDir,
     address: SocketAddr,
 }
 
@@ -46,22 +46,22 @@ impl Prometheus {
     /// # Errors
     /// The same as for [`Self::start`].
     pub async fn start_at(address: SocketAddr, jobs: &Value) -> anyhow::Result<Option<Self>> {
-        let folder = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
-        let config = folder.path().join("prometheus.yml");
+        let dir = tempfile::Builder::new().prefix("warren-test-").tempdir()?;
+        let config = dir.path().join("prometheus.yml");
         // JSON is also YAML.
         let settings = json!({ "global": { "scrape_interval": "1s" }, "scrape_configs": jobs });
         std::fs::write(&config, settings.to_string())?;
         let mut prometheus = Command::new("prometheus");
         prometheus
             .arg(format!("--config.file={}", config.display()))
-            .arg(format!("--storage.tsdb.path={}", folder.path().join("data").display()))
+            .arg(format!("--storage.tsdb.path={}", dir.path().join("data").display()))
             .arg(format!("--web.listen-address={address}"));
-        let program = Program::start_if_installed(&mut prometheus, &folder.path().join("log"));
+        let program = Program::start_if_installed(&mut prometheus, &dir.path().join("log"));
         let Some(program) = program.context("prometheus starts")? else { return Ok(None) };
-        let server = Self { _program: program, folder, address };
+        let server = Self { _program: program, dir, address };
         wait::until("Prometheus answers", READY_TIME_MAX, async || {
-            let answer = http::get(server.address, "/-/ready").await;
-            let (status, text) = answer.with_context(|| server.log())?;
+            let response = http::get(server.address, "/-/ready").await;
+            let (status, text) = response.with_context(|| server.log())?;
             ensure!(status == 200, "{status}: {text}");
             Ok(())
         })
@@ -93,15 +93,15 @@ impl Prometheus {
         let path = format!("/api/v1/query?query={encoded}");
         let (status, text) = http::get(self.address, &path).await?;
         ensure!(status == 200, "{expression}: {status}: {text}");
-        let answer: Value = serde_json::from_str(&text)?;
-        let found = answer["data"]["result"].as_array().context("an answer without a result")?;
+        let response: Value = serde_json::from_str(&text)?;
+        let found = response["data"]["result"].as_array().context("an answer without a result")?;
         found.iter().map(Sample::read).collect()
     }
 
     /// The log so far.
     #[must_use]
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 }
 

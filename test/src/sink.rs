@@ -118,8 +118,8 @@ async fn take(mut stream: TcpStream, calls: &Mutex<Vec<Call>>) -> anyhow::Result
         ensure!(stream.read_buf(&mut bytes).await? > 0, "it breaks off");
     };
     lock(calls).push(call);
-    let answer = b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n";
-    Ok(stream.write_all(answer).await?)
+    let response = b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n";
+    Ok(stream.write_all(response).await?)
 }
 
 /// Parses a request. Returns `None` until all of it has arrived.

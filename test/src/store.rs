@@ -126,8 +126,8 @@ pub async fn write(raft: &Raft, key: &str, value: &str) -> anyhow::Result<()> {
         remove: BTreeSet::new(),
         by: Actor::named("test"),
     };
-    let answers = raft.propose(vec![label]).await?;
-    ensure!(matches!(answers[..], [Ok(_)]), "refused: {answers:?}");
+    let responses = raft.propose(vec![label]).await?;
+    ensure!(matches!(responses[..], [Ok(_)]), "refused: {responses:?}");
     Ok(())
 }
 

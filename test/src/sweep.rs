@@ -17,12 +17,12 @@ use crate::image;
 const GONE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Kills the tasks and data planes of the node that had this data directory, and waits for them to exit. A task is any
-/// process whose working directory is under `folder`, or whose arguments contain that path: the process runtime starts
+/// process whose working directory is under `dir`, or whose arguments contain that path: the process runtime starts
 /// its tasks there and passes the path to their supervisors.
-pub fn processes_below(folder: &Path) {
+pub fn processes_below(dir: &Path) {
     let start = Instant::now();
     loop {
-        let found = running_below(folder);
+        let found = running_below(dir);
         if found.is_empty() || start.elapsed() > GONE_TIME_MAX {
             return;
         }
@@ -33,25 +33,25 @@ pub fn processes_below(folder: &Path) {
     }
 }
 
-fn running_below(folder: &Path) -> Vec<Pid> {
+fn running_below(dir: &Path) -> Vec<Pid> {
     let belongs = |process: &Path| {
         let directory = std::fs::read_link(process.join("cwd"));
-        directory.is_ok_and(|directory| directory.starts_with(folder))
-            || arguments(process).contains(&*folder.to_string_lossy())
-            || is_data_plane_below(process, folder)
+        directory.is_ok_and(|directory| directory.starts_with(dir))
+            || arguments(process).contains(&*dir.to_string_lossy())
+            || is_data_plane_below(process, dir)
     };
     processes(belongs)
 }
 
-/// The data planes of the node whose data is under `folder`. Only root can find them. Otherwise, they exit by
+/// The data planes of the node whose data is under `dir`. Only root can find them. Otherwise, they exit by
 /// themselves once the directory is gone.
 #[must_use]
-pub fn data_planes_below(folder: &Path) -> Vec<Pid> {
-    processes(|process| is_data_plane_below(process, folder))
+pub fn data_planes_below(dir: &Path) -> Vec<Pid> {
+    processes(|process| is_data_plane_below(process, dir))
 }
 
 /// The standard input of a data plane is a socket in the data directory of its node.
-fn is_data_plane_below(process: &Path, folder: &Path) -> bool {
+fn is_data_plane_below(process: &Path, dir: &Path) -> bool {
     if !arguments(process).contains("__data-plane") {
         return false;
     }
@@ -60,7 +60,7 @@ fn is_data_plane_below(process: &Path, folder: &Path) -> bool {
     sockets.lines().any(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [.., inode, path] = fields[..] else { return false };
-        input.as_os_str() == &*format!("socket:[{inode}]") && Path::new(path).starts_with(folder)
+        input.as_os_str() == &*format!("socket:[{inode}]") && Path::new(path).starts_with(dir)
     })
 }
 

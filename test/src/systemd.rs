@@ -139,11 +139,11 @@ impl Said {
 /// Creates what a machine needs besides binaries: directories, links to the binaries, and the root user.
 fn furnish(root: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::symlink;
-    for folder in ["etc", "proc", "sys", "dev", "run", "tmp", "var/lib", "root", "usr"] {
-        std::fs::create_dir_all(root.join(folder))?;
+    for dir in ["etc", "proc", "sys", "dev", "run", "tmp", "var/lib", "root", "usr"] {
+        std::fs::create_dir_all(root.join(dir))?;
     }
-    for folder in ["bin", "sbin", "lib", "lib64"] {
-        symlink(format!("usr/{folder}"), root.join(folder))?;
+    for dir in ["bin", "sbin", "lib", "lib64"] {
+        symlink(format!("usr/{dir}"), root.join(dir))?;
     }
     std::fs::write(root.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\n")?;
     std::fs::write(root.join("etc/group"), "root:x:0:\n")?;

@@ -35,7 +35,7 @@ impl File {
 /// The root of the workspace.
 ///
 /// # Panics
-/// Never: this crate is in a subfolder of the root.
+/// Never: this crate is in a subdirectory of the root.
 pub fn root() -> PathBuf {
     let test = Path::new(env!("CARGO_MANIFEST_DIR"));
     test.parent().expect("the test crate lies in the root").to_path_buf()
@@ -44,18 +44,18 @@ pub fn root() -> PathBuf {
 /// All text files of the source tree, sorted by path. Build output, `.git` and the fuzz corpus are left out.
 ///
 /// # Panics
-/// A folder of the tree cannot be read.
+/// A directory of the tree cannot be read.
 pub fn files() -> Vec<File> {
     let root = root();
-    let mut folders = vec![root.clone()];
+    let mut dirs = vec![root.clone()];
     let mut files = Vec::new();
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("a folder of the tree is readable") {
-            let entry = entry.expect("a folder entry is readable");
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).expect("a directory of the tree is readable") {
+            let entry = entry.expect("a directory entry is readable");
             let kind = entry.file_type().expect("an entry has a type");
             let name = entry.file_name();
             if kind.is_dir() && !["target", ".git", "corpus"].iter().any(|other| name == *other) {
-                folders.push(entry.path());
+                dirs.push(entry.path());
             } else if kind.is_file()
                 && name != ".git"
                 && let Ok(text) = std::fs::read_to_string(entry.path())

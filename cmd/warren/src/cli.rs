@@ -197,7 +197,7 @@ fn with_amounts(command: clap::Command) -> clap::Command {
 /// # Errors
 /// The command line is wrong, or the command failed.
 pub fn run() -> Result {
-    completion::answer(tree);
+    completion::complete(tree);
     let Cli { client, verbose, command } = parsed()?;
     crate::output::set_verbose(verbose);
     match command {

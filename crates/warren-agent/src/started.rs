@@ -31,7 +31,7 @@ impl Started {
     pub(crate) async fn record(&self, task: TaskId) -> Result<(), Failure> {
         let directory = self.0.clone();
         let write = tokio::task::spawn_blocking(move || {
-            private::folder(&directory, private::OWN)?;
+            private::directory(&directory, private::OWN)?;
             private::replace(&directory.join(task.to_string()), &[], 0o600)
         });
         write

@@ -71,10 +71,10 @@ impl TaskFiles {
 
     /// The files to mount into a container. Absent if its task has none.
     pub(crate) fn files(&self, assignment: &Assignment) -> Option<FileSet> {
-        let folder = self.store.find(assignment.task)?;
+        let dir = self.store.find(assignment.task)?;
         let files = &assignment.template.files;
         let targets = files.iter().map(|file| file.target.clone());
-        (!files.is_empty()).then(|| FileSet { folder, targets: targets.collect() })
+        (!files.is_empty()).then(|| FileSet { dir, targets: targets.collect() })
     }
 
     /// The variables that take their values from a task's files. Call this after [`Self::provide`].

@@ -2,7 +2,7 @@
 //!
 //! Core decides. The other crates communicate, wait and act. Core consists of pure functions over plain values, with
 //! seven entry points: [`State::apply`], [`plan::plan`], [`lease::check_leases`], [`converge::converge`],
-//! [`answer::answer`], [`route::Route::choose`] and [`judge::Judge::add`].
+//! [`traffic::dns::answer`], [`traffic::route::Route::choose`] and [`analysis::judge::Judge::add`].
 //!
 //! # What core must not know
 //! Clocks, randomness, async, sockets, files, logs, the environment, and the order of hash maps. Time, IDs and random

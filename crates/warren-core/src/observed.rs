@@ -222,7 +222,7 @@ impl Probes {
 
     /// Records the result from a peer that was asked at `asked`. Returns whether it counts. It does not if the leader
     /// did not ask this peer, or has asked again since.
-    pub fn answer(&mut self, peer: NodeId, asked: ClusterTime, reached: bool) -> bool {
+    pub fn record(&mut self, peer: NodeId, asked: ClusterTime, reached: bool) -> bool {
         if self.asked != Some(asked) || !self.peers.contains(&peer) {
             return false;
         }

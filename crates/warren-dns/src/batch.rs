@@ -12,7 +12,7 @@ pub(crate) const PACKETS_MAX: usize = 64;
 /// possible name needs a quarter of it.
 pub(crate) const QUERY_BYTES_MAX: usize = 1232;
 /// Maximum size of a fast-path answer.
-pub(crate) const ANSWER_BYTES_MAX: usize = 512;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 512;
 
 /// The buffers for one batch.
 pub(crate) struct Batch {
@@ -21,7 +21,7 @@ pub(crate) struct Batch {
     /// One byte longer than the longest query, so that longer ones are detected.
     queries: Vec<[u8; QUERY_BYTES_MAX + 1]>,
     received: Vec<(usize, Option<SockaddrStorage>)>,
-    answers: Vec<[u8; ANSWER_BYTES_MAX]>,
+    answers: Vec<[u8; RESPONSE_BYTES_MAX]>,
     /// The length of each answer. `receivers` has its destination.
     lengths: Vec<usize>,
     receivers: Vec<Option<SockaddrStorage>>,
@@ -34,7 +34,7 @@ impl Batch {
             sending: MultiHeaders::preallocate(PACKETS_MAX, None),
             queries: vec![[0; QUERY_BYTES_MAX + 1]; PACKETS_MAX],
             received: Vec::with_capacity(PACKETS_MAX),
-            answers: vec![[0; ANSWER_BYTES_MAX]; PACKETS_MAX],
+            answers: vec![[0; RESPONSE_BYTES_MAX]; PACKETS_MAX],
             lengths: Vec::with_capacity(PACKETS_MAX),
             receivers: Vec::with_capacity(PACKETS_MAX),
         }
@@ -59,7 +59,7 @@ impl Batch {
     pub(crate) fn answer(
         &mut self,
         socket: RawFd,
-        mut answer: impl FnMut(&[u8], SocketAddr, &mut [u8; ANSWER_BYTES_MAX]) -> Option<usize>,
+        mut answer: impl FnMut(&[u8], SocketAddr, &mut [u8; RESPONSE_BYTES_MAX]) -> Option<usize>,
     ) -> usize {
         self.lengths.clear();
         self.receivers.clear();

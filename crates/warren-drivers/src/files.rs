@@ -77,7 +77,7 @@ pub enum FileError {
 /// The files of all tasks on a node. Nothing is created or mounted until the first file is written.
 #[derive(Debug)]
 pub struct FileStore {
-    folder: PathBuf,
+    directory: PathBuf,
     mode: u32,
     /// Tasks whose files were written since the last sweep. The next sweep spares them, as its caller may not know them
     /// yet.
@@ -85,18 +85,18 @@ pub struct FileStore {
 }
 
 impl FileStore {
-    /// Creates a store in `folder`, reusing any tmpfs and files that an earlier process left there. `mode` is the
+    /// Creates a store in `directory`, reusing any tmpfs and files that an earlier process left there. `mode` is the
     /// directory mode: 0700 if containers get the files as mounts, 0711 if processes open them directly.
     #[must_use]
-    pub fn new(folder: PathBuf, mode: u32) -> Self {
-        Self { folder, mode, fresh: Mutex::default() }
+    pub fn new(directory: PathBuf, mode: u32) -> Self {
+        Self { directory, mode, fresh: Mutex::default() }
     }
 
     /// The directory with a task's files, or `None` until all of them are written. Within it, each file has the same
     /// path as in the task.
     #[must_use]
     pub fn find(&self, task: TaskId) -> Option<PathBuf> {
-        let places = [MEMORY, DISK].map(|place| self.folder.join(place).join(task.to_string()));
+        let places = [MEMORY, DISK].map(|place| self.directory.join(place).join(task.to_string()));
         places.into_iter().find(|path| path.is_dir())
     }
 
@@ -113,7 +113,7 @@ impl FileStore {
         owner: Option<(u32, u32)>,
         files: &[TaskFile],
     ) -> Result<PathBuf, FileError> {
-        let place = self.folder.join(if secret { MEMORY } else { DISK });
+        let place = self.directory.join(if secret { MEMORY } else { DISK });
         let path = place.join(task.to_string());
         let failed = |source| FileError::Write { task, path: path.clone(), source };
         // Tasks start concurrently. If two of them mounted a tmpfs, one mount would shadow the other and outlive the
@@ -148,8 +148,8 @@ impl FileStore {
     }
 
     fn make(&self, place: &Path) -> io::Result<()> {
-        private::folder(&self.folder, self.mode)?;
-        private::folder(place, self.mode)
+        private::directory(&self.directory, self.mode)?;
+        private::directory(place, self.mode)
     }
 
     /// Deletes the files of all tasks, except those in `keep` and those written since the previous sweep. Returns
@@ -161,7 +161,7 @@ impl FileStore {
         let mut fresh = self.fresh();
         let spared = std::mem::take(&mut *fresh);
         for place in [MEMORY, DISK] {
-            let entries = match std::fs::read_dir(self.folder.join(place)) {
+            let entries = match std::fs::read_dir(self.directory.join(place)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 entries => entries?,
             };
@@ -184,11 +184,11 @@ impl FileStore {
     pub fn close(&self) -> io::Result<()> {
         self.fresh().clear();
         self.sweep(&BTreeSet::new())?;
-        let memory = self.folder.join(MEMORY);
+        let memory = self.directory.join(MEMORY);
         if memory.is_dir() && is_mounted(&memory)? {
             umount2(&memory, MntFlags::MNT_DETACH)?;
         }
-        remove_tree(&self.folder)
+        remove_tree(&self.directory)
     }
 }
 
@@ -213,14 +213,14 @@ fn mounted(path: &Path, mode: u32) -> Result<(), Errno> {
     mounted(&kept).or_else(|_| mounted(&options))
 }
 
-fn write_all(folder: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) -> io::Result<()> {
-    remove_tree(folder)?;
-    private::folder(folder, private::OWN)?;
+fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) -> io::Result<()> {
+    remove_tree(directory)?;
+    private::directory(directory, private::OWN)?;
     let (uid, gid) = (owner.map(|(uid, _)| uid), owner.map(|(_, gid)| gid));
     for file in files {
-        let path = folder.join(file.target.trim_start_matches('/'));
+        let path = directory.join(file.target.trim_start_matches('/'));
         if let Some(above) = path.parent() {
-            create_dirs(folder, above)?;
+            create_dirs(directory, above)?;
         }
         if file.is_archive {
             archive::unpack(&file.content, &path)?;
@@ -237,7 +237,7 @@ fn write_all(folder: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) -> io
         let mode = u32::from(file.mode) & !0o222;
         std::fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
-    chown(folder, uid, gid)
+    chown(directory, uid, gid)
 }
 
 /// Creates the directories from `top` down to `path`, readable by anyone who can enter `top`.
@@ -248,7 +248,7 @@ fn create_dirs(top: &Path, path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         create_dirs(top, above)?;
     }
-    private::folder(path, 0o755)
+    private::directory(path, 0o755)
 }
 
 #[cfg(test)]
@@ -267,20 +267,20 @@ mod tests {
         store.sweep(&BTreeSet::new()).expect("nothing is there yet");
         assert!(!dir.path().join("files").exists(), "nothing is made before it is needed");
         let files = [file("/etc/app/a.toml", b"one", 0o640), file("/etc/b", b"two", 0o777)];
-        let folder = store.write(TaskId(1), false, None, &files).unwrap();
+        let directory = store.write(TaskId(1), false, None, &files).unwrap();
         store.write(TaskId(2), false, None, &files).unwrap();
-        let path = folder.join("etc/app/a.toml");
+        let path = directory.join("etc/app/a.toml");
         assert_eq!(std::fs::read(&path).unwrap(), b"one");
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o7777;
-        assert_eq!((mode(&path), mode(&folder.join("etc/b"))), (0o440, 0o555));
-        assert_eq!((mode(&folder), mode(&dir.path().join("files/disk"))), (0o700, 0o711));
+        assert_eq!((mode(&path), mode(&directory.join("etc/b"))), (0o440, 0o555));
+        assert_eq!((mode(&directory), mode(&dir.path().join("files/disk"))), (0o700, 0o711));
         store.write(TaskId(1), false, None, &[file("/etc/b", b"new", 0o444)]).unwrap();
         assert!(!path.exists(), "the old files are replaced");
         let keep = BTreeSet::from([TaskId(1)]);
         assert!(store.sweep(&keep).unwrap(), "another sweep is due");
         assert!(store.find(TaskId(2)).is_some(), "a sweep may be older than the files");
         assert!(!store.sweep(&keep).unwrap());
-        assert_eq!(store.find(TaskId(1)), Some(folder));
+        assert_eq!(store.find(TaskId(1)), Some(directory));
         assert_eq!(store.find(TaskId(2)), None);
         store.close().unwrap();
         assert!(!dir.path().join("files").exists());

@@ -12,7 +12,7 @@ pub const OWN: u32 = 0o700;
 ///
 /// # Errors
 /// The directory can't be created, or belongs to another user.
-pub fn folder(path: &Path, mode: u32) -> io::Result<()> {
+pub fn directory(path: &Path, mode: u32) -> io::Result<()> {
     match std::fs::create_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => made?,
@@ -37,8 +37,8 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         file.write_all(content)?;
         file.sync_all()?;
         std::fs::rename(draft, path)?;
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or_else(|| Path::new(".")))?.sync_all()
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        File::open(dir.unwrap_or_else(|| Path::new(".")))?.sync_all()
     };
     written().inspect_err(|_| drop(std::fs::remove_file(draft)))
 }
@@ -91,7 +91,7 @@ mod tests {
     fn close_removes_others_permissions_and_skips_symlinks() {
         let base = tempfile::tempdir().unwrap();
         let [inside, elsewhere] = ["inside", "elsewhere"].map(|name| base.path().join(name));
-        folder(&inside, 0o755).unwrap();
+        directory(&inside, 0o755).unwrap();
         std::fs::write(inside.join("log"), "secret").unwrap();
         std::fs::write(&elsewhere, "public").unwrap();
         std::os::unix::fs::symlink(&elsewhere, inside.join("link")).unwrap();
@@ -101,7 +101,7 @@ mod tests {
         close(&inside).unwrap();
         assert_eq!((mode(&inside), mode(&inside.join("log"))), (0o700, 0o600));
         assert_eq!(mode(&elsewhere), 0o644);
-        folder(&inside, 0o711).unwrap();
+        directory(&inside, 0o711).unwrap();
         assert_eq!(mode(&inside), 0o711);
         close(&base.path().join("nothing")).unwrap();
     }

@@ -36,7 +36,7 @@ pub(crate) struct NodeRuntime {
 #[derive(Clone)]
 enum Recipe {
     Docker { endpoint: String },
-    Process { folder: PathBuf },
+    Process { directory: PathBuf },
 }
 
 /// The command that supervises tasks. It's the running binary, even after an upgrade has replaced the file.
@@ -53,9 +53,9 @@ impl Recipe {
                 registry_config: registry_config(),
                 ..DockerOptions::new(scope)
             }),
-            Self::Process { folder } => Options::Process(ProcessOptions {
+            Self::Process { directory } => Options::Process(ProcessOptions {
                 scope,
-                folder: folder.clone(),
+                dir: directory.clone(),
                 supervisor: supervisor(),
                 log_bytes_max: LOG_BYTES_MAX,
             }),
@@ -87,9 +87,9 @@ pub fn tasks_dir(data_dir: &Path) -> PathBuf {
 /// Where `docker login` stores registry credentials. The file may not exist yet. Under systemd there's no `HOME`, so
 /// the home directory may come from the passwd database.
 fn registry_config() -> Option<PathBuf> {
-    let folder = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-    let folder = folder.or_else(|| std::env::home_dir().map(|home| home.join(".docker")));
-    folder.map(|folder| folder.join("config.json"))
+    let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+    let directory = directory.or_else(|| std::env::home_dir().map(|home| home.join(".docker")));
+    directory.map(|directory| directory.join("config.json"))
 }
 
 impl NodeRuntime {
@@ -130,7 +130,7 @@ impl NodeRuntime {
     ) -> Result<Recipe> {
         let docker =
             Recipe::Docker { endpoint: format!("unix://{}", config.docker_socket.display()) };
-        let process = Recipe::Process { folder: tasks_dir(dir.path()) };
+        let process = Recipe::Process { directory: tasks_dir(dir.path()) };
         let before = kept.map(|kept| kept.runtime.as_str());
         match (config.runtime, before) {
             (RuntimeChoice::Docker, Some("process")) | (RuntimeChoice::Process, Some("docker")) => {

@@ -55,9 +55,9 @@ impl Certificates {
             }
         }
         let challenges = message.challenges.iter();
-        let answer =
+        let entry =
             |one: &internal::AcmeChallenge| (one.token.clone(), one.key_authorization.clone());
-        let challenges = challenges.map(answer).collect();
+        let challenges = challenges.map(entry).collect();
         let users = message.passwords.iter().map(|it| {
             (it.secret.clone(), Arc::new(Users::new(&it.hashes, self.users(&it.secret).as_deref())))
         });

@@ -28,8 +28,8 @@ mod declared {
         histogram warren_request_duration_seconds(service, version);
         /// Open connections to published ports and routes.
         gauge warren_client_connections();
-        /// Requests that were also sent to the new version, by service and outcome (answered, failed, dropped: too many
-        /// were in progress). No other metric counts them.
+        /// Requests that were also sent to the new version, by service and outcome (completed, failed, dropped: too
+        /// many were in progress). No other metric counts them.
         counter warren_mirrored_requests_total(service, outcome);
         /// The traffic weight of each version of a service, in percent, as applied on this node.
         gauge warren_traffic_weight(service, version);
@@ -137,7 +137,8 @@ pub(crate) fn page(
 
 fn write_mirrored(text: &mut String, name: &str, mirrored: &BTreeMap<ServiceName, Mirrored>) {
     for (service, Mirrored { answered, failed, dropped }) in mirrored {
-        for (outcome, count) in [("answered", answered), ("failed", failed), ("dropped", dropped)] {
+        for (outcome, count) in [("completed", answered), ("failed", failed), ("dropped", dropped)]
+        {
             let labels = format!("service=\"{service}\",outcome=\"{outcome}\"");
             let _ = writeln!(text, "{name}{{{labels}}} {count}");
         }

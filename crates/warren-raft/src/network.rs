@@ -86,14 +86,14 @@ pub(crate) async fn receive(
         Err(refusal) => return Ok(refusal),
     };
     match rpc {
-        Rpc::Append => peers.answer(&append(shared, rpc::read(body)?).await),
-        Rpc::Snapshot => peers.answer(&install(shared, rpc::read(body)?).await),
-        Rpc::Vote | Rpc::PreVote => peers.answer(&vote(shared, rpc, rpc::read(body)?).await),
+        Rpc::Append => peers.respond(&append(shared, rpc::read(body)?).await),
+        Rpc::Snapshot => peers.respond(&install(shared, rpc::read(body)?).await),
+        Rpc::Vote | Rpc::PreVote => peers.respond(&vote(shared, rpc, rpc::read(body)?).await),
         Rpc::TransferLeader => {
             let response = core.handle_transfer_leader(rpc::read(body)?).await;
-            peers.answer(&response.map_err(RaftError::<TypeConfig>::Fatal))
+            peers.respond(&response.map_err(RaftError::<TypeConfig>::Fatal))
         }
-        Rpc::Probe => peers.answer(&leader_transfer::readiness(shared, rpc::read(body)?).await),
+        Rpc::Probe => peers.respond(&leader_transfer::readiness(shared, rpc::read(body)?).await),
     }
 }
 

@@ -58,9 +58,9 @@ pub(crate) fn fail_all(proposals: Vec<Proposal>, error: &ProposeError) {
 /// Sends a caller its response.
 pub(crate) fn send_reply(
     reply: oneshot::Sender<Result<CommandResults, ProposeError>>,
-    answer: Result<CommandResults, ProposeError>,
+    response: Result<CommandResults, ProposeError>,
 ) {
-    if reply.send(answer).is_err() {
+    if reply.send(response).is_err() {
         tracing::debug!("a caller did not wait for its response");
     }
 }

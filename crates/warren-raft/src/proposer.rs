@@ -64,7 +64,7 @@ enum Wakeup {
     Stop,
     Metrics { open: bool },
     Proposals { open: bool },
-    Answered,
+    Replied,
     Tick,
 }
 
@@ -133,7 +133,7 @@ impl Proposer {
                     self.update_metrics(&raft);
                     self.request_snapshot(&raft, &mut progress).await;
                 }
-                Wakeup::Proposals { open: true } | Wakeup::Answered => {}
+                Wakeup::Proposals { open: true } | Wakeup::Replied => {}
             }
             self.write(&mut progress).await;
         }
@@ -330,7 +330,7 @@ async fn next(
         biased;
         () = signals.shutdown.cancelled() => Wakeup::Stop,
         changed = signals.raft.changed() => Wakeup::Metrics { open: changed.is_ok() },
-        Some(_) = progress.in_flight.join_next() => Wakeup::Answered,
+        Some(_) = progress.in_flight.join_next() => Wakeup::Replied,
         _ = signals.tick.tick() => Wakeup::Tick,
         count = queue.recv_many(&mut arrived, BATCH_COMMANDS_MAX), if gather => {
             Wakeup::Proposals { open: count > 0 }
@@ -345,18 +345,18 @@ type Written = OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>;
 
 /// Waits until an entry is applied, and sends each caller its part of the response.
 async fn reply_to_callers(shared: Arc<Shared>, written: Written, callers: Vec<Caller>) {
-    let answer = match timeout(shared.timers.propose, written).await {
+    let results = match timeout(shared.timers.propose, written).await {
         Ok(Ok(Ok(response))) => Ok(response.data),
         Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => Err(not_leader(forward)),
         // An entry that is discarded here may still be committed by another leader that has it.
         Ok(Ok(Err(_)) | Err(_)) => Err(shared.cut_off()),
         Err(_) => Err(ProposeError::Timeout),
     };
-    let mut answer = answer.map(Vec::into_iter);
+    let mut results = results.map(Vec::into_iter);
     for (count, reply, _space) in callers {
         send_reply(
             reply,
-            answer.as_mut().map(|all| all.take(count).collect()).map_err(|e| e.clone()),
+            results.as_mut().map(|all| all.take(count).collect()).map_err(|e| e.clone()),
         );
     }
 }

@@ -37,7 +37,7 @@ struct Address {
 /// The header of a response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Answer {
+struct ResponseHeader {
     from: Sender,
     /// Why the request was refused. Absent if it was accepted.
     refused: Option<StaleIncarnation>,
@@ -126,9 +126,9 @@ impl PeerRpc {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, TransportError> {
-        let answer = self.exchange(node, address, rpc, request, timeout).await;
-        self.record_attempt(node, address, answer.as_ref().err());
-        answer
+        let response = self.exchange(node, address, rpc, request, timeout).await;
+        self.record_attempt(node, address, response.as_ref().err());
+        response
     }
 
     async fn exchange<Q: Serialize, A: DeserializeOwned>(
@@ -144,15 +144,15 @@ impl PeerRpc {
         let body = encode(&Address { from: self.me.clone(), to }, request).map_err(unread)?;
         let timeout = timeout + TIMEOUT_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX);
         let bytes = self.transport.call(node, address, rpc, body, timeout).await?;
-        let (answer, rest): (Answer, _) = decode(&bytes).map_err(unread)?;
+        let (response, rest): (ResponseHeader, _) = decode(&bytes).map_err(unread)?;
         let unreachable = |why: &str| {
             let (address, why) = (address.to_owned(), why.to_owned());
             TransportError::Unreachable { node, address, why }
         };
-        if self.incarnations().accept(Instant::now(), &answer.from, Some(address)).is_err() {
+        if self.incarnations().accept(Instant::now(), &response.from, Some(address)).is_err() {
             return Err(unreachable("a stale or duplicate process of that manager responds there"));
         }
-        if let Some(why) = answer.refused {
+        if let Some(why) = response.refused {
             self.record_refusal(node, &why);
             return Err(unreachable(match why {
                 StaleIncarnation::WrongReceiver => "the process there is not the expected one",
@@ -205,15 +205,15 @@ impl PeerRpc {
         let node = NodeId(from.node);
         tracing::debug!(%node, address = from.address, ?why, "refusing the messages of a manager");
         let refused = Some(why);
-        encode(&Answer { from: self.me.clone(), refused }, &()).map(Err)
+        encode(&ResponseHeader { from: self.me.clone(), refused }, &()).map(Err)
     }
 
     /// Encodes a response.
     ///
     /// # Errors
     /// The response cannot be encoded.
-    pub(crate) fn answer<A: Serialize>(&self, answer: &A) -> Result<Vec<u8>, ReceiveError> {
-        encode(&Answer { from: self.me.clone(), refused: None }, answer)
+    pub(crate) fn respond<A: Serialize>(&self, response: &A) -> Result<Vec<u8>, ReceiveError> {
+        encode(&ResponseHeader { from: self.me.clone(), refused: None }, response)
     }
 }
 

@@ -53,7 +53,7 @@ pub async fn ask_managers(
         channels: vec![],
         failures: vec![],
     };
-    let (mut answers, mut cas, known_ca) = (Vec::new(), Vec::new(), sha256(ca));
+    let (mut responses, mut cas, known_ca) = (Vec::new(), Vec::new(), sha256(ca));
     while let Some(done) = asked.next().await {
         match done {
             Ok(Ok((key, response, ca, channel))) => {
@@ -65,12 +65,12 @@ pub async fn ask_managers(
                     }
                 }
                 cas.push(ca);
-                answers.push(response);
+                responses.push(response);
             }
             Ok(Err(why)) => discovery.failures.push(why),
             Err(_) => discovery.failures.push(format!("no response within {RESPONSE_TIMEOUT:?}")),
         }
-        discovery.conclusion = conclude(known, &known_ca, &answers);
+        discovery.conclusion = conclude(known, &known_ca, &responses);
         if let Conclusion::Changed { ca, .. } = &discovery.conclusion {
             discovery.ca = cas.into_iter().find(|shown| sha256(shown) == *ca);
             break;

@@ -50,20 +50,20 @@ async fn up(machines: usize, docker: bool) -> anyhow::Result<()> {
 /// Replaces this process with a shell in a machine. There, `warren` is this tree's binary, with its data in the
 /// machine's directory.
 fn shell(machine: &str) -> anyhow::Result<()> {
-    let (namespace, folder) = testbed::by_hand(machine);
+    let (namespace, dir) = testbed::by_hand(machine);
     ensure!(
-        machine == "hub" || folder.exists(),
+        machine == "hub" || dir.exists(),
         "there is no {machine} in the testbed `{HAND}`: make testbed-up N=3 makes m1 to m3"
     );
-    let warren = binary::warren()?.parent().context("a program lies in a folder")?.to_owned();
+    let warren = binary::warren()?.parent().context("a binary has a parent directory")?.to_owned();
     let path = std::env::var("PATH").unwrap_or_default();
     let error = Command::new("nsenter")
         .arg(format!("--net=/run/netns/{namespace}"))
         .arg(std::env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into()))
         .env("PATH", format!("{}:{path}", warren.display()))
-        .env("WARREN_DATA_DIR", folder.join("warren"))
-        .env("DOCKER_HOST", format!("unix://{}/docker/docker.sock", folder.display()))
-        .env("WARREN_DOCKER_SOCKET", folder.join("docker/docker.sock"))
+        .env("WARREN_DATA_DIR", dir.join("warren"))
+        .env("DOCKER_HOST", format!("unix://{}/docker/docker.sock", dir.display()))
+        .env("WARREN_DOCKER_SOCKET", dir.join("docker/docker.sock"))
         .env("PS1", format!("{machine}# "))
         .exec();
     Err(error).context("nsenter")

@@ -66,7 +66,7 @@ pub struct Seat {
 
 /// A node, running or not. Dropping it kills the process and removes its tasks, network and directory.
 pub struct Node {
-    folder: TempDir,
+    dir: TempDir,
     runtime: Runtime,
     pool: String,
     process_subnet: String,
@@ -104,11 +104,11 @@ impl Node {
     /// Creates a node's directory without starting the node.
     ///
     /// # Errors
-    /// The folder cannot be created.
+    /// The directory cannot be created.
     pub fn stopped(runtime: Runtime, arguments: &[&str]) -> anyhow::Result<Self> {
         Ok(Self {
             // Tasks run as their own users, who must be able to reach their directories in here.
-            folder: tempfile::Builder::new()
+            dir: tempfile::Builder::new()
                 .prefix("warren-test-")
                 .permissions(Permissions::from_mode(0o711))
                 .tempdir()?,
@@ -149,7 +149,7 @@ impl Node {
     /// Creates the data directory before the first start, so that a test can mount something there.
     ///
     /// # Errors
-    /// The folder cannot be created.
+    /// The directory cannot be created.
     pub fn make_data_dir(&self) -> anyhow::Result<PathBuf> {
         let path = self.data_dir();
         std::fs::create_dir_all(&path)?;
@@ -253,17 +253,17 @@ impl Node {
 
     /// The data directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.dir.path().join("data")
     }
 
     /// The directory for its tasks' binaries, directories and files, if they're processes.
     pub fn tasks_dir(&self) -> PathBuf {
-        self.folder.path().join("data-tasks")
+        self.dir.path().join("data-tasks")
     }
 
     /// A path for the test's own files, which is removed with the node.
     pub fn scratch(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// The address of `/metrics` and `/readyz`.
@@ -391,7 +391,7 @@ impl Drop for Node {
             self.print_notable_lines();
         }
         self.child = None;
-        sweep::processes_below(self.folder.path());
+        sweep::processes_below(self.dir.path());
         // A testbed removes the containers of its engines itself.
         if let (Runtime::Docker, Some(cluster), None) = (self.runtime, &self.cluster, &self.seat) {
             sweep::containers_of(cluster);

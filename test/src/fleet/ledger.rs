@@ -124,9 +124,9 @@ async fn write(name: String, socket: PathBuf, writer: Arc<Mutex<Writer>>) {
         // All writers use the labels of the first node. Any other node would do.
         let request = LabelNodeRequest { node_id: "m1".into(), set, ..Default::default() };
         let begun = Instant::now();
-        let answer = timeout(WRITE_TIME_MAX, nodes.label_node(request)).await;
+        let response = timeout(WRITE_TIME_MAX, nodes.label_node(request)).await;
         let mut writer = lock(&writer);
-        if matches!(answer, Ok(Ok(_))) {
+        if matches!(response, Ok(Ok(_))) {
             writer.acknowledged += 1;
             writer.last = Some(begun);
             writer.written.entry(key).or_default().0 = number;

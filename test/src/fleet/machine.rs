@@ -51,9 +51,9 @@ impl Fleet {
     }
 
     fn processes(&self, index: usize) -> anyhow::Result<Runs> {
-        let folder = self.node(index).tasks_dir().join("tasks");
+        let dir = self.node(index).tasks_dir().join("tasks");
         let mut runs = Runs::new();
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let read = |name: &str| -> Option<Value> {
                 serde_json::from_slice(&std::fs::read(entry.path().join(name)).ok()?).ok()
             };

@@ -43,7 +43,7 @@ const BRISK: usize = 250;
 /// The pause between calls after that.
 const SLOW: Duration = Duration::from_secs(1);
 /// The call timeout. After it, the client doesn't know whether the call took effect.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The clients and watchers of managers. Dropping the value stops them.
 pub struct Story {
@@ -381,7 +381,7 @@ impl Client {
 
 /// The result of a call. `None` if it did not arrive in time.
 async fn answered<T>(call: impl Future<Output = Result<T, Status>>) -> Option<Result<T, Status>> {
-    timeout(ANSWER_TIME_MAX, call).await.ok()
+    timeout(RESPONSE_TIME_MAX, call).await.ok()
 }
 
 /// A service that fits on no node, so that its replicas are only a number.

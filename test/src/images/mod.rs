@@ -43,7 +43,7 @@ impl Image {
         ["apt-get", "musl-gcc", "openssl"].into_iter().try_for_each(tool::find)?;
         ensure!(nix::unistd::geteuid().is_root(), NotHere("building images needs root".into()));
         let recipes = tree::root().join("test/images");
-        let cache = binary::profile_folder()?.with_file_name("test-images");
+        let cache = binary::profile_dir()?.with_file_name("test-images");
         let built = Command::new(recipes.join("build")).arg(recipe).arg(cache).output().await?;
         ensure!(built.status.success(), "{name}: {}", String::from_utf8_lossy(&built.stderr));
         let layers: Vec<_> = String::from_utf8(built.stdout)?.lines().map(PathBuf::from).collect();

@@ -45,7 +45,7 @@ const PRIORITY: i32 = -5;
 /// How many failures are kept as text. The others are only counted.
 const WORDS_MAX: usize = 8;
 /// The timeout for the first response, and for a response from an expected version.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Running clients on their own thread. Dropping the value stops them.
 pub struct Load {
@@ -118,7 +118,7 @@ impl Load {
         }
         let load = Self { _stop: run_apart(from.network()?, clients)?, tallies };
         for name in names {
-            wait::until(&format!("{name} answers"), ANSWER_TIME_MAX, async || {
+            wait::until(&format!("{name} answers"), RESPONSE_TIME_MAX, async || {
                 let seen = load.seen(name)?;
                 ensure!(seen.requests > seen.failed, "{seen:?}");
                 Ok(())
@@ -162,7 +162,7 @@ impl Load {
     ///
     /// # Errors
     /// The message contains the first failures.
-    pub fn all_answered(&self, name: &str, when: &str) -> anyhow::Result<Tally> {
+    pub fn all_succeeded(&self, name: &str, when: &str) -> anyhow::Result<Tally> {
         let seen = self.take(name)?;
         crate::say(&format!("{name}: {when}: {seen}"));
         ensure!(seen.failed == 0, "{name}: {when}: {seen}: {:#?}", seen.failures);
@@ -174,9 +174,9 @@ impl Load {
     ///
     /// # Errors
     /// The version does not respond in time.
-    pub async fn answered_by(&self, name: &str, version: &str) -> anyhow::Result<()> {
+    pub async fn served_by(&self, name: &str, version: &str) -> anyhow::Result<()> {
         let start = Instant::now();
-        wait::until(&format!("{name} is answered by {version}"), ANSWER_TIME_MAX, async || {
+        wait::until(&format!("{name} is answered by {version}"), RESPONSE_TIME_MAX, async || {
             let seen = self.seen(name)?;
             let last = seen.versions.get(version).map(|(_, last)| *last);
             ensure!(last.is_some_and(|last| last > start), "{seen}");

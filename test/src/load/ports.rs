@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 
-use super::{ANSWER_TIME_MAX, CLIENTS, NoReadyTask, PACE, Tally, run_apart};
+use super::{CLIENTS, NoReadyTask, PACE, RESPONSE_TIME_MAX, Tally, run_apart};
 use crate::http::{self, Client, Site};
 use crate::testbed::Namespace;
 use crate::{lock, wait};
@@ -157,7 +157,7 @@ impl PortLoad {
     /// A client does not get an answer in time.
     pub async fn connected(&self) -> anyhow::Result<()> {
         let what = format!("all clients of {} are connected", self.name);
-        wait::until(&what, ANSWER_TIME_MAX, async || {
+        wait::until(&what, RESPONSE_TIME_MAX, async || {
             let seen = lock(&self.seen);
             ensure!(seen.open == self.streams, "{} streams: {:?}", seen.open, seen.requests);
             Ok(())
@@ -170,7 +170,7 @@ impl PortLoad {
     /// # Errors
     /// They are not answered in time.
     pub async fn answered(&self, count: u64) -> anyhow::Result<()> {
-        wait::until(&format!("{} answers", self.name), ANSWER_TIME_MAX, async || {
+        wait::until(&format!("{} answers", self.name), RESPONSE_TIME_MAX, async || {
             let seen = lock(&self.seen).requests.clone();
             ensure!(seen.requests >= seen.failed + count, "{seen}: {:#?}", seen.failures);
             Ok(())
@@ -215,12 +215,12 @@ impl PortLoad {
 }
 
 impl Seen {
-    fn count(&mut self, began: Instant, answer: anyhow::Result<(String, String)>) {
-        if let Ok((_, task)) = &answer {
+    fn count(&mut self, began: Instant, response: anyhow::Result<(String, String)>) {
+        if let Ok((_, task)) = &response {
             let last = self.served.entry(task.clone()).or_insert(began);
             *last = began.max(*last);
         }
-        self.requests.count(began, answer.map(|(version, _)| version));
+        self.requests.count(began, response.map(|(version, _)| version));
     }
 }
 
@@ -230,15 +230,15 @@ async fn ask(site: Site, path: &str, pause: Duration, seen: Arc<Mutex<Seen>>) {
     loop {
         sleep(pause).await;
         let began = Instant::now();
-        let answer = who(&mut client, path).await;
-        lock(&seen).count(began, answer);
+        let response = who(&mut client, path).await;
+        lock(&seen).count(began, response);
     }
 }
 
 /// Requests the version and name of the responding task.
 async fn who(client: &mut Client, path: &str) -> anyhow::Result<(String, String)> {
-    let answer = client.send(Request::get(path).body(http::no_body())?).await?;
-    let (_, text) = http::read(with_status(answer, 200).await?).await?;
+    let response = client.send(Request::get(path).body(http::no_body())?).await?;
+    let (_, text) = http::read(with_status(response, 200).await?).await?;
     let who: Value = serde_json::from_str(&text)?;
     let [version, task] = ["version", "task"].map(|key| who[key].as_str().unwrap_or_default());
     Ok((version.to_owned(), task.to_owned()))
@@ -246,14 +246,14 @@ async fn who(client: &mut Client, path: &str) -> anyhow::Result<(String, String)
 
 /// Returns the response if it has this status, and fails otherwise.
 async fn with_status(
-    answer: Response<Incoming>,
+    response: Response<Incoming>,
     expected: u16,
 ) -> anyhow::Result<Response<Incoming>> {
-    if answer.status() == expected {
-        return Ok(answer);
+    if response.status() == expected {
+        return Ok(response);
     }
-    let is_refused = is_refused(&answer);
-    let (status, text) = http::read(answer).await?;
+    let is_refused = is_refused(&response);
+    let (status, text) = http::read(response).await?;
     if is_refused {
         return Err(NoReadyTask.into());
     }
@@ -261,9 +261,9 @@ async fn with_status(
 }
 
 /// Whether Warren refused a request because no task was ready, and told the client to retry.
-fn is_refused(answer: &Response<Incoming>) -> bool {
-    let is_down = header(answer, "x-warren-reason") == "no-ready-task";
-    answer.status() == 503 && is_down && answer.headers().contains_key("retry-after")
+fn is_refused(response: &Response<Incoming>) -> bool {
+    let is_down = header(response, "x-warren-reason") == "no-ready-task";
+    response.status() == 503 && is_down && response.headers().contains_key("retry-after")
 }
 
 /// Uploads slowly, in a loop.
@@ -272,8 +272,8 @@ async fn upload(site: Site, seen: Arc<Mutex<Seen>>) {
     loop {
         sleep(PACE).await;
         let began = Instant::now();
-        let answer = send_in_parts(&mut client).await;
-        lock(&seen).requests.count(began, answer);
+        let response = send_in_parts(&mut client).await;
+        lock(&seen).requests.count(began, response);
     }
 }
 
@@ -285,10 +285,10 @@ async fn send_in_parts(client: &mut Client) -> anyhow::Result<String> {
     });
     let length = PARTS * PART.len();
     let request = Request::post("/echo").header("content-length", length);
-    let answer = client.send(request.body(StreamBody::new(parts).boxed_unsync())?).await?;
-    let answer = with_status(answer, 200).await?;
-    let version = header(&answer, "x-version");
-    let (_, body) = http::read(answer).await?;
+    let response = client.send(request.body(StreamBody::new(parts).boxed_unsync())?).await?;
+    let response = with_status(response, 200).await?;
+    let version = header(&response, "x-version");
+    let (_, body) = http::read(response).await?;
     ensure!(body.len() == length, "{} of {length} bytes", body.len());
     Ok(version)
 }
@@ -313,8 +313,8 @@ impl Stream {
             }
             Self::Call(address) => return call(*address).await,
         };
-        let answer = Client::new(site.clone()).send(request.body(http::no_body())?).await?;
-        with_status(answer, status).await
+        let response = Client::new(site.clone()).send(request.body(http::no_body())?).await?;
+        with_status(response, status).await
     }
 }
 
@@ -337,16 +337,16 @@ async fn follow(stream: Stream, seen: Arc<Mutex<Seen>>) {
 /// Opens a stream, and uses it until it is closed.
 async fn open(stream: &Stream, seen: &Mutex<Seen>) -> anyhow::Result<()> {
     let began = Instant::now();
-    let answer = stream.open().await?;
-    let task = header(&answer, "x-task");
+    let response = stream.open().await?;
+    let task = header(&response, "x-task");
     {
         let mut seen = lock(seen);
-        seen.count(began, Ok((header(&answer, "x-version"), task.clone())));
+        seen.count(began, Ok((header(&response, "x-version"), task.clone())));
         seen.open += 1;
     }
     let used = match stream {
-        Stream::Socket(_) => talk(answer).await,
-        Stream::Events(_) | Stream::Call(_) => listen(answer).await,
+        Stream::Socket(_) => talk(response).await,
+        Stream::Events(_) | Stream::Call(_) => listen(response).await,
     };
     let mut seen = lock(seen);
     seen.open -= 1;
@@ -362,20 +362,20 @@ async fn call(address: SocketAddr) -> anyhow::Result<Response<Incoming>> {
     tokio::spawn(connection);
     let request = Request::post(format!("http://{address}/web.Clock/Watch"));
     let request = request.header("content-type", "application/grpc").header("te", "trailers");
-    let answer = client.send_request(request.body(http::no_body())?);
-    let answer = timeout(SILENCE_MAX, answer).await.context("the call is not answered")??;
-    let answer = with_status(answer, 200).await?;
-    let ended = header(&answer, "grpc-status");
+    let response = client.send_request(request.body(http::no_body())?);
+    let response = timeout(SILENCE_MAX, response).await.context("the call is not answered")??;
+    let response = with_status(response, 200).await?;
+    let ended = header(&response, "grpc-status");
     ensure!(ended.is_empty(), "grpc-status {ended:?}");
-    Ok(answer)
+    Ok(response)
 }
 
 /// Sends messages over a WebSocket, which echoes them.
-async fn talk(answer: Response<Incoming>) -> anyhow::Result<()> {
+async fn talk(response: Response<Incoming>) -> anyhow::Result<()> {
     // The same text as a client frame with an all-zero mask, and as a server frame.
     const SENT: &[u8] = b"\x81\x84\0\0\0\0ping";
     const RETURNED: &[u8] = b"\x81\x04ping";
-    let mut socket = TokioIo::new(hyper::upgrade::on(answer).await?);
+    let mut socket = TokioIo::new(hyper::upgrade::on(response).await?);
     loop {
         let mut returned = [0; RETURNED.len()];
         let exchange = async {
@@ -393,13 +393,13 @@ async fn talk(answer: Response<Incoming>) -> anyhow::Result<()> {
 }
 
 /// Waits for each event or message in turn.
-async fn listen(answer: Response<Incoming>) -> anyhow::Result<()> {
-    let mut events = answer.into_body();
+async fn listen(response: Response<Incoming>) -> anyhow::Result<()> {
+    let mut events = response.into_body();
     while let Some(Ok(_)) = timeout(SILENCE_MAX, events.frame()).await.context("no events")? {}
     Ok(())
 }
 
-fn header(answer: &Response<Incoming>, name: &str) -> String {
-    let value = answer.headers().get(name).and_then(|value| value.to_str().ok());
+fn header(response: &Response<Incoming>, name: &str) -> String {
+    let value = response.headers().get(name).and_then(|value| value.to_str().ok());
     value.unwrap_or_default().to_owned()
 }

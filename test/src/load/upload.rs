@@ -15,7 +15,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
-use super::{ANSWER_TIME_MAX, run_apart};
+use super::{RESPONSE_TIME_MAX, run_apart};
 use crate::http::{self, Body, Client, Site};
 use crate::wait;
 
@@ -35,7 +35,7 @@ const TIME_MAX: Duration = Duration::from_secs(1200);
 pub struct LongUpload {
     length: u64,
     may_end: watch::Sender<bool>,
-    answer: oneshot::Receiver<anyhow::Result<(String, String)>>,
+    response: oneshot::Receiver<anyhow::Result<(String, String)>>,
     _stop: DropGuard,
 }
 
@@ -46,7 +46,7 @@ impl LongUpload {
     /// No task receives them in time.
     pub async fn start(site: Site, length: u64) -> anyhow::Result<Self> {
         let (may_end, ends) = watch::channel(false);
-        let (answered, answer) = oneshot::channel();
+        let (answered, response) = oneshot::channel();
         let left = Arc::new(AtomicU64::new(length));
         let body = body(Arc::clone(&left), ends);
         let upload = async move {
@@ -54,13 +54,13 @@ impl LongUpload {
             let _ = answered.send(upload(site, length, body).await);
         };
         let stop = run_apart(None, vec![upload.boxed()])?;
-        wait::until("a task receives the upload", ANSWER_TIME_MAX, async || {
+        wait::until("a task receives the upload", RESPONSE_TIME_MAX, async || {
             let sent = length - left.load(Ordering::Relaxed);
             ensure!(sent > BUFFERED_MAX, "{sent} bytes were sent");
             Ok(())
         })
         .await?;
-        Ok(Self { length, may_end, answer, _stop: stop })
+        Ok(Self { length, may_end, response, _stop: stop })
     }
 
     /// Sends the rest without a pause. Returns the version of the task that has received everything.
@@ -69,7 +69,7 @@ impl LongUpload {
     /// The upload has failed, or a part of it was lost.
     pub async fn end(self) -> anyhow::Result<String> {
         self.may_end.send_replace(true);
-        let (version, received) = self.answer.await.context("the upload was broken off")??;
+        let (version, received) = self.response.await.context("the upload was broken off")??;
         ensure!(received == format!("{}\n", self.length), "the task has received {received:?}");
         Ok(version)
     }
@@ -78,9 +78,9 @@ impl LongUpload {
 /// Returns the task's version and its response.
 async fn upload(site: Site, length: u64, body: Body) -> anyhow::Result<(String, String)> {
     let request = Request::post("/upload").header("content-length", length).body(body)?;
-    let answer = Client::new(site).send_within(request, TIME_MAX).await?;
-    let version = answer.headers().get("x-version").context("no version")?.to_str()?.to_owned();
-    let (status, text) = http::read(answer).await?;
+    let response = Client::new(site).send_within(request, TIME_MAX).await?;
+    let version = response.headers().get("x-version").context("no version")?.to_str()?.to_owned();
+    let (status, text) = http::read(response).await?;
     ensure!(status == 200, "{status}: {text}");
     Ok((version, text))
 }

@@ -29,13 +29,13 @@ pub struct Wrk {
 }
 
 impl Wrk {
-    /// Starts requesting `/` from an address. `wrk`'s files go in `folder`.
+    /// Starts requesting `/` from an address. `wrk`'s files go in `dir`.
     ///
     /// # Errors
-    /// `wrk` is not installed, or the folder cannot be created.
-    pub fn start(address: SocketAddr, folder: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(folder)?;
-        let (script, log) = (folder.join("delay.lua"), folder.join("log"));
+    /// `wrk` is not installed, or the directory cannot be created.
+    pub fn start(address: SocketAddr, dir: &Path) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(dir)?;
+        let (script, log) = (dir.join("delay.lua"), dir.join("log"));
         std::fs::write(&script, SCRIPT)?;
         let mut wrk = Command::new("wrk");
         wrk.args(OPTIONS).arg("--script").arg(&script).arg(format!("http://{address}/"));

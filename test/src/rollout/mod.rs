@@ -192,9 +192,9 @@ impl Web {
     /// No manager responds.
     pub async fn service(&self) -> anyhow::Result<warren_wire::v1::Service> {
         let asked = GetServiceRequest { service_id: self.name.clone() };
-        let answer =
+        let response =
             call(async || self.api.services.clone().get_service(asked.clone()).await).await?;
-        answer.service.context("a service")
+        response.service.context("a service")
     }
 
     /// The tasks that haven't exited, by ID.
@@ -203,10 +203,10 @@ impl Web {
     /// The same as for [`Self::service`].
     pub async fn tasks(&self) -> anyhow::Result<BTreeMap<String, Task>> {
         let asked = GetServiceRequest { service_id: self.name.clone() };
-        let answer =
+        let response =
             call(async || self.api.services.clone().get_service(asked.clone()).await).await?;
         let ended = ["completed", "failed", "rejected", "stopped", "lost"];
-        let live = answer.tasks.into_iter().filter(|task| !ended.contains(&task.phase.as_str()));
+        let live = response.tasks.into_iter().filter(|task| !ended.contains(&task.phase.as_str()));
         Ok(live.map(|task| (task.id.clone(), task)).collect())
     }
 
@@ -231,9 +231,9 @@ impl Web {
             reason: format!("to {}", change.version),
             ..UpdateServiceRequest::default()
         };
-        let answer =
+        let response =
             call(async || self.api.services.clone().update_service(request.clone()).await).await?;
-        ensure!(answer.changed, "{} is no change", change.version);
+        ensure!(response.changed, "{} is no change", change.version);
         Ok(())
     }
 
@@ -252,9 +252,9 @@ impl Web {
     /// Warren refuses the rollback.
     pub async fn roll_back(&self) -> anyhow::Result<Rollout> {
         let asked = RollbackServiceRequest { service_id: self.name.clone(), ..Default::default() };
-        let answer =
+        let response =
             call(async || self.api.rollouts.clone().rollback_service(asked.clone()).await).await?;
-        answer.rollout.context("a rollout")
+        response.rollout.context("a rollout")
     }
 
     /// Waits until the rollout asks for approval at the step with this traffic weight, in thousandths.
@@ -310,9 +310,9 @@ impl Web {
     /// There was no rollout yet, or no manager responds.
     pub async fn rollout(&self) -> anyhow::Result<Rollout> {
         let asked = GetRolloutRequest { service_id: self.name.clone() };
-        let answer =
+        let response =
             call(async || self.api.rollouts.clone().get_rollout(asked.clone()).await).await?;
-        answer.rollout.context("a rollout")
+        response.rollout.context("a rollout")
     }
 
     /// Waits until the rollout has ended and nothing is left to do.

@@ -17,11 +17,11 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Creates a clock that shows the same time as this machine. Its file is in `folder`.
+    /// Creates a clock that shows the same time as this machine. Its file is in `dir`.
     ///
     /// # Errors
     /// [`NotHere`] if the library is not installed.
-    pub fn make(folder: &Path) -> anyhow::Result<Self> {
+    pub fn make(dir: &Path) -> anyhow::Result<Self> {
         let machine = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
         let places = [machine.as_str(), "/usr/lib", "/usr/lib64"];
         let found = places.iter().map(|place| Path::new(place).join(LIBRARY));
@@ -31,7 +31,7 @@ impl Clock {
                 "libfaketime is not installed, so no node can have a wall clock of its own".into(),
             )
         })?;
-        let clock = Self { library, file: folder.join("clock") };
+        let clock = Self { library, file: dir.join("clock") };
         clock.show(0)?;
         Ok(clock)
     }

@@ -39,7 +39,7 @@ pub(super) enum Kind {
 /// A Docker engine, running or not. Its containers outlive this value, and the testbed removes them.
 pub struct Engine {
     namespace: Arc<Namespace>,
-    folder: PathBuf,
+    dir: PathBuf,
     kind: Kind,
     child: Option<Program>,
 }
@@ -51,21 +51,21 @@ impl Engine {
     /// [`NotHere`] if no engine is installed or this machine cannot start one.
     pub(super) async fn start(
         namespace: Arc<Namespace>,
-        folder: PathBuf,
+        dir: PathBuf,
         kind: Kind,
     ) -> anyhow::Result<Self> {
         tool::find("dockerd")?;
         if matches!(kind, Kind::Classic | Kind::Containerd) {
             tool::find(CURRENT)?;
         }
-        std::fs::create_dir_all(&folder)?;
+        std::fs::create_dir_all(&dir)?;
         // With this machine's configuration, the engine would share its files with the machine's own engine.
         let mut config = serde_json::json!({ "insecure-registries": [format!("{HUB}/32")] });
         if matches!(kind, Kind::Classic | Kind::Containerd) {
             config["features"]["containerd-snapshotter"] = (kind == Kind::Containerd).into();
         }
-        std::fs::write(folder.join("daemon.json"), config.to_string())?;
-        let mut engine = Self { namespace, folder, kind, child: None };
+        std::fs::write(dir.join("daemon.json"), config.to_string())?;
+        let mut engine = Self { namespace, dir, kind, child: None };
         engine.resume().await.map_err(|error| NotHere(format!("no engine starts: {error:#}")))?;
         Ok(engine)
     }
@@ -82,13 +82,13 @@ impl Engine {
         };
         dockerd
             .arg("--config-file")
-            .arg(self.folder.join("daemon.json"))
+            .arg(self.dir.join("daemon.json"))
             .arg("--data-root")
-            .arg(self.folder.join("data"))
+            .arg(self.dir.join("data"))
             .arg("--exec-root")
-            .arg(self.folder.join("exec"))
+            .arg(self.dir.join("exec"))
             .arg("--pidfile")
-            .arg(self.folder.join("pid"))
+            .arg(self.dir.join("pid"))
             .arg("--cgroup-parent")
             .arg(self.group())
             .arg("--host")
@@ -101,10 +101,10 @@ impl Engine {
             Program::start(&mut dockerd, &self.log_file()).context("dockerd")?
         };
         self.child = Some(child);
-        self.wait_until_it_answers().await
+        self.wait_until_ready().await
     }
 
-    async fn wait_until_it_answers(&mut self) -> anyhow::Result<()> {
+    async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         let answered = wait::until("the engine answers", START_TIME_MAX, async || {
             if let Some(status) = self.child.as_mut().context("a child")?.0.try_wait()? {
                 // The engine has exited. Waiting longer would only hide the reason.
@@ -142,7 +142,7 @@ impl Engine {
         drop(self.child.take().context("it does not run")?);
         // The kernel kills containerd along with the engine. If the host's init is slow to reap the zombie, its PID
         // stays in use, and the next engine would assume that containerd is running and wait for it.
-        let note = self.folder.join("exec/containerd/containerd.pid");
+        let note = self.dir.join("exec/containerd/containerd.pid");
         let containerd: u32 = std::fs::read_to_string(&note)?.trim().parse()?;
         wait::until("containerd ends with its engine", STOP_TIME_MAX, async || {
             ensure!(processes::has_ended(containerd), "process {containerd} runs");
@@ -164,7 +164,7 @@ impl Engine {
     /// The path of the engine's socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
-        self.folder.join("docker.sock")
+        self.dir.join("docker.sock")
     }
 
     /// A client of the engine.
@@ -184,11 +184,11 @@ impl Engine {
 
     fn group(&self) -> String {
         // .../warren-bed-ID/MACHINE/docker
-        let bed = self.folder.ancestors().nth(2).unwrap_or_else(|| Path::new("/"));
+        let bed = self.dir.ancestors().nth(2).unwrap_or_else(|| Path::new("/"));
         processes::group(bed)
     }
 
     fn log_file(&self) -> PathBuf {
-        self.folder.join("log")
+        self.dir.join("log")
     }
 }

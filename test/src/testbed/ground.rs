@@ -35,18 +35,18 @@ impl Ground {
 
     /// Creates the testbed for manual tests, which belongs to no process.
     pub(super) fn claim_by_hand() -> anyhow::Result<Self> {
-        ensure!(!folder(HAND).exists(), "it is there already: `make testbed-down` removes it");
+        ensure!(!directory(HAND).exists(), "it is there already: `make testbed-down` removes it");
         Self::make(HAND.into(), HAND)
     }
 
     fn make(id: String, owner: &str) -> anyhow::Result<Self> {
-        let folder = folder(&id);
+        let dir = directory(&id);
         // Create the directory under a name that the sweep ignores. It has no owner yet, so a test starting now would
         // otherwise remove it.
         let beside = std::env::temp_dir().join(format!("new-{PREFIX}{id}"));
         fs::create_dir_all(&beside)?;
         fs::write(beside.join("owner"), owner)?;
-        fs::rename(&beside, &folder)?;
+        fs::rename(&beside, &dir)?;
         Ok(Self { id, standing: false })
     }
 
@@ -54,8 +54,8 @@ impl Ground {
         name(&self.id, part)
     }
 
-    pub(super) fn folder(&self) -> PathBuf {
-        folder(&self.id)
+    pub(super) fn directory(&self) -> PathBuf {
+        directory(&self.id)
     }
 
     pub(super) fn leave_standing(&mut self) {
@@ -77,7 +77,7 @@ pub(super) fn name(id: &str, part: &str) -> String {
     format!("{PREFIX}{id}-{part}")
 }
 
-pub(super) fn folder(id: &str) -> PathBuf {
+pub(super) fn directory(id: &str) -> PathBuf {
     std::env::temp_dir().join(format!("{PREFIX}{id}"))
 }
 
@@ -106,39 +106,39 @@ pub fn sweep() -> anyhow::Result<()> {
 /// # Errors
 /// Something cannot be removed.
 pub(super) fn clear(id: &str) -> anyhow::Result<()> {
-    let folder = folder(id);
+    let dir = directory(id);
     let namespaces = namespace::named(&name(id, ""));
     let sockets: Vec<PathBuf> =
         namespaces.iter().flat_map(|name| processes::shim_sockets(name)).collect();
     let start = Instant::now();
-    while processes::kill_all(&folder, &namespaces) > 0 {
+    while processes::kill_all(&dir, &namespaces) > 0 {
         if start.elapsed() > GONE_TIME_MAX {
-            bail!("processes of {} do not end", folder.display());
+            bail!("processes of {} do not end", dir.display());
         }
         std::thread::yield_now();
     }
-    unmount_below(&folder);
+    unmount_below(&dir);
     for name in &namespaces {
         tool::run("ip", &["netns", "del", name], "")?;
     }
-    processes::remove_groups(&folder);
+    processes::remove_groups(&dir);
     for socket in sockets {
         // A shim that exited normally has already removed its socket.
         let _ = fs::remove_file(socket);
     }
-    match fs::remove_dir_all(&folder) {
+    match fs::remove_dir_all(&dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| folder.display().to_string())
+            Err(error).with_context(|| dir.display().to_string())
         }
         _ => Ok(()),
     }
 }
 
 /// Removes the mounts of engines and tests, the newest first.
-fn unmount_below(folder: &Path) {
+fn unmount_below(dir: &Path) {
     let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let mounted = table.lines().filter_map(|line| line.split(' ').nth(1));
-    let below: Vec<&str> = mounted.filter(|path| Path::new(path).starts_with(folder)).collect();
+    let below: Vec<&str> = mounted.filter(|path| Path::new(path).starts_with(dir)).collect();
     for path in below.iter().rev() {
         // The mount may already be gone.
         let _ = umount2(*path, MntFlags::MNT_DETACH);

@@ -123,7 +123,7 @@ pub struct Machine {
     pub namespace: Arc<Namespace>,
     /// Its Docker engine, if the plan has engines.
     pub engine: Option<Engine>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// Returns the value. If this machine does not support what the test needs, reports the skipped test and returns
@@ -228,9 +228,9 @@ impl Testbed {
         // The default of a new machine. An engine that finds forwarding off turns it on, and then blocks all traffic
         // except its own.
         namespace.sysctl("net.ipv4.ip_forward", "0")?;
-        let folder = self.ground.folder().join(&name);
-        std::fs::create_dir_all(&folder)?;
-        Ok(Machine { name, address, namespace, engine: None, folder })
+        let dir = self.ground.directory().join(&name);
+        std::fs::create_dir_all(&dir)?;
+        Ok(Machine { name, address, namespace, engine: None, dir })
     }
 
     /// Moves this thread into the hub until the returned value is dropped.
@@ -340,7 +340,7 @@ impl Testbed {
 
 impl Machine {
     async fn start_engine(&self, engines: Engines, index: usize) -> anyhow::Result<Engine> {
-        let folder = self.folder.join("docker");
+        let dir = self.dir.join("docker");
         let kind = match engines {
             Engines::None | Engines::Plain => engine::Kind::Installed,
             Engines::LiveRestore => engine::Kind::LiveRestore,
@@ -349,7 +349,7 @@ impl Machine {
                     [index % 3]
             }
         };
-        Engine::start(self.namespace.clone(), folder, kind)
+        Engine::start(self.namespace.clone(), dir, kind)
             .await
             .with_context(|| format!("the engine of {}", self.name))
     }
@@ -357,7 +357,7 @@ impl Machine {
     /// Creates a node on this machine without starting it.
     ///
     /// # Errors
-    /// The node's folder cannot be created.
+    /// The node's directory cannot be created.
     pub fn node(&self, runtime: Runtime, arguments: &[&str]) -> anyhow::Result<Node> {
         self.node_with_clock(runtime, arguments, None)
     }
@@ -383,7 +383,7 @@ impl Machine {
     pub(crate) fn kill_all(&self, besides: &[u32]) {
         let namespaces = [self.namespace.name().to_owned()];
         // Repeat until nothing is left. A supervisor that's killed after its task could still react to the task's exit.
-        while processes::kill_all(&self.folder, &namespaces) > 0 {
+        while processes::kill_all(&self.dir, &namespaces) > 0 {
             std::thread::yield_now();
         }
         processes::kill_these(besides);
@@ -400,8 +400,8 @@ impl Machine {
 
     /// This machine's directory, which is removed with the testbed.
     #[must_use]
-    pub fn folder(&self) -> &std::path::Path {
-        &self.folder
+    pub fn directory(&self) -> &std::path::Path {
+        &self.dir
     }
 }
 
@@ -416,7 +416,7 @@ pub fn take_down_by_hand() -> anyhow::Result<()> {
 /// The namespace and directory of a machine in the testbed for manual tests.
 #[must_use]
 pub fn by_hand(machine: &str) -> (String, PathBuf) {
-    (ground::name(HAND, machine), ground::folder(HAND).join(machine))
+    (ground::name(HAND, machine), ground::directory(HAND).join(machine))
 }
 
 /// Gives `guest` an interface with this address and a default route. The interface is connected to a port of a bridge

@@ -34,8 +34,8 @@ pub(super) fn lives(life: &str) -> bool {
 }
 
 /// The parent cgroup for the containers of a testbed's engines.
-pub(super) fn group(folder: &Path) -> String {
-    let name = folder.file_name().unwrap_or_default();
+pub(super) fn group(dir: &Path) -> String {
+    let name = dir.file_name().unwrap_or_default();
     format!("/{}", name.to_string_lossy())
 }
 
@@ -51,14 +51,14 @@ pub(super) fn shim_sockets(namespace: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.starts_with(SOCKETS)).map(PathBuf::from).collect()
 }
 
-/// Kills all processes of the testbed in `folder`. Returns how many there were.
-pub(super) fn kill_all(folder: &Path, namespaces: &[String]) -> usize {
+/// Kills all processes of the testbed in `dir`. Returns how many there were.
+pub(super) fn kill_all(dir: &Path, namespaces: &[String]) -> usize {
     let networks: BTreeSet<u64> = namespaces
         .iter()
         .filter_map(|name| Some(fs::metadata(namespace::path(name)).ok()?.ino()))
         .collect();
-    let group = format!("{}/", group(folder));
-    let words = format!("{}/", folder.display());
+    let group = format!("{}/", group(dir));
+    let words = format!("{}/", dir.display());
     let belongs = |process: &Path| {
         let network = fs::metadata(process.join("ns/net")).map(|file| file.ino());
         let groups = fs::read_to_string(process.join("cgroup")).unwrap_or_default();
@@ -130,9 +130,9 @@ fn is_dead(process: &Path) -> bool {
     stat(process).starts_with(['Z', 'X'])
 }
 
-/// Removes the cgroups of the testbed in `folder`, innermost first.
-pub(super) fn remove_groups(folder: &Path) {
-    let name = group(folder);
+/// Removes the cgroups of the testbed in `dir`, innermost first.
+pub(super) fn remove_groups(dir: &Path) {
+    let name = group(dir);
     let name = name.trim_start_matches('/');
     let trees = fs::read_dir(GROUPS).into_iter().flatten().flatten().map(|entry| entry.path());
     for tree in trees.chain([PathBuf::from(GROUPS)]) {

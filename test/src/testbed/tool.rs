@@ -10,7 +10,7 @@ use super::NotHere;
 /// Whether a program is installed.
 pub(crate) fn find(program: &str) -> Result<(), NotHere> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    let found = std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
     found.then_some(()).ok_or_else(|| NotHere(format!("`{program}` is not installed")))
 }
 

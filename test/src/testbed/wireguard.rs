@@ -30,7 +30,7 @@ impl Machine {
     /// The socket directory of this machine's WireGuard process.
     #[must_use]
     pub fn wireguard_sockets(&self) -> PathBuf {
-        self.folder.join("run/wireguard")
+        self.dir.join("run/wireguard")
     }
 
     /// Starts `wireguard-go`, which creates the network device `device`, and waits until it's listening. The device
@@ -45,8 +45,8 @@ impl Machine {
         let socket = sockets.join(format!("{device}.sock"));
         // A killed process's socket would be mistaken for the new one.
         let _ = std::fs::remove_file(&socket);
-        let run = self.folder.join("run");
-        let log = self.folder.join("wireguard.log");
+        let run = self.dir.join("run");
+        let log = self.dir.join("wireguard.log");
         let mut command = Command::new("unshare");
         // All of these processes put their sockets in the same directory, named after their devices. Machines use the
         // same device names, so each gets a private directory.

@@ -171,16 +171,16 @@ fn debian_package_is_complete_and_installs() -> anyhow::Result<()> {
         skip("install::debian_package_is_complete_and_installs", "dpkg-deb is not here");
         return Ok(());
     }
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     // Strip the debug symbols, which make up most of a test binary.
-    let program = folder.path().join("warren");
+    let program = dir.path().join("warren");
     let stripped = Command::new("strip").arg("-o").arg(&program).arg(binary::warren()?).output()?;
     ensure!(stripped.status.success(), "{stripped:?}");
-    let package = packaged(&program, &folder.path().join("one"))?;
-    let twice = packaged(&program, &folder.path().join("two"))?;
+    let package = packaged(&program, &dir.path().join("one"))?;
+    let twice = packaged(&program, &dir.path().join("two"))?;
     ensure!(std::fs::read(&package)? == std::fs::read(&twice)?, "two builds differ");
-    install_script_verifies_its_download(&folder.path().join("two"))?;
-    let root = folder.path().join("root");
+    install_script_verifies_its_download(&dir.path().join("two"))?;
+    let root = dir.path().join("root");
     std::fs::create_dir_all(root.join("var/lib/dpkg"))?;
     std::fs::write(root.join("var/lib/dpkg/status"), "")?;
     dpkg(&root, &["--install", package.to_str().context("UTF-8")?])?;
@@ -252,14 +252,14 @@ fn serve(mut stream: TcpStream, directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Packages a binary and verifies the checksums.
-fn packaged(program: &Path, folder: &Path) -> anyhow::Result<std::path::PathBuf> {
+fn packaged(program: &Path, dir: &Path) -> anyhow::Result<std::path::PathBuf> {
     let script = warren_test::tree::root().join("test/package");
-    let said = Command::new(script).env("GZIP_LEVEL", "1").arg(program).arg(folder).output()?;
+    let said = Command::new(script).env("GZIP_LEVEL", "1").arg(program).arg(dir).output()?;
     ensure!(said.status.success(), "{said:?}");
     let sums =
-        Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(folder).output()?;
+        Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(dir).output()?;
     ensure!(sums.status.success(), "{sums:?}");
-    let files = std::fs::read_dir(folder)?.filter_map(|entry| Some(entry.ok()?.path()));
+    let files = std::fs::read_dir(dir)?.filter_map(|entry| Some(entry.ok()?.path()));
     files
         .into_iter()
         .find(|path| path.extension().is_some_and(|end| end == "deb"))

@@ -103,8 +103,8 @@ async fn cuts_partition_machines_on_different_links() {
 /// The traces of a testbed that are visible from outside.
 fn traces(id: &str) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
-    for folder in ["/run/netns", "/tmp"] {
-        for entry in std::fs::read_dir(folder).into_iter().flatten() {
+    for dir in ["/run/netns", "/tmp"] {
+        for entry in std::fs::read_dir(dir).into_iter().flatten() {
             found.push(entry?.path().display().to_string());
         }
     }
@@ -118,7 +118,7 @@ async fn testbed_leaves_nothing_behind() {
     let test = "testbed_leaves_nothing_behind";
     let Some(bed) = or_skip(test, Testbed::build(Plan::machines(1)).await) else { return };
     let machine = bed.machine(0);
-    let id = machine.folder().parent().unwrap().file_name().unwrap().to_owned();
+    let id = machine.directory().parent().unwrap().file_name().unwrap().to_owned();
     let id = id.to_str().unwrap();
     assert!(traces(id).unwrap().len() >= 3, "{:?}", traces(id));
     // A node with tasks, and one more process that nobody will wait for.
@@ -127,7 +127,7 @@ async fn testbed_leaves_nothing_behind() {
     node.resume().await.unwrap();
     let program = binary::web().unwrap();
     let mut orphan = Command::new(program).env("PORT", "1080").spawn().unwrap();
-    let mounted = machine.folder().join("disk");
+    let mounted = machine.directory().join("disk");
     std::fs::create_dir(&mounted).unwrap();
     let disk = testbed::disk::Disk::mount(&mounted);
     std::mem::forget(disk);
@@ -144,13 +144,13 @@ async fn testbed_leaves_nothing_behind() {
 async fn leftovers_of_a_killed_test_are_swept() {
     let test = "leftovers_of_a_killed_test_are_swept";
     let Some(bed) = or_skip(test, Testbed::build(Plan::machines(1)).await) else { return };
-    let folder = bed.machine(0).folder().parent().unwrap().to_owned();
-    let id = folder.file_name().unwrap().to_str().unwrap().to_owned();
+    let dir = bed.machine(0).directory().parent().unwrap().to_owned();
+    let id = dir.file_name().unwrap().to_str().unwrap().to_owned();
     bed.leave_standing();
     testbed::sweep().unwrap();
     assert!(!traces(&id).unwrap().is_empty(), "its owner lives");
     // As if left by an earlier process with the same PID.
-    std::fs::write(folder.join("owner"), format!("{} 1", std::process::id())).unwrap();
+    std::fs::write(dir.join("owner"), format!("{} 1", std::process::id())).unwrap();
     testbed::sweep().unwrap();
     assert_eq!(traces(&id).unwrap(), Vec::<String>::new());
 }
@@ -177,19 +177,19 @@ async fn hangs_and_dies(bed: &Testbed) -> anyhow::Result<()> {
     node.resume().await?;
     let http = node.http_address()?;
     ensure!(http.ip() == machine.address, "{http} is the machine's");
-    let answers = async || warren_test::http::get(http, "/readyz").await;
+    let responds = async || warren_test::http::get(http, "/readyz").await;
     node.hang(true)?;
-    let silence = tokio::time::timeout(BRIEF, answers()).await;
+    let silence = tokio::time::timeout(BRIEF, responds()).await;
     ensure!(silence.is_err(), "a node that hangs says nothing: {silence:?}");
     node.hang(false)?;
     wait::until("it answers again", SOON, async || {
-        let (status, report) = answers().await?;
+        let (status, report) = responds().await?;
         ensure!(status == 200, "{report}");
         Ok(())
     })
     .await?;
     node.crash()?;
-    ensure!(answers().await.is_err());
+    ensure!(responds().await.is_err());
     node.resume().await
 }
 
@@ -208,8 +208,8 @@ fn reads(clock: &Clock) -> anyhow::Result<u64> {
 
 #[test]
 fn a_clock_can_be_stepped() {
-    let folder = tempfile::tempdir().unwrap();
-    let Some(clock) = or_skip("a_clock_can_be_stepped", Clock::make(folder.path())) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let Some(clock) = or_skip("a_clock_can_be_stepped", Clock::make(dir.path())) else { return };
     let now = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     for step in [0, 3_600, -86_400] {
         clock.show(step).unwrap();

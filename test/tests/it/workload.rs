@@ -30,7 +30,7 @@ async fn run(docker: &Docker, image: &str, arguments: &[&str]) -> anyhow::Result
 async fn run_created(docker: &Docker, id: &str) -> anyhow::Result<(String, i64)> {
     docker.start_container(id, None::<StartContainerOptions>).await?;
     let code = match docker.wait_container(id, None::<WaitContainerOptions>).next().await {
-        Some(Ok(answer)) => answer.status_code,
+        Some(Ok(response)) => response.status_code,
         Some(Err(bollard::errors::Error::DockerContainerWaitError { code, .. })) => code,
         Some(Err(error)) => return Err(error.into()),
         None => anyhow::bail!("the engine said nothing of the container's end"),

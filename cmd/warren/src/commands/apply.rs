@@ -105,15 +105,15 @@ impl Run for Apply {
                 Some(service) => Box::pin(self.update(&client, file, service, spec)).await,
             };
             match written {
-                Ok((word, answer)) => {
+                Ok((word, response)) => {
                     output::or_unread(output::line(format_args!("{name} {word}")))?;
-                    shared_volumes::warning(old, answer.service.as_ref())
+                    shared_volumes::warning(old, response.service.as_ref())
                         .iter()
                         .for_each(output::say);
                     // Otherwise, repeating a pipeline would pass although its migration has failed.
                     let is_open = |one: &v1::Service| is_one_off(one) && one.status != "completed";
-                    let waits = answer.changed || answer.service.as_ref().is_some_and(is_open);
-                    changed.extend(waits.then_some((name, answer)));
+                    let waits = response.changed || response.service.as_ref().is_some_and(is_open);
+                    changed.extend(waits.then_some((name, response)));
                 }
                 // The other services would fail in the same way.
                 Err(failure) if failure.exit == Exit::Unreachable as u8 => return Err(failure),
@@ -134,8 +134,8 @@ impl Apply {
         exit: &mut u8,
     ) {
         let wait = self.wait.together();
-        for (name, answer) in changed {
-            let ended = AcceptedUpdate { name: &name, answer }.wait(client, &wait).await;
+        for (name, response) in changed {
+            let ended = AcceptedUpdate { name: &name, response }.wait(client, &wait).await;
             let Err(failure) = ended else { continue };
             note(&failure, exit);
             // If the user stopped waiting for one service, don't wait for the others.
@@ -175,14 +175,14 @@ impl Apply {
         client: &Client,
         file: &ManifestFile,
         spec: v1::ServiceSpec,
-    ) -> Result<Answer> {
+    ) -> Result<Applied> {
         let name = spec.name.clone();
         let asked = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
         let made = client.services().create_service(change(asked)?).await;
         let made = made.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
         let service = made.service;
-        let answer = v1::UpdateServiceResponse { service, changed: true, ..Default::default() };
-        Ok(("created", answer))
+        let response = v1::UpdateServiceResponse { service, changed: true, ..Default::default() };
+        Ok(("created", response))
     }
 
     async fn update(
@@ -191,29 +191,30 @@ impl Apply {
         file: &ManifestFile,
         there: &v1::Service,
         spec: v1::ServiceSpec,
-    ) -> Result<Answer> {
+    ) -> Result<Applied> {
         let asked = self.update_request(there, spec);
         let name = there.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
-        let answer = client.services().update_service(change(asked)?).await;
-        let answer = answer.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
-        if !answer.changed && progress::is_unprepared(there) {
+        let response = client.services().update_service(change(asked)?).await;
+        let response =
+            response.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
+        if !response.changed && progress::is_unprepared(there) {
             let message =
                 format!("{name} is unchanged, and has no tasks because a pre_start step failed");
             return Err(Error::new(Exit::Failed, message).hint(progress::retry_steps(&name)));
         }
-        if answer.changed {
-            update::notes(&name, &answer).iter().for_each(output::say);
-        } else if !answer.rollout_id.is_empty() {
+        if response.changed {
+            update::notes(&name, &response).iter().for_each(output::say);
+        } else if !response.rollout_id.is_empty() {
             output::say(format_args!(
                 "{name}: a rollout is in progress; follow it with `warren rollout watch {name}`"
             ));
         }
-        let word = match (answer.changed, answer.queued) {
+        let word = match (response.changed, response.queued) {
             (false, _) => "unchanged",
             (true, false) => "updated",
             (true, true) => "queued",
         };
-        Ok((word, answer))
+        Ok((word, response))
     }
 
     fn update_request(
@@ -253,7 +254,7 @@ fn page(change: &Change) -> String {
 }
 
 /// The action in one word, and the cluster's response.
-type Answer = (&'static str, v1::UpdateServiceResponse);
+type Applied = (&'static str, v1::UpdateServiceResponse);
 
 async fn existing(client: &Client) -> Result<BTreeMap<String, v1::Service>> {
     let list = client.services().list_services(request(v1::ListServicesRequest {})).await?;

@@ -76,8 +76,8 @@ async fn managers_at(address: &str, ca: &str) -> Result<Vec<KnownManager>> {
         |why: &dyn std::fmt::Display| Error::new(Exit::Unreachable, format!("{address}: {why}"));
     let channel = connect_by_ca(address, ca).await.map_err(|error| failed(&error))?;
     let asked = crate::client::request(GetManagersRequest {});
-    let answer = MembershipClient::new(channel).get_managers(asked).await?.into_inner();
-    parse(&answer.managers).map_err(|error| failed(&error))
+    let response = MembershipClient::new(channel).get_managers(asked).await?.into_inner();
+    parse(&response.managers).map_err(|error| failed(&error))
 }
 
 /// Tests the context, and saves it if it works.

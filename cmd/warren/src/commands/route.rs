@@ -127,22 +127,22 @@ impl Run for Test {
             headers: self.header.into_iter().collect(),
             client: self.client.map(|address| address.to_string()).unwrap_or_default(),
         };
-        let answer = client.services().explain_route(request(asked)).await?.into_inner();
-        output::print(self.output.output, &answer, |answer| page(answer, &address))
+        let response = client.services().explain_route(request(asked)).await?.into_inner();
+        output::print(self.output.output, &response, |response| page(response, &address))
     }
 }
 
-fn page(answer: &v1::ExplainRouteResponse, address: &WebAddress) -> String {
-    let revisions = answer.revisions.iter().map(|one| match one.per_mille {
+fn page(response: &v1::ExplainRouteResponse, address: &WebAddress) -> String {
+    let revisions = response.revisions.iter().map(|one| match one.per_mille {
         1000 => format!("v{}", one.revision),
         per_mille => format!("v{} ({})", one.revision, share(per_mille)),
     });
     output::pairs(&[
-        ("service", answer.service.clone()),
-        ("route", answer.route.clone()),
+        ("service", response.service.clone()),
+        ("route", response.route.clone()),
         ("version", revisions.collect::<Vec<_>>().join(" or ")),
-        ("why", answer.reason.clone()),
-        ("note", address.note(&answer.tls).to_owned()),
+        ("why", response.reason.clone()),
+        ("note", address.note(&response.tls).to_owned()),
     ])
 }
 
@@ -181,7 +181,7 @@ shop.example  /cart  shop     8080  auto  1/2
     #[test]
     fn explanation_names_the_version_and_reason() {
         let revision = |revision, per_mille| v1::RevisionWeight { revision, per_mille };
-        let answer = v1::ExplainRouteResponse {
+        let response = v1::ExplainRouteResponse {
             service: "shop".into(),
             route: "shop.example/cart".into(),
             revisions: vec![revision(1, 900), revision(2, 100)],
@@ -189,7 +189,7 @@ shop.example  /cart  shop     8080  auto  1/2
             tls: "off".into(),
         };
         assert_eq!(
-            page(&answer, &"shop.example/cart".parse().unwrap()),
+            page(&response, &"shop.example/cart".parse().unwrap()),
             "\
 service: shop
 route:   shop.example/cart
@@ -197,7 +197,7 @@ version: v1 (90%) or v2 (10%)
 why:     by traffic weight
 "
         );
-        let one = v1::ExplainRouteResponse { revisions: vec![revision(2, 1000)], ..answer };
+        let one = v1::ExplainRouteResponse { revisions: vec![revision(2, 1000)], ..response };
         let text = page(&one, &"https://shop.example/cart".parse().unwrap());
         assert!(text.contains("version: v2\n") && text.contains("add tls=auto"), "{text}");
     }

@@ -36,7 +36,7 @@ pub fn page(rollout: &v1::Rollout) -> String {
     list(&mut text, "approvals", rollout.approvals.iter().cloned());
     list(&mut text, "queued", rollout.queued.iter().map(view::queued));
     list(&mut text, "failed", rollout.failures.iter().cloned());
-    list(&mut text, "hook responses", rollout.hook_answers.iter().cloned());
+    list(&mut text, "hook responses", rollout.hook_responses.iter().cloned());
     let from = rollout.timeline.len().saturating_sub(MOMENTS_SHOWN);
     list(&mut text, "recent events", rollout.timeline.iter().skip(from).map(view::told));
     text

@@ -48,7 +48,7 @@ pub(crate) type TaskContainers = watch::Receiver<Arc<BTreeMap<TaskId, TaskContai
 
 /// The in-flight requests. Each kind has its own limit, so that none can starve another.
 pub(crate) struct Relays {
-    answers: JoinSet<()>,
+    handlers: JoinSet<()>,
     lookups: Arc<Semaphore>,
     logs: Arc<Semaphore>,
     execs: Arc<Semaphore>,
@@ -73,21 +73,21 @@ impl Relays {
     pub(crate) fn new(containers: TaskContainers, link: watch::Receiver<Option<Channel>>) -> Self {
         let [lookups, logs, execs] =
             [LOOKUPS_MAX, LOGS_MAX, EXECS_MAX].map(|most| Arc::new(Semaphore::new(most)));
-        Self { answers: JoinSet::new(), lookups, logs, execs, containers, link }
+        Self { handlers: JoinSet::new(), lookups, logs, execs, containers, link }
     }
 
     /// Starts handling a request.
-    pub(crate) fn answer(
+    pub(crate) fn respond(
         &mut self,
         relay: internal::Relay,
         runtime: Option<&Arc<dyn ContainerRuntime>>,
         assignments: &Arc<Assignments>,
     ) {
-        while self.answers.try_join_next().is_some() {}
+        while self.handlers.try_join_next().is_some() {}
         // Without a session, the leader isn't waiting for a reply either.
         let Some(channel) = self.link.borrow().clone() else { return };
         let accepted = self.accept(relay.request, runtime, assignments);
-        self.answers.spawn(answer(relay.id, accepted, SessionsClient::new(channel)));
+        self.handlers.spawn(respond(relay.id, accepted, SessionsClient::new(channel)));
     }
 
     fn accept(
@@ -128,7 +128,7 @@ impl Relays {
 
     /// Cancels all requests, because their session is gone.
     pub(crate) fn clear(&mut self) {
-        self.answers.abort_all();
+        self.handlers.abort_all();
     }
 }
 
@@ -141,7 +141,7 @@ impl Replies {
 }
 
 /// Handles one request, for as long as the caller is waiting.
-async fn answer(
+async fn respond(
     id: Vec<u8>,
     accepted: Result<Accepted, Status>,
     mut leader: SessionsClient<Channel>,
@@ -152,7 +152,7 @@ async fn answer(
     let input = internal::FetchInputRequest { id: id.clone() };
     let begun = async {
         replies.send(Reply::Id(id)).await?;
-        leader.answer_relay(ReceiverStream::new(queue)).await
+        leader.reply_to_relay(ReceiverStream::new(queue)).await
     };
     let mut ended = match begun.await {
         Ok(response) => response.into_inner(),

@@ -326,7 +326,7 @@ impl LeaderSession {
                 self.publish.certificates.send_replace(Arc::new(certificates));
             }
             Message::Relay(relay) => {
-                self.relays.answer(relay, worker.runtime(), self.assigned.assignments());
+                self.relays.respond(relay, worker.runtime(), self.assigned.assignments());
             }
             Message::Probe(asked) => {
                 if let Some(link) = &self.link {

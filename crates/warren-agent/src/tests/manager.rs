@@ -30,7 +30,7 @@ use warren_wire::v1;
 pub(crate) struct Manager {
     _server: JoinSet<()>,
     sessions: mpsc::Receiver<Raw>,
-    answers: mpsc::Receiver<Answer>,
+    responses: mpsc::Receiver<Answer>,
     inputs: Inputs,
     asked: u8,
 }
@@ -54,13 +54,13 @@ struct Raw {
 
 struct Service {
     sessions: mpsc::Sender<Raw>,
-    answers: mpsc::Sender<Answer>,
+    responses: mpsc::Sender<Answer>,
     inputs: Inputs,
 }
 
 impl Sessions for Service {
     type AttachStream = ReceiverStream<Result<ManagerMessage, Status>>;
-    type AnswerRelayStream = BoxStream<'static, Result<internal::RelayEnd, Status>>;
+    type ReplyToRelayStream = BoxStream<'static, Result<internal::RelayEnd, Status>>;
     type FetchInputStream = Input;
     type FetchBlobStream = stream::Empty<Result<internal::FetchBlobResponse, Status>>;
 
@@ -108,13 +108,13 @@ impl Sessions for Service {
         Ok(Response::new(internal::FetchFileResponse { content }))
     }
 
-    async fn answer_relay(
+    async fn reply_to_relay(
         &self,
         request: Request<Streaming<internal::RelayReply>>,
-    ) -> Result<Response<Self::AnswerRelayStream>, Status> {
+    ) -> Result<Response<Self::ReplyToRelayStream>, Status> {
         let (ends, ended) = oneshot::channel();
         let response = Answer { replies: request.into_inner(), _ends: ends };
-        self.answers.send(response).await.map_err(|_| Status::not_found("the test is over"))?;
+        self.responses.send(response).await.map_err(|_| Status::not_found("the test is over"))?;
         Ok(Response::new(stream::once(ended).filter_map(|_| ready(None)).boxed()))
     }
 
@@ -157,15 +157,15 @@ impl Manager {
     pub(crate) async fn listen(socket: &Path) -> Self {
         let listener = listen_unix(socket).await.unwrap();
         let (sessions, sessions_out) = mpsc::channel(4);
-        let (answers, answers_out) = mpsc::channel(4);
+        let (responses, answers_out) = mpsc::channel(4);
         let inputs = Inputs::default();
-        let service = Service { sessions, answers, inputs: Arc::clone(&inputs) };
+        let service = Service { sessions, responses, inputs: Arc::clone(&inputs) };
         let mut server = JoinSet::new();
         let router = Server::builder().add_service(SessionsServer::new(service));
         server.spawn(async move {
             router.serve_with_incoming(UnixListenerStream::new(listener)).await.unwrap();
         });
-        Self { _server: server, sessions: sessions_out, answers: answers_out, inputs, asked: 0 }
+        Self { _server: server, sessions: sessions_out, responses: answers_out, inputs, asked: 0 }
     }
 
     /// The next session, up to the agent's Hello.
@@ -217,7 +217,7 @@ impl Manager {
         session
             .send(ToAgent::Relay(internal::Relay { id: id.clone(), request: Some(request) }))
             .await;
-        let response = session.during("the agent answers", self.answers.recv()).await;
+        let response = session.during("the agent answers", self.responses.recv()).await;
         let mut response = response.unwrap();
         assert_eq!(session.during("it says what", response.next()).await, Some(Reply::Id(id)));
         response

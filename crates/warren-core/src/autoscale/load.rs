@@ -56,7 +56,7 @@ pub(super) struct Meter {
     tasks: BTreeMap<TaskId, Reading>,
     proxies: BTreeMap<NodeId, Flow>,
     scraped: TaskWindow,
-    pub(super) answer: Option<(ClusterTime, Sample)>,
+    pub(super) response: Option<(ClusterTime, Sample)>,
 }
 
 /// What a task used in the ten seconds before `at`. CPU and memory are fractions of what the target refers to.
@@ -170,7 +170,7 @@ impl Meter {
     fn metric(&self, metric: &ScaleMetric, now: ClusterTime) -> Result<f64, String> {
         let window = Window { until: now, length: STALE };
         let sample = match metric.source.is_server() {
-            true => self.answer.clone().filter(|(at, _)| window.contains(*at)).map(|(_, it)| it),
+            true => self.response.clone().filter(|(at, _)| window.contains(*at)).map(|(_, it)| it),
             false => Some(self.scraped.measure(&metric.query, Track::Stable, window)),
         };
         match sample {

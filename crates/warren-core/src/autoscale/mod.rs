@@ -47,10 +47,10 @@ impl Autoscalers {
     }
 
     /// Adds a metrics server's response.
-    pub(crate) fn answer(&mut self, view: LeaderView<'_>, query: &MetricQuery, answer: Sample) {
+    pub(crate) fn record(&mut self, view: LeaderView<'_>, query: &MetricQuery, response: Sample) {
         let service = view.state.service_named(&query.service);
         if let Some((meter, _)) = service.and_then(|service| self.services.get_mut(&service.id)) {
-            meter.answer = Some((view.now, answer));
+            meter.response = Some((view.now, response));
         }
     }
 
@@ -60,7 +60,7 @@ impl Autoscalers {
             let service = view.state.service(*id)?;
             let check = service.spec.scale_check().filter(|check| check.source.is_server())?;
             let is_due =
-                meter.answer.as_ref().is_none_or(|(at, _)| view.now.since(*at) >= READ_EVERY);
+                meter.response.as_ref().is_none_or(|(at, _)| view.now.since(*at) >= READ_EVERY);
             is_due.then(|| MetricQuery {
                 rollout: NO_ROLLOUT,
                 service: service.spec.name.clone(),

@@ -62,20 +62,20 @@ pub enum Conclusion {
     },
 }
 
-/// Decides from `answers` who the managers are. `known` are the remembered managers. `ca` is the SHA-256 of the
+/// Decides from `reports` who the managers are. `known` are the remembered managers. `ca` is the SHA-256 of the
 /// remembered CA certificate.
 ///
 /// Only responses from known managers count, once each, and if any of them are voters, only those from voters. A change
 /// needs identical responses from a majority. A new CA also requires that there are at least three of them.
 #[must_use]
-pub fn conclude(known: &[KnownManager], ca: &[u8; 32], answers: &[ManagerReport]) -> Conclusion {
+pub fn conclude(known: &[KnownManager], ca: &[u8; 32], reports: &[ManagerReport]) -> Conclusion {
     let voting = known.iter().any(|manager| manager.votes);
     let asked = known.iter().filter(|manager| manager.votes || !voting);
     let asked: BTreeSet<&str> = asked.map(|manager| manager.key.as_str()).collect();
-    let counted = answers.iter().filter(|answer| asked.contains(answer.from.as_str()));
+    let counted = reports.iter().filter(|report| asked.contains(report.from.as_str()));
     let counted: BTreeMap<&str, &ManagerReport> =
         counted.map(|one| (one.from.as_str(), one)).collect();
-    let named_by = counted.values().filter(|answer| answer.ca != *ca).count();
+    let named_by = counted.values().filter(|report| report.ca != *ca).count();
     if named_by > 0 && asked.len() < OUTVOTED_FROM {
         return Conclusion::Unconfirmed { named_by, needed: None };
     }
@@ -85,7 +85,7 @@ pub fn conclude(known: &[KnownManager], ca: &[u8; 32], answers: &[ManagerReport]
             counted.values().filter(|other| other.ca == one.ca && named(other) == named(one));
         same.count() >= needed
     };
-    match counted.values().find(|answer| says_the_same(answer)) {
+    match counted.values().find(|report| says_the_same(report)) {
         Some(ManagerReport { managers, ca, .. }) => {
             Conclusion::Changed { managers: managers.clone(), ca: *ca }
         }
@@ -95,8 +95,8 @@ pub fn conclude(known: &[KnownManager], ca: &[u8; 32], answers: &[ManagerReport]
 }
 
 /// The managers by their keys, with addresses and votes. A manager that lies about these could cut a node off.
-fn named(answer: &ManagerReport) -> BTreeMap<&str, &KnownManager> {
-    answer.managers.iter().map(|manager| (manager.key.as_str(), manager)).collect()
+fn named(report: &ManagerReport) -> BTreeMap<&str, &KnownManager> {
+    report.managers.iter().map(|manager| (manager.key.as_str(), manager)).collect()
 }
 
 #[cfg(test)]
@@ -116,42 +116,42 @@ mod tests {
         ids.iter().map(|id| manager(*id)).collect()
     }
 
-    fn answer(from: u64, named: &[u64], ca: [u8; 32]) -> ManagerReport {
+    fn report(from: u64, named: &[u64], ca: [u8; 32]) -> ManagerReport {
         ManagerReport { from: format!("key-{from}"), managers: managers(named), ca }
     }
 
     #[test]
     fn a_removed_manager_is_outvoted_and_forgotten() {
         let known = managers(&[1, 2, 3]);
-        let answers =
-            [answer(3, &[3], OLD), answer(1, &[1, 2, 4], OLD), answer(2, &[1, 2, 4], OLD)];
+        let reports =
+            [report(3, &[3], OLD), report(1, &[1, 2, 4], OLD), report(2, &[1, 2, 4], OLD)];
         let managers = managers(&[1, 2, 4]);
-        assert_eq!(conclude(&known, &OLD, &answers), Conclusion::Changed { managers, ca: OLD });
+        assert_eq!(conclude(&known, &OLD, &reports), Conclusion::Changed { managers, ca: OLD });
     }
 
     #[test]
     fn removed_manager_cannot_redirect_to_other_addresses() {
         let known = managers(&[1, 2, 3]);
-        let mut lie = answer(1, &[2, 3], OLD);
+        let mut lie = report(1, &[2, 3], OLD);
         lie.managers.iter_mut().for_each(|manager| manager.address = "127.0.0.1:9".to_owned());
-        let answers = [lie, answer(2, &[2, 3], OLD)];
-        assert_eq!(conclude(&known, &OLD, &answers), Conclusion::Unchanged);
-        let answers = [&answers[..], &[answer(3, &[2, 3], OLD)]].concat();
+        let reports = [lie, report(2, &[2, 3], OLD)];
+        assert_eq!(conclude(&known, &OLD, &reports), Conclusion::Unchanged);
+        let reports = [&reports[..], &[report(3, &[2, 3], OLD)]].concat();
         let managers = managers(&[2, 3]);
-        assert_eq!(conclude(&known, &OLD, &answers), Conclusion::Changed { managers, ca: OLD });
+        assert_eq!(conclude(&known, &OLD, &reports), Conclusion::Changed { managers, ca: OLD });
     }
 
     #[test]
     fn new_ca_needs_a_majority_of_at_least_three_voters() {
         let known = managers(&[1, 2, 3]);
-        let one = [answer(1, &[1, 2], NEW)];
+        let one = [report(1, &[1, 2], NEW)];
         let waits = Conclusion::Unconfirmed { named_by: 1, needed: Some(2) };
         assert_eq!(conclude(&known, &OLD, &one), waits);
-        let two = [answer(1, &[1, 2], NEW), answer(2, &[1, 2], NEW), answer(3, &[3], OLD)];
+        let two = [report(1, &[1, 2], NEW), report(2, &[1, 2], NEW), report(3, &[3], OLD)];
         let confirmed = Conclusion::Changed { managers: managers(&[1, 2]), ca: NEW };
         assert_eq!(conclude(&known, &OLD, &two), confirmed);
         let alone = Conclusion::Unconfirmed { named_by: 1, needed: None };
-        assert_eq!(conclude(&managers(&[1]), &OLD, &[answer(1, &[1], NEW)]), alone);
+        assert_eq!(conclude(&managers(&[1]), &OLD, &[report(1, &[1], NEW)]), alone);
     }
 
     #[test]
@@ -159,9 +159,9 @@ mod tests {
         let known = managers(&[1]);
         assert_eq!(conclude(&known, &OLD, &[]), Conclusion::Unchanged);
         let grown = Conclusion::Changed { managers: managers(&[1, 2]), ca: OLD };
-        assert_eq!(conclude(&known, &OLD, &[answer(1, &[1, 2], OLD)]), grown);
+        assert_eq!(conclude(&known, &OLD, &[report(1, &[1, 2], OLD)]), grown);
         // Two of three are permanently lost, and the third continued alone.
-        let survivor = [answer(1, &[1], OLD)];
+        let survivor = [report(1, &[1], OLD)];
         assert_eq!(conclude(&managers(&[1, 2, 3]), &OLD, &survivor), Conclusion::Unchanged);
     }
 
@@ -171,20 +171,20 @@ mod tests {
         fn compromised_minority_changes_nothing(
             size in 3_u64..8,
             lies in prop::collection::vec((0_u64..20, prop::collection::vec(0_u64..20, 0..6), 2_u8..4), 0..9),
-            answering in 0_usize..8,
+            responding in 0_usize..8,
         ) {
             let ids: Vec<u64> = (1..=size).collect();
             let stolen = (size - 1) / 2;
             // The first ones are compromised; those above `size` are unknown peers.
-            let mut answers: Vec<ManagerReport> = lies
+            let mut reports: Vec<ManagerReport> = lies
                 .iter()
                 .filter(|(from, _, _)| *from <= stolen || *from > size)
-                .map(|(from, named, ca)| answer(*from, named, [*ca; 32]))
+                .map(|(from, named, ca)| report(*from, named, [*ca; 32]))
                 .collect();
             let now: Vec<u64> = (stolen + 1..=size).collect();
-            answers.extend(now.iter().take(answering).map(|from| answer(*from, &now, OLD)));
-            let outvoted = answering.min(now.len()) > ids.len() / 2;
-            match conclude(&managers(&ids), &OLD, &answers) {
+            reports.extend(now.iter().take(responding).map(|from| report(*from, &now, OLD)));
+            let outvoted = responding.min(now.len()) > ids.len() / 2;
+            match conclude(&managers(&ids), &OLD, &reports) {
                 Conclusion::Changed { managers: named, ca } => {
                     prop_assert!(outvoted);
                     prop_assert_eq!(ca, OLD);

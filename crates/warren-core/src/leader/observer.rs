@@ -101,7 +101,7 @@ impl Observer {
         reached: bool,
     ) -> bool {
         let Some(probes) = self.observed.probes.get_mut(&suspect) else { return false };
-        let counts = probes.answer(peer, asked, reached);
+        let counts = probes.record(peer, asked, reached);
         self.changed |= counts;
         counts
     }
@@ -190,13 +190,13 @@ impl Observer {
         &mut self,
         state: &State,
         question: &MetricQuery,
-        answer: Sample,
+        response: Sample,
         now: ClusterTime,
     ) {
         let view = LeaderView { state, observed: &self.observed, now };
         match question.rollout {
-            NO_ROLLOUT => self.autoscalers.answer(view, question, answer),
-            _ => self.measurer.answer(view, question, answer),
+            NO_ROLLOUT => self.autoscalers.record(view, question, response),
+            _ => self.measurer.record(view, question, response),
         }
     }
 

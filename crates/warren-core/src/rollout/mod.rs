@@ -47,7 +47,7 @@ pub use limits::ReplacementLimits;
 pub use metrics::{MetricFacts, MetricFinding};
 pub use next::Next;
 pub use object::{
-    Abort, Approval, Called, End, HOOK_ANSWERS_KEPT, Paused, REASON_BYTES_MAX, ROLLOUTS_KEPT,
+    Abort, Approval, Called, End, HOOK_RESPONSES_KEPT, Paused, REASON_BYTES_MAX, ROLLOUTS_KEPT,
     ResolvedImage, Rollout, Skip,
 };
 pub use phase::{Back, Kind, Outcome, Pause, Phase, Trigger};

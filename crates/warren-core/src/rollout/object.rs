@@ -20,7 +20,7 @@ pub const ROLLOUTS_KEPT: usize = 20;
 pub const REASON_BYTES_MAX: usize = 1024;
 
 /// The number of hook responses that a rollout keeps. A gate has few hooks, and each attempt calls them again.
-pub const HOOK_ANSWERS_KEPT: usize = 16;
+pub const HOOK_RESPONSES_KEPT: usize = 16;
 
 /// A pause of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -161,7 +161,7 @@ pub struct Rollout {
     pub called: Option<Called>,
     /// The responses of hooks that refused, oldest first. Only users who may deploy can read them, because internal
     /// services may reveal too much.
-    pub hook_answers: Vec<String>,
+    pub hook_responses: Vec<String>,
     /// What a user asked the rollout to skip.
     pub skip: Skip,
     /// The evidence from the requests to the new revision so far. Absent before it gets some, and if requests are not

@@ -6,7 +6,7 @@ use crate::id::HookCallId;
 use crate::objects::event::EventKind;
 use crate::objects::hook_call::{HookCall, NOTICES_MAX};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{HOOK_ANSWERS_KEPT, Rollout, RolloutEvent, TimelineEntry};
+use crate::rollout::{HOOK_RESPONSES_KEPT, Rollout, RolloutEvent, TimelineEntry};
 use crate::spec::{Hook, HookPoint};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl State {
         &mut self,
         now: Now,
         results: Vec<(HookCallId, Option<String>)>,
-        answers: &BTreeMap<HookCallId, String>,
+        responses: &BTreeMap<HookCallId, String>,
     ) -> Applied {
         for (id, failure) in results {
             let Some(hook_call) = self.stored.outbox.remove(&id) else { continue };
@@ -115,8 +115,8 @@ impl State {
                 {
                     called.failed.get_or_insert_with(|| why.clone());
                     heard = Some(called.on);
-                    let room = HOOK_ANSWERS_KEPT.saturating_sub(rollout.hook_answers.len());
-                    rollout.hook_answers.extend(answers.get(&id).cloned().into_iter().take(room));
+                    let room = HOOK_RESPONSES_KEPT.saturating_sub(rollout.hook_responses.len());
+                    rollout.hook_responses.extend(responses.get(&id).filter(|_| room > 0).cloned());
                 }
                 rollout.progress_at = now.at;
                 rollout.seq += 1;

@@ -37,15 +37,15 @@ impl State {
             check_gradual(live.as_deref(), to)?;
         }
         let who = by.clone();
-        let mut answer = match live {
+        let mut applied = match live {
             None => self.rollback_accepted(now, id, to, careful, by, reason),
             Some(live) => self.rollback_live(now, id, &live, to, back, by, reason),
         }?;
         let whose = self.drop_queued(now, id, &who, "the service was rolled back");
-        if let Applied::Rollout { dropped, .. } = &mut answer {
+        if let Applied::Rollout { dropped, .. } = &mut applied {
             *dropped = whose;
         }
-        Ok(answer)
+        Ok(applied)
     }
 
     #[expect(clippy::too_many_arguments, reason = "they are the fields of one command")]

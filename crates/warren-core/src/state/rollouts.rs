@@ -75,7 +75,7 @@ impl State {
             awaits_pre_start,
             approvals: Vec::new(),
             called: None,
-            hook_answers: Vec::new(),
+            hook_responses: Vec::new(),
             skip: Skip::None,
             evidence: None,
             suspicion: None,

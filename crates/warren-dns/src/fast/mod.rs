@@ -3,7 +3,7 @@
 //! It parses only as much of a packet as it needs. Anything but a plain address query for a known service goes to the
 //! slow path, which supports the rest of DNS.
 
-use crate::batch::ANSWER_BYTES_MAX;
+use crate::batch::RESPONSE_BYTES_MAX;
 use crate::published::Published;
 use crate::reply::Answered;
 use std::net::IpAddr;
@@ -36,7 +36,7 @@ pub(crate) fn answer(
     published: &Published,
     recursion: bool,
     draw: u64,
-    out: &mut [u8; ANSWER_BYTES_MAX],
+    out: &mut [u8; RESPONSE_BYTES_MAX],
 ) -> Option<Answered> {
     let question = Question::read(packet)?;
     let v6 = match question.kind {
@@ -71,7 +71,7 @@ pub(crate) fn answer(
 
 /// Writes an empty answer with the TC bit set, so that the client retries over TCP. Returns its length, or `None` if
 /// the packet isn't a plain query.
-pub(crate) fn truncated(packet: &[u8], out: &mut [u8; ANSWER_BYTES_MAX]) -> Option<usize> {
+pub(crate) fn truncated(packet: &[u8], out: &mut [u8; RESPONSE_BYTES_MAX]) -> Option<usize> {
     let question = Question::read(packet)?;
     let mut writer = Writer { out, at: 0 };
     writer.head(packet, &question, false);
@@ -176,7 +176,7 @@ fn name_bytes(bytes: &[u8]) -> Option<usize> {
 /// Writes an answer. Every answer fits into 512 bytes: a header (12), the longest question (259), eight addresses (128)
 /// or an SOA (35), and an OPT (11).
 struct Writer<'o> {
-    out: &'o mut [u8; ANSWER_BYTES_MAX],
+    out: &'o mut [u8; RESPONSE_BYTES_MAX],
     at: usize,
 }
 

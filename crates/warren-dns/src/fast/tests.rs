@@ -71,7 +71,7 @@ fn query(name: &str, kind: RecordType, edns: Option<u16>) -> Message {
 }
 
 fn fast(shared: &Shared, packet: &[u8], draw: u64) -> Option<Vec<u8>> {
-    let mut out = [0; ANSWER_BYTES_MAX];
+    let mut out = [0; RESPONSE_BYTES_MAX];
     let answered =
         answer(packet, [127, 0, 0, 1].into(), &shared.published.load(), false, draw, &mut out)?;
     Some(out[..answered.length].to_vec())
@@ -151,7 +151,7 @@ fn unusual_queries_are_left_to_the_slow_path() {
 #[test]
 fn rate_limited_client_gets_a_truncated_answer() {
     let packet = query("web.warren.", RecordType::A, Some(4096)).to_vec().unwrap();
-    let mut out = [0; ANSWER_BYTES_MAX];
+    let mut out = [0; RESPONSE_BYTES_MAX];
     let length = truncated(&packet, &mut out).unwrap();
     assert!(length <= packet.len(), "a rate-limited response must not amplify");
     let answer = Message::from_vec(&out[..length]).unwrap();
@@ -234,7 +234,7 @@ proptest! {
                 sane(&packet, &answer, transport)?;
             }
         }
-        let mut out = [0; ANSWER_BYTES_MAX];
+        let mut out = [0; RESPONSE_BYTES_MAX];
         if let Some(length) = truncated(&packet, &mut out) {
             sane(&packet, &out[..length], Transport::Udp)?;
         }
@@ -243,7 +243,7 @@ proptest! {
     #[test]
     fn random_bytes_do_not_panic_or_amplify(packet in prop::collection::vec(any::<u8>(), 0..600), draw: u64) {
         let shared = shared();
-        prop_assert_eq!(truncated(&packet, &mut [0; ANSWER_BYTES_MAX]), None);
+        prop_assert_eq!(truncated(&packet, &mut [0; RESPONSE_BYTES_MAX]), None);
         prop_assert_eq!(fast(&shared, &packet, draw), None);
         if let Some(answer) = slow(&shared, &packet, Transport::Udp, draw) {
             prop_assert!(answer.len() <= packet.len().max(HEADER_BYTES));
@@ -274,7 +274,7 @@ fn the_longest_name_is_answered() {
 fn fuzz_dns_query() {
     let shared = shared();
     warren_fuzz::check("dns_query", |packet| {
-        let mut out = [0; ANSWER_BYTES_MAX];
+        let mut out = [0; RESPONSE_BYTES_MAX];
         if let Some(length) = truncated(packet, &mut out) {
             assert!(length <= packet.len(), "a rate-limited response must not amplify");
             sane(packet, &out[..length], Transport::Udp).unwrap();

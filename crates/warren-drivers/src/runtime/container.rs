@@ -18,11 +18,11 @@ pub struct Dns {
     pub search: Vec<String>,
 }
 
-/// Files on the host that a task may read. Below `folder`, each file has the same path as in the task.
+/// Files on the host that a task may read. Below `dir`, each file has the same path as in the task.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileSet {
     /// The directory on the host.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The absolute paths of the files in the task.
     pub targets: Vec<String>,
 }
@@ -31,7 +31,7 @@ impl FileSet {
     /// The host path of the file that the task sees at `target`.
     #[must_use]
     pub fn source(&self, target: &str) -> PathBuf {
-        self.folder.join(target.trim_start_matches('/'))
+        self.dir.join(target.trim_start_matches('/'))
     }
 }
 

@@ -337,7 +337,7 @@ where
                 request = request.map(|body| token.guard_request(body));
             }
             let scope = request.extensions().get::<Principal>().and_then(Principal::scope);
-            let answer = move |request| async move {
+            let handle = move |request| async move {
                 match way {
                     Destination::Here => {
                         scope::within(scope, async move { inner.call(request).await }).await
@@ -350,12 +350,12 @@ where
                 }
             };
             let response = match token {
-                _ if stranger => strangers::serve(request, answer).await?,
+                _ if stranger => strangers::serve(request, handle).await?,
                 Some(token) => tokio::select! {
-                    response = answer(request) => response?.map(|body| token.guard_response(body)),
+                    response = handle(request) => response?.map(|body| token.guard_response(body)),
                     () = token.ended() => revoked().into_http(),
                 },
-                None => answer(request).await?,
+                None => handle(request).await?,
             };
             Ok(forward::hold_until_sent(response, counted))
         })

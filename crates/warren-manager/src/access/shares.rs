@@ -142,7 +142,7 @@ mod tests {
                 let trusted = [
                     "Backup",
                     "Attach",
-                    "AnswerRelay",
+                    "ReplyToRelay",
                     "FetchInput",
                     "FetchBlob",
                     "InstallSnapshot",

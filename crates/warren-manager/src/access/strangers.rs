@@ -78,11 +78,11 @@ impl Drop for Call {
     }
 }
 
-/// Buffers the whole request, passes it to `answer`, and buffers the whole response, so that no unauthenticated call
+/// Buffers the whole request, passes it to `handle`, and buffers the whole response, so that no unauthenticated call
 /// keeps running in the background.
 pub(super) async fn serve<E, F>(
     request: Request<Body>,
-    answer: impl FnOnce(Request<Body>) -> F,
+    handle: impl FnOnce(Request<Body>) -> F,
 ) -> Result<Response<Body>, E>
 where
     F: Future<Output = Result<Response<Body>, E>>,
@@ -92,7 +92,7 @@ where
             Ok(request) => request,
             Err(status) => return Ok(status.into_http()),
         };
-        let (head, body) = answer(request).await?.into_parts();
+        let (head, body) = handle(request).await?.into_parts();
         Ok(match body.collect().await {
             Ok(body) => Response::from_parts(head, Body::new(body)),
             Err(status) => status.into_http(),

@@ -61,10 +61,10 @@ impl Api {
             shutdown: self.shutdown.clone(),
             _open: OpenStream::new("Exec"),
         };
-        let answers = stream::try_unfold(running, |mut running| async move {
+        let responses = stream::try_unfold(running, |mut running| async move {
             Ok::<_, Status>(running.next().await?.map(|response| (response, running)))
         });
-        Ok(answers.boxed())
+        Ok(responses.boxed())
     }
 
     /// Chooses the task for a command, checks that the caller may enter it, and audits that.

@@ -23,7 +23,7 @@ use warren_core::spec::{
 };
 use warren_core::time::ClusterTime;
 use warren_core::units::Weight;
-use warren_outbound::metric_server::Answered;
+use warren_outbound::metric_server::MetricResponse;
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
@@ -137,14 +137,14 @@ impl Api {
         };
         let (window, read) = self.read_twice(&state, &service, stable, &rules).await?;
         self.send_secrets(&principal, &state, &settings.checks).await?;
-        let mut answers = self.ask(&state, &service, stable, &rules).await.into_iter();
+        let mut responses = self.ask(&state, &service, stable, &rules).await.into_iter();
         let metrics = rules.iter().map(|rule| {
             let length = rule.measuring.window;
             if let Some(why) = service.spec.obstacle_to(&rule.check.source) {
                 return tested(rule, Some(&Sample::Error(format!("{} {why}", rule.check.name))));
             }
             let sample = match &rule.check.source {
-                MetricSource::Prometheus(_) | MetricSource::Webhook(_) => answers.next(),
+                MetricSource::Prometheus(_) | MetricSource::Webhook(_) => responses.next(),
                 MetricSource::Scrape(_) => {
                     let both = Window { until: ClusterTime::START.after(BETWEEN), length };
                     let measured = || window.measure(&rule.check.query, Track::Stable, both);
@@ -211,7 +211,7 @@ impl Api {
             self.manager.metric_client.ask(state, question)
         });
         let questions: Vec<_> = questions.collect();
-        join_all(questions).await.into_iter().map(Answered::in_full).collect()
+        join_all(questions).await.into_iter().map(MetricResponse::in_full).collect()
     }
 
     /// A ready task of the stable version, and its node.

@@ -158,8 +158,8 @@ pub(crate) fn check_leave(raft: &Raft, state: &State, leaving: NodeId) -> Result
     let status = raft.status();
     let voters = status.voters.keys().map(|id| (*id, state.host(*id))).collect();
     let managers = state.nodes().filter(|node| node.role == Role::Manager);
-    let answers = |node: &Node| node.up && managers::silence(&status, node.id).is_none();
-    let managers = managers.map(|node| (node.id, answers(node))).collect();
+    let responds = |node: &Node| node.up && managers::silence(&status, node.id).is_none();
+    let managers = managers.map(|node| (node.id, responds(node))).collect();
     let impact = membership::quorum_after(&voters, &managers, leaving);
     if impact.is_safe() {
         return Ok(());

@@ -25,8 +25,8 @@ impl Api {
             let seen = sources.observed.nodes.get(&node.id);
             seen.is_none_or(|seen| seen.signer != own)
         };
-        let answers = |node: &&Arc<Node>| node.up && look.silence(node).is_none();
-        let (here, away): (Vec<_>, Vec<_>) = state.nodes().filter(shows_other).partition(answers);
+        let responds = |node: &&Arc<Node>| node.up && look.silence(node).is_none();
+        let (here, away): (Vec<_>, Vec<_>) = state.nodes().filter(shows_other).partition(responds);
         let names = |nodes: Vec<&Arc<Node>>| {
             nodes.into_iter().map(|node| node.facts.hostname.to_string()).collect()
         };

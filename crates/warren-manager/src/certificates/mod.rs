@@ -118,7 +118,7 @@ impl CertificateLoop {
         self.work.sent = self.work.challenges.borrow().clone();
         let challenges = self.work.sent.iter().map(|challenge| internal::AcmeChallenge {
             token: challenge.token.clone(),
-            key_authorization: challenge.answer.clone(),
+            key_authorization: challenge.key_authorization.clone(),
         });
         let content = internal::Certificates {
             certificates: self.work.sites.messages(),
@@ -219,7 +219,7 @@ impl Work {
     fn self_check(&mut self) -> Option<Challenge> {
         if self.self_check.is_none() {
             let word = || random::<16>().ok().map(|bytes| hex(&bytes));
-            let own = Challenge { token: word()?, answer: word()? };
+            let own = Challenge { token: word()?, key_authorization: word()? };
             self.challenges.send_modify(|all| all.extend([own.clone()]));
             self.self_check = Some(own);
         }

@@ -20,7 +20,7 @@ use warren_core::objects::certificate::{
 use warren_core::objects::secret::StoredContent;
 use warren_core::observed::Observed;
 use warren_core::spec::RouteHost;
-use warren_outbound::acme::{Acme, AcmeError, Answers, Challenge};
+use warren_outbound::acme::{Acme, AcmeError, Challenge, SelfCheck};
 use warren_raft::Raft;
 use warren_wire::pki::SiteCertificate;
 use zeroize::Zeroizing;
@@ -110,8 +110,8 @@ impl Order {
         // An expired certificate is no longer evidence that the hostname points here.
         let valid = self.known.issued.as_ref().filter(|issued| issued.to > wall_now());
         let (host, is_renewal) = (self.host.as_str(), valid.is_some());
-        match self.acme.answers(host, &self.self_check).await {
-            Ok(answers) => points_here(host, &answers, is_renewal),
+        match self.acme.self_check(host, &self.self_check).await {
+            Ok(results) => points_here(host, &results, is_renewal),
             Err(_) if is_renewal => Ok(()),
             Err(why) => Err(format!("cannot resolve {host}: {why}")),
         }
@@ -124,7 +124,7 @@ impl Order {
             placed => placed,
         };
         let order = order.map_err(|error| error.to_string())?;
-        let _answered = self.answer(order.challenges()).await?;
+        let _answered = self.publish(order.challenges()).await?;
         let text = order.finish().await.map_err(|error| error.to_string())?;
         fitting(text.as_bytes(), &self.host)
     }
@@ -169,7 +169,7 @@ impl Order {
     }
 
     /// Publishes challenges to all entry points.
-    async fn answer(&self, own: &[Challenge]) -> Result<ChallengeGuard, String> {
+    async fn publish(&self, own: &[Challenge]) -> Result<ChallengeGuard, String> {
         let answered = ChallengeGuard { all: self.challenges.clone(), own: own.to_vec() };
         self.challenges.send_modify(|all| all.extend(own.iter().cloned()));
         self.until_served(own).await?;
@@ -243,8 +243,8 @@ pub(super) fn behind(state: &State, observed: &Observed, digest: &[u8]) -> Vec<S
 
 /// Whether the ACME server will get the right challenge response. A renewal may succeed even if this manager can't
 /// reach any of the addresses: on networks without hairpin NAT, public addresses only work from outside.
-fn points_here(host: &str, answers: &Answers, is_renewal: bool) -> Result<(), String> {
-    let Answers { right, wrong, silent } = answers;
+fn points_here(host: &str, results: &SelfCheck, is_renewal: bool) -> Result<(), String> {
+    let SelfCheck { right, wrong, silent } = results;
     if let Some(address) = wrong.first() {
         return Err(format!(
             "{host} points to {address}, where another server responds: point its DNS records to entry points of this \
@@ -277,7 +277,7 @@ mod tests {
         let one: Vec<IpAddr> = vec![[192, 0, 2, 1].into()];
         let leads = |right: &[IpAddr], wrong: &[IpAddr], silent: &[IpAddr], is_renewal| {
             let (right, wrong, silent) = (right.to_vec(), wrong.to_vec(), silent.to_vec());
-            points_here("shop.example", &Answers { right, wrong, silent }, is_renewal)
+            points_here("shop.example", &SelfCheck { right, wrong, silent }, is_renewal)
         };
         assert_eq!(leads(&one, &[], &[], false), Ok(()));
         assert_eq!(leads(&one, &[], &one, false), Ok(()), "one address may be out of reach");

@@ -118,8 +118,8 @@ impl Dispatcher {
                 self.choose_reports();
             }
             let now = self.raft.now();
-            while let Some((question, answer)) = self.questions.answer() {
-                self.observer.answered(&self.state, &question, answer, now);
+            while let Some((question, response)) = self.questions.next_response() {
+                self.observer.answered(&self.state, &question, response, now);
             }
             self.observer.judge(&self.state, now);
             self.questions.ask(&self.state, self.observer.questions(&self.state, now));

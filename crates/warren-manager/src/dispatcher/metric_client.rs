@@ -5,7 +5,7 @@ use std::sync::Arc;
 use warren_core::State;
 use warren_core::analysis::checks::{MetricQuery, Sample};
 use warren_core::spec::FileKind;
-use warren_outbound::metric_server::{Answered, MetricServers};
+use warren_outbound::metric_server::{MetricResponse, MetricServers};
 use zeroize::Zeroizing;
 
 /// A client for metrics servers. Cheap to clone.
@@ -25,13 +25,13 @@ impl MetricClient {
         &self,
         state: &State,
         question: MetricQuery,
-    ) -> impl Future<Output = Answered> + use<> {
+    ) -> impl Future<Output = MetricResponse> + use<> {
         let secret = self.authorization(state, &question);
         let servers = Arc::clone(&self.servers);
         async move {
             match secret {
                 Ok(secret) => servers.ask(&question, secret.as_deref().map(String::as_str)).await,
-                Err(why) => Answered { sample: Sample::Error(why), said: String::new() },
+                Err(why) => MetricResponse { sample: Sample::Error(why), said: String::new() },
             }
         }
     }

@@ -39,14 +39,14 @@ impl Dispatcher {
         }
     }
 
-    /// Handles the result of an indirect probe. `answer` holds the probing node and when it was asked.
+    /// Handles the result of an indirect probe. `response` holds the probing node and when it was asked.
     pub(super) fn take_probed(
         &mut self,
         suspect: NodeId,
-        answer: (NodeId, ClusterTime),
+        response: (NodeId, ClusterTime),
         reached: bool,
     ) {
-        if self.observer.probed(suspect, answer, reached) {
+        if self.observer.probed(suspect, response, reached) {
             let outcome = if reached { "reached" } else { "missed" };
             metrics::warren_probes_total(outcome).increment(1);
         }

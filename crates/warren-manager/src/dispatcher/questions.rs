@@ -23,8 +23,8 @@ impl MetricQueries {
     }
 
     /// The next completed query and its result.
-    pub(super) fn answer(&mut self) -> Option<(MetricQuery, Sample)> {
-        let (call, answer) = match self.calls.try_join_next_with_id()? {
+    pub(super) fn next_response(&mut self) -> Option<(MetricQuery, Sample)> {
+        let (call, response) = match self.calls.try_join_next_with_id()? {
             Ok(answered) => answered,
             // The query would panic every time. Reporting it as a server error makes it count towards the blind limit.
             Err(error) => {
@@ -33,7 +33,7 @@ impl MetricQueries {
                 (error.id(), Sample::Error(why))
             }
         };
-        Some((self.open.remove(&call)?, answer))
+        Some((self.open.remove(&call)?, response))
     }
 
     /// Starts as many of these queries as there's room for, in order, skipping those already in flight.
@@ -88,7 +88,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn queries_to_hung_servers_are_deduplicated_and_bounded() {
         let servers = FakeMetricServers::default();
-        servers.script.answer("/score", [Answer::Hang]);
+        servers.script.respond("/score", [Answer::Hang]);
         let (mut questions, state) = (questions(&servers), State::default());
         let all: Vec<_> = (0..OPEN_MAX + 7).map(|i| question(&format!("/{i}"))).collect();
         let asked = || servers.script.heard().borrow().len();
@@ -96,12 +96,12 @@ mod tests {
             questions.ask(&state, all.clone());
             sleep(TIMEOUT / 4).await;
             assert_eq!(asked(), OPEN_MAX);
-            assert!(questions.answer().is_none());
+            assert!(questions.next_response().is_none());
         }
         sleep(TIMEOUT).await;
         let mut left = all.clone();
-        while let Some((question, answer)) = questions.answer() {
-            assert!(matches!(&answer, Sample::Error(why) if why.contains("10s")), "{answer:?}");
+        while let Some((question, response)) = questions.next_response() {
+            assert!(matches!(&response, Sample::Error(why) if why.contains("10s")), "{response:?}");
             left.retain(|other| *other != question);
         }
         assert_eq!(left, all[OPEN_MAX..]);
@@ -117,8 +117,8 @@ mod tests {
         let secret = FileName::parse("token").ok();
         questions.ask(&State::default(), vec![MetricQuery { secret, ..question("/score") }]);
         sleep(TIMEOUT).await;
-        let (_, answer) = questions.answer().unwrap();
-        assert_eq!(answer, Sample::Error("there is no secret token".to_owned()));
+        let (_, response) = questions.next_response().unwrap();
+        assert_eq!(response, Sample::Error("there is no secret token".to_owned()));
         assert!(servers.script.heard().borrow().is_empty());
     }
 }

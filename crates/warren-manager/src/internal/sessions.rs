@@ -83,7 +83,7 @@ impl Sessions {
 
 impl internal::sessions_server::Sessions for Sessions {
     type AttachStream = BoxStream<'static, Result<ManagerMessage, Status>>;
-    type AnswerRelayStream = BoxStream<'static, Result<internal::RelayEnd, Status>>;
+    type ReplyToRelayStream = BoxStream<'static, Result<internal::RelayEnd, Status>>;
     type FetchInputStream = Input;
     type FetchBlobStream = BoxStream<'static, Result<internal::FetchBlobResponse, Status>>;
 
@@ -176,17 +176,17 @@ impl internal::sessions_server::Sessions for Sessions {
         Ok(Response::new(internal::SyncBlobsResponse {}))
     }
 
-    async fn answer_relay(
+    async fn reply_to_relay(
         &self,
         request: Request<Streaming<internal::RelayReply>>,
-    ) -> Result<Response<Self::AnswerRelayStream>, Status> {
+    ) -> Result<Response<Self::ReplyToRelayStream>, Status> {
         let mut replies = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, replies.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no id arrived in time"))??;
         let Some(Reply::Id(id)) = first.and_then(|first| first.reply) else {
             return Err(Status::invalid_argument("the first message of a response is its id"));
         };
-        Ok(Response::new(self.manager.requests.answer(&id, replies)?))
+        Ok(Response::new(self.manager.requests.respond(&id, replies)?))
     }
 
     async fn fetch_input(

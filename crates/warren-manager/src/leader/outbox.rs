@@ -86,7 +86,7 @@ impl Outbox {
         loop {
             self.perform();
             let retry = self.not_before;
-            let waits = !self.settling && !self.queue.answers.is_empty();
+            let waits = !self.settling && !self.queue.responses.is_empty();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -105,7 +105,7 @@ impl Outbox {
 
     fn handle(&mut self, done: Done) {
         match done {
-            Done::Called(id, answer) => self.queue.answered(id, answer),
+            Done::Called(id, response) => self.queue.answered(id, response),
             Done::Settled(outcome) => {
                 self.settling = false;
                 if let Err(error) = outcome {
@@ -139,14 +139,14 @@ impl Outbox {
             let call = deliver(Arc::clone(&self.hooks), hook_call, self.options.hook_back_off);
             self.calls.insert(self.work.spawn(call).id(), id);
         }
-        if self.settling || self.queue.answers.is_empty() || Instant::now() < self.not_before {
+        if self.settling || self.queue.responses.is_empty() || Instant::now() < self.not_before {
             return;
         }
-        let settled = || self.queue.answers.iter().take(RESULTS_AT_ONCE);
-        let why = |answer: &CallResult| answer.as_ref().map(|no| no.why.clone());
-        let results = settled().map(|(id, answer)| (*id, why(answer))).collect();
-        let words = |answer: &CallResult| answer.as_ref().and_then(|no| no.said.clone());
-        let said = settled().filter_map(|(id, answer)| Some((*id, words(answer)?))).collect();
+        let settled = || self.queue.responses.iter().take(RESULTS_AT_ONCE);
+        let why = |response: &CallResult| response.as_ref().map(|no| no.why.clone());
+        let results = settled().map(|(id, response)| (*id, why(response))).collect();
+        let words = |response: &CallResult| response.as_ref().and_then(|no| no.said.clone());
+        let said = settled().filter_map(|(id, response)| Some((*id, words(response)?))).collect();
         let raft = self.raft.clone();
         self.settling = true;
         self.work.spawn(async move {
@@ -183,14 +183,14 @@ async fn deliver(
     };
     let (service, rollout) = (&hook_call.name, hook_call.rollout);
     tracing::warn!(%service, %rollout, point = %on, error = why, "a hook failed");
-    Done::Called(hook_call.id, Some(Failure { why, said: error.answer() }))
+    Done::Called(hook_call.id, Some(Failure { why, said: error.response() }))
 }
 
 /// The open calls, and the results that are not written yet.
 #[derive(Default)]
 struct CallQueue {
     in_progress: BTreeMap<HookCallId, (ServiceId, HookUrl)>,
-    answers: BTreeMap<HookCallId, CallResult>,
+    responses: BTreeMap<HookCallId, CallResult>,
 }
 
 impl CallQueue {
@@ -208,7 +208,7 @@ impl CallQueue {
                 break;
             }
             if self.in_progress.contains_key(&hook_call.id)
-                || self.answers.contains_key(&hook_call.id)
+                || self.responses.contains_key(&hook_call.id)
             {
                 continue;
             }
@@ -226,17 +226,17 @@ impl CallQueue {
         self.in_progress.insert(hook_call.id, (hook_call.service, hook_call.hook.url.clone()));
     }
 
-    fn answered(&mut self, id: HookCallId, answer: CallResult) {
+    fn answered(&mut self, id: HookCallId, response: CallResult) {
         self.in_progress.remove(&id);
-        self.answers.insert(id, answer);
+        self.responses.insert(id, response);
     }
 
     /// Deletes the results that are written, and those that are not needed any more.
     fn forget_settled(&mut self, state: &State) {
-        if !self.answers.is_empty() {
+        if !self.responses.is_empty() {
             let open: BTreeSet<HookCallId> =
                 state.hook_calls().map(|hook_call| hook_call.id).collect();
-            self.answers.retain(|id, _| open.contains(id));
+            self.responses.retain(|id, _| open.contains(id));
         }
     }
 }

@@ -183,13 +183,13 @@ impl Reconciler {
                 waiting.push(batch.split_off(COMMANDS_AT_ONCE));
             }
             match self.raft.propose(batch.clone()).await {
-                Ok(answers) => {
-                    for rejection in answers.iter().filter_map(|response| response.as_ref().err()) {
+                Ok(results) => {
+                    for rejection in results.iter().filter_map(|result| result.as_ref().err()) {
                         tracing::debug!(%rejection, "a planned command was refused");
                     }
-                    let rejected = answers.iter().filter(|response| response.is_err()).count();
+                    let rejected = results.iter().filter(|result| result.is_err()).count();
                     outcome.rejected += rejected;
-                    outcome.applied += answers.len() - rejected;
+                    outcome.applied += results.len() - rejected;
                 }
                 Err(ProposeError::TooLarge { .. }) if batch.len() > 1 => {
                     waiting.push(batch.split_off(batch.len() / 2));

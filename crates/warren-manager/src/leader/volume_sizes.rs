@@ -57,8 +57,8 @@ impl VolumeSizes {
             let state = Arc::clone(&self.raft.state().borrow());
             let due = schedule.due(measurable(&state), Instant::now());
             let asked = due.into_iter().map(|(node, names)| self.ask(node, names));
-            let answers = stream::iter(asked).buffer_unordered(NODES_AT_ONCE);
-            let measured: Vec<Vec<Measured>> = answers.collect().await;
+            let responses = stream::iter(asked).buffer_unordered(NODES_AT_ONCE);
+            let measured: Vec<Vec<Measured>> = responses.collect().await;
             let commands = schedule.news(&state, measured.into_iter().flatten());
             self.record(commands).await;
         }

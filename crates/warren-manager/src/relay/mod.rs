@@ -309,7 +309,7 @@ impl Relay {
         let dispatcher = self.term.borrow().as_ref().map(|term| term.dispatcher.clone());
         let dispatcher = dispatcher.ok_or_else(not_leading)?;
         // Check the limits first, so that a caller who exceeds them doesn't load the dispatcher.
-        let (open, answer) = self.requests.open(node, kind, by, input)?;
+        let (open, response) = self.requests.open(node, kind, by, input)?;
         let (reply, sender) = oneshot::channel();
         dispatcher.send(SessionEvent::Request { node, reply }).await.map_err(|_| not_leading())?;
         let sender = sender.await.map_err(|_| not_leading())?;
@@ -321,14 +321,14 @@ impl Relay {
         let message = ManagerMessage { message: Some(Message::Relay(relay)) };
         let begun = timeout(BEGIN_TIMEOUT, async {
             requests.send(message).await.ok()?;
-            answer.await.ok()
+            response.await.ok()
         });
-        let answer = tokio::select! {
+        let response = tokio::select! {
             _ = session.changed() => None,
             begun = begun => begun.map_err(|_| late(node, BEGIN_TIMEOUT))?,
         };
-        let answer = answer.ok_or_else(|| lost(node))?;
-        let reader = Reader { node, answer, session, _open: open };
+        let response = response.ok_or_else(|| lost(node))?;
+        let reader = Reader { node, response, session, _open: open };
         let replies = stream::try_unfold(reader, |mut reader| async move {
             Ok(reader.next().await?.map(|reply| (reply, reader)))
         });
@@ -353,7 +353,7 @@ fn late(node: NodeId, after: Duration) -> ApiError {
 /// Reads a node's response stream.
 struct Reader {
     node: NodeId,
-    answer: ResponseStream,
+    response: ResponseStream,
     /// Its sender is dropped when the node's session ends.
     session: watch::Receiver<()>,
     _open: OpenRequest,
@@ -366,7 +366,7 @@ impl Reader {
         loop {
             let message = tokio::select! {
                 _ = self.session.changed() => return Err(lost(node)),
-                message = self.answer.replies.message() => message,
+                message = self.response.replies.message() => message,
             };
             // A complete response ends with an explicit marker.
             let Ok(Some(message)) = message else { return Err(lost(node)) };

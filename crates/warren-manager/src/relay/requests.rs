@@ -52,7 +52,7 @@ struct Waiting {
     /// The caller, for log requests. Empty for other kinds, which the auth middleware limits.
     by: String,
     /// Taken when the node opens its response stream.
-    answer: Option<oneshot::Sender<ResponseStream>>,
+    response: Option<oneshot::Sender<ResponseStream>>,
     /// Taken when the node fetches it.
     input: Option<Input>,
 }
@@ -84,9 +84,9 @@ impl Requests {
         let id: Id = random().map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         let mut all = self.all();
         check_room(&all, node, kind, by)?;
-        let (answer, answered) = oneshot::channel();
+        let (response, answered) = oneshot::channel();
         let by = by.to_owned();
-        all.insert(id, Waiting { node, kind, by, answer: Some(answer), input });
+        all.insert(id, Waiting { node, kind, by, response: Some(response), input });
         metrics::warren_relays().set(all.len() as f64);
         metrics::warren_relays_total(kind.limit().0).increment(1);
         Ok((OpenRequest { id, requests: self.clone() }, answered))
@@ -97,15 +97,15 @@ impl Requests {
     ///
     /// # Errors
     /// No caller is waiting for this response.
-    pub(crate) fn answer(
+    pub(crate) fn respond(
         &self,
         id: &[u8],
         replies: Streaming<internal::RelayReply>,
     ) -> Result<BoxStream<'static, Result<internal::RelayEnd, Status>>, Status> {
-        let caller = self.all().get_mut(id).and_then(|waiting| waiting.answer.take());
+        let caller = self.all().get_mut(id).and_then(|waiting| waiting.response.take());
         let (ends, ended) = oneshot::channel();
-        let answer = ResponseStream { replies, _ends: ends };
-        if caller.is_none_or(|caller| caller.send(answer).is_err()) {
+        let response = ResponseStream { replies, _ends: ends };
+        if caller.is_none_or(|caller| caller.send(response).is_err()) {
             return Err(Status::not_found("nobody waits for this response"));
         }
         Ok(stream::once(ended).filter_map(|_| ready(None)).boxed())

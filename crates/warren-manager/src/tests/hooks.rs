@@ -47,7 +47,7 @@ fn status(code: u16, body: &str) -> Answer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejecting_gate_fails_the_rollout_and_its_body_is_stored_separately() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver.script.answer("/gate", [status(403, "the error budget is spent")]);
+    receiver.script.respond("/gate", [status(403, "the error budget is spent")]);
     let gate = hook(&receiver, HookPoint::PreRollout, "/gate");
     site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
     let (outcome, reason) = end(&site, &mut node, web).await;
@@ -59,8 +59,8 @@ async fn rejecting_gate_fails_the_rollout_and_its_body_is_stored_separately() {
         matches!(&moment.what, RolloutEvent::HookFailed { why, .. } if why.contains("403 Forbidden"))
     });
     assert!(told, "it is not in the timeline");
-    let answers = &ended(&state, web, 2).unwrap().hook_answers;
-    assert_eq!(*answers, ["127.0.0.1: the error budget is spent"]);
+    let responses = &ended(&state, web, 2).unwrap().hook_responses;
+    assert_eq!(*responses, ["127.0.0.1: the error budget is spent"]);
     site.stop().await;
 }
 
@@ -68,8 +68,8 @@ async fn rejecting_gate_fails_the_rollout_and_its_body_is_stored_separately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_changes_until_every_gate_passes() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver.script.answer("/tests", [Answer::yes()]);
-    receiver.script.answer("/scan", [status(403, "a critical vulnerability")]);
+    receiver.script.respond("/tests", [Answer::yes()]);
+    receiver.script.respond("/scan", [status(403, "a critical vulnerability")]);
     let gates = ["/tests", "/scan"].map(|path| hook(&receiver, HookPoint::PreRollout, path));
     site.update(web, "web:v2", |update| update.hooks = gates.into()).await;
     assert_eq!(end(&site, &mut node, web).await.0, Outcome::Failed);
@@ -82,7 +82,9 @@ async fn nothing_changes_until_every_gate_passes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gate_is_retried_after_transient_errors() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver.script.answer("/gate", [status(500, "later"), Answer::Close, Answer::Flood(10 << 20)]);
+    receiver
+        .script
+        .respond("/gate", [status(500, "later"), Answer::Close, Answer::Flood(10 << 20)]);
     let mut gate = hook(&receiver, HookPoint::PreRollout, "/gate");
     gate.key = Some(HookKey("a key".to_owned()));
     site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
@@ -97,7 +99,7 @@ async fn gate_is_retried_after_transient_errors() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gate_that_stays_down_fails_after_all_attempts() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver.script.answer("/gate", [status(503, "")]);
+    receiver.script.respond("/gate", [status(503, "")]);
     let gate = hook(&receiver, HookPoint::PreRollout, "/gate");
     site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
     let (outcome, reason) = end(&site, &mut node, web).await;
@@ -111,8 +113,8 @@ async fn a_gate_that_stays_down_fails_after_all_attempts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_or_failing_event_hooks_do_not_block_a_rollout() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver.script.answer("/hangs", [Answer::Hang]);
-    receiver.script.answer("/fails", [status(404, "nobody here")]);
+    receiver.script.respond("/hangs", [Answer::Hang]);
+    receiver.script.respond("/fails", [status(404, "nobody here")]);
     let mut hangs = hook(&receiver, HookPoint::Event, "/hangs");
     hangs.timeout = Duration::from_secs(600);
     let hooks = vec![
@@ -149,7 +151,7 @@ async fn hung_or_failing_event_hooks_do_not_block_a_rollout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_repeats_an_unfinished_call() {
     let (home, site, mut node, web, receiver) = start().await;
-    receiver.script.answer("/gate", [Answer::Hang]);
+    receiver.script.respond("/gate", [Answer::Hang]);
     let mut gate = hook(&receiver, HookPoint::PreRollout, "/gate");
     gate.timeout = Duration::from_secs(600);
     site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
@@ -159,7 +161,7 @@ async fn new_leader_repeats_an_unfinished_call() {
     let agent = node.cut();
     site.stop().await;
 
-    receiver.script.answer("/gate", [Answer::yes()]);
+    receiver.script.respond("/gate", [Answer::yes()]);
     let site = home.start(OPTIONS).await;
     let mut node = agent.attach(&site).await;
     assert_eq!(end(&site, &mut node, web).await.0, Outcome::Completed);

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 async fn webhook_metric_fails_a_version() {
     let (home, site, mut node) = with_node("a").await;
     let scores = Answer::Status(200, r#"{"v1":0.99,"v2":0.5}"#.to_owned());
-    home.metric_servers.script.answer("/scores", [scores]);
+    home.metric_servers.script.respond("/scores", [scores]);
     let secrets = &site.handle.secrets;
     secrets.unlock(SealKeys::new(SealKey::generate().unwrap()), Zeroizing::default());
     let (kind, name, by) = (FileKind::Secret, FileName::parse("key").unwrap(), Actor::named("ann"));

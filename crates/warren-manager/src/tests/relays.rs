@@ -44,7 +44,7 @@ impl Answer {
         let (say, said) = mpsc::channel(1);
         let response = Reply::Id(id.to_vec());
         say.send(internal::RelayReply { reply: Some(response) }).await.unwrap();
-        let answered = node.leader.clone().answer_relay(ReceiverStream::new(said)).await?;
+        let answered = node.leader.clone().reply_to_relay(ReceiverStream::new(said)).await?;
         Ok(Self { say, ended: answered.into_inner() })
     }
 

@@ -119,8 +119,8 @@ impl Connection<'_> {
         settings: internal::DataPlaneSettings,
         updates: Updates,
     ) -> io::Result<()> {
-        let folder = process::folder(data_dir)?;
-        self.send_one(to_data_plane::Message::Settings(settings), &[&folder]).await?;
+        let dir = process::directory(data_dir)?;
+        self.send_one(to_data_plane::Message::Settings(settings), &[&dir]).await?;
         let mut pending = PendingUpdates::new(self.number, updates, self.running);
         let mut instances = self.reports.instances.subscribe();
         loop {

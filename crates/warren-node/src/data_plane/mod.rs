@@ -165,7 +165,7 @@ impl DataPlane {
     /// The metrics of the data plane.
     pub(crate) fn metrics(&self) -> Metrics {
         let requests = self.metrics_requests.clone();
-        Metrics { requests, answers: self.reports.metrics.subscribe() }
+        Metrics { requests, responses: self.reports.metrics.subscribe() }
     }
 
     /// Keeps the data plane running and up to date until `shutdown`, after which it carries on by itself. If the tasks
@@ -231,7 +231,7 @@ pub(crate) struct Metrics {
     /// The number of requests.
     requests: watch::Sender<u64>,
     /// The latest response, and the number of requests that it covers.
-    answers: watch::Receiver<(u64, String)>,
+    responses: watch::Receiver<(u64, String)>,
 }
 
 impl Metrics {
@@ -242,10 +242,10 @@ impl Metrics {
             *count += 1;
             number = *count;
         });
-        let mut answers = self.answers.clone();
-        let answer = answers.wait_for(|(count, _)| *count >= number);
-        let answer = timeout(METRICS_TIMEOUT, answer).await.ok().and_then(Result::ok);
-        answer.map(|answer| answer.1.clone()).unwrap_or_default()
+        let mut responses = self.responses.clone();
+        let response = responses.wait_for(|(count, _)| *count >= number);
+        let response = timeout(METRICS_TIMEOUT, response).await.ok().and_then(Result::ok);
+        response.map(|response| response.1.clone()).unwrap_or_default()
     }
 }
 

@@ -80,7 +80,7 @@ fn paths(data_dir: &Path) -> Vec<PathBuf> {
 ///
 /// # Errors
 /// The directory doesn't exist.
-pub(super) fn folder(data_dir: &Path) -> io::Result<OwnedFd> {
+pub(super) fn directory(data_dir: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(rustix::fs::open(data_dir.join(SOCKET_DIR), flags, Mode::empty())?)
 }
@@ -244,10 +244,10 @@ fn is_data_plane(process: Pid) -> bool {
 }
 
 fn spawn(data_dir: &Path) -> io::Result<(PathBuf, Child)> {
-    let folder = data_dir.join(SOCKET_DIR);
-    private::folder(&folder, private::OWN)?;
+    let dir = data_dir.join(SOCKET_DIR);
+    private::directory(&dir, private::OWN)?;
     // Keep the names short, since a socket path is limited to 107 bytes.
-    let mut paths = (1_u32..).map(|number| folder.join(number.to_string()));
+    let mut paths = (1_u32..).map(|number| dir.join(number.to_string()));
     let path = paths.find(|path| !path.exists()).ok_or(ErrorKind::AlreadyExists)?;
     let listener = control::listen(&path)?;
     // This is the running binary, even after an upgrade has replaced the file.

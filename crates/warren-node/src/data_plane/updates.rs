@@ -116,8 +116,8 @@ impl PendingUpdates {
             return Some(Message::CountRequests(internal::CountRequests { services }));
         }
         let is_asked = unread(&mut self.updates.metrics_requests).is_some();
-        let answers = is_asked && instances.is_newest(self.number);
-        answers.then_some(Message::Metrics(internal::MetricsRequest {}))
+        let responses = is_asked && instances.is_newest(self.number);
+        responses.then_some(Message::Metrics(internal::MetricsRequest {}))
     }
 
     /// The certificates, if there are any. They come before the sockets that need them.

@@ -127,34 +127,34 @@ impl CertificateHolder {
         let dialer = self.identity.dialer();
         for address in dialer.managers() {
             let channel = dialer.connect(&Target::Tcp(address.clone())).await;
-            let answer = match channel {
+            let response = match channel {
                 Ok(channel) => self.renew_by(channel).await,
                 Err(error) => Err(Error::new(Kind::Unreachable, error)),
             };
-            match answer {
-                Ok(answer) => return self.keep(answer),
+            match response {
+                Ok(response) => return self.keep(response),
                 Err(failure) => last = failure,
             }
         }
         Err(last)
     }
 
-    fn keep(&self, answer: internal::RenewResponse) -> Result<Role> {
-        if let Some(seal) = SealKeys::parse(&answer.seal_key) {
+    fn keep(&self, response: internal::RenewResponse) -> Result<Role> {
+        if let Some(seal) = SealKeys::parse(&response.seal_key) {
             self.identity.keep_seal(&self.dir, &seal)?;
         }
-        self.identity.renewed(&self.dir, answer.certificate)?;
-        Ok(if answer.role == "manager" { Role::Manager } else { Role::Worker })
+        self.identity.renewed(&self.dir, response.certificate)?;
+        Ok(if response.role == "manager" { Role::Manager } else { Role::Worker })
     }
 
     async fn renew_by(&self, channel: Channel) -> Result<internal::RenewResponse> {
         let request = internal::RenewRequest { certificate_request: self.identity.request()? };
         let mut client = MembershipClient::new(channel);
-        let answer = timeout(RESPONSE_TIMEOUT, client.renew(request)).await;
-        let answer = answer.map_err(|_| {
+        let response = timeout(RESPONSE_TIMEOUT, client.renew(request)).await;
+        let response = response.map_err(|_| {
             Error::new(Kind::Unreachable, format!("no response within {RESPONSE_TIMEOUT:?}"))
         })?;
-        Ok(answer?.into_inner())
+        Ok(response?.into_inner())
     }
 
     /// Waits until the cluster assigns this node a different role, and the node has the certificate and port for it.

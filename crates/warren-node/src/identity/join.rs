@@ -49,7 +49,7 @@ pub(crate) async fn join(
     if has_pool {
         // Check before joining; afterwards, the cluster would be left waiting for this machine.
         let known =
-            answer(&join.manager, client.get_managers(internal::GetManagersRequest {})).await?;
+            awaited(&join.manager, client.get_managers(internal::GetManagersRequest {})).await?;
         let pool: Ipv4Net = known.pool.parse().map_err(|_| invalid_response("pool"))?;
         network::check_free(pool).await.map_err(|failure| {
             failure.hint(
@@ -62,7 +62,7 @@ pub(crate) async fn join(
         certificate_request: identity.request()?,
         hello: Some(hello),
     };
-    let joined = answer(&join.manager, client.join(request)).await?;
+    let joined = awaited(&join.manager, client.join(request)).await?;
     let member = member_of(&joined, &token.secret)?;
     if let Some(seal) = SealKeys::parse(&joined.seal_key) {
         identity.keep_seal(dir, &seal)?;
@@ -101,10 +101,10 @@ pub(crate) async fn confirm(
     };
     let channel = connect_by_ca(&join.manager, &authority).await;
     let mut client = MembershipClient::new(channel.map_err(|error| failure(&error))?);
-    let answer = timeout(JOIN_TIMEOUT, client.get_managers(internal::GetManagersRequest {})).await;
-    let answer = answer.map_err(|_| failure(&format!("no response within {JOIN_TIMEOUT:?}")))?;
-    let answer = answer.map_err(|status| failure(&status.message()))?.into_inner();
-    let managers = parse(&answer.managers).map_err(|error| failure(&error))?;
+    let reply = timeout(JOIN_TIMEOUT, client.get_managers(internal::GetManagersRequest {})).await;
+    let reply = reply.map_err(|_| failure(&format!("no response within {JOIN_TIMEOUT:?}")))?;
+    let reply = reply.map_err(|status| failure(&status.message()))?.into_inner();
+    let managers = parse(&reply.managers).map_err(|error| failure(&error))?;
     identity.change_member(dir, |member| {
         member.managers = managers;
         member.token = used;
@@ -137,15 +137,15 @@ pub(crate) fn check_not_self(manager: &str, taken: Option<SocketAddr>) -> Result
 }
 
 /// Awaits a manager's response during a join, with a timeout.
-async fn answer<T>(
+async fn awaited<T>(
     manager: &str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T> {
-    let answer = timeout(JOIN_TIMEOUT, call).await.map_err(|_| {
+    let reply = timeout(JOIN_TIMEOUT, call).await.map_err(|_| {
         Error::new(Kind::Unreachable, format!("{manager} did not respond to the join request"))
             .hint("`warren status` there says whether the cluster has a leader")
     })?;
-    answer.map(Response::into_inner).map_err(|status| refused_by(manager, status))
+    reply.map(Response::into_inner).map_err(|status| refused_by(manager, status))
 }
 
 fn invalid_response(what: &str) -> Error {

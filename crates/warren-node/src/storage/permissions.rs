@@ -32,7 +32,7 @@ fn restrict_all(path: &Path) -> io::Result<()> {
             LOST_AND_FOUND => {}
             // This directory holds files that containers read, with the modes that their services ask for.
             "agent" => {
-                private::folder(&entry.path(), private::OWN)?;
+                private::directory(&entry.path(), private::OWN)?;
                 private::close(&entry.path().join("cache"))?;
             }
             own if own == "pki" || own == "proxy" || own.starts_with("raft") => {
@@ -48,7 +48,7 @@ fn restrict_all(path: &Path) -> io::Result<()> {
     for file in files {
         private::close(&file)?;
     }
-    private::folder(path, private::OWN)
+    private::directory(path, private::OWN)
 }
 
 #[cfg(test)]
@@ -64,9 +64,9 @@ mod tests {
             found.permissions().mode() & 0o777
         };
         for name in ["raft", "theirs"] {
-            private::folder(&base.path().join(name), 0o755).unwrap();
+            private::directory(&base.path().join(name), 0o755).unwrap();
         }
-        private::folder(base.path(), 0o755).unwrap();
+        private::directory(base.path(), 0o755).unwrap();
         restrict(base.path()).unwrap();
         assert_eq!([mode(""), mode("raft"), mode("theirs")], [0o755, 0o700, 0o755]);
         std::fs::remove_dir(base.path().join("theirs")).unwrap();

@@ -1,9 +1,9 @@
 //! Orders certificates from an ACME server (RFC 8555) such as Let's Encrypt, and self-checks their challenges.
 
-mod answers;
 mod requests;
+mod self_check;
 
-pub use answers::Answers;
+pub use self_check::SelfCheck;
 
 use crate::causes::with_causes;
 use crate::hook::first_words;
@@ -64,7 +64,7 @@ pub struct Challenge {
     /// The last segment of the path.
     pub token: String,
     /// The key authorization to respond with.
-    pub answer: String,
+    pub key_authorization: String,
 }
 
 /// An ACME client.
@@ -140,8 +140,8 @@ impl Acme {
             let challenge = authorization.challenge(ChallengeType::Http01).ok_or_else(|| {
                 AcmeError::Refused("it offers no challenge over HTTP for this name".to_owned())
             })?;
-            let answer = challenge.key_authorization().as_str().to_owned();
-            challenges.push(Challenge { token: challenge.token.clone(), answer });
+            let key_authorization = challenge.key_authorization().as_str().to_owned();
+            challenges.push(Challenge { token: challenge.token.clone(), key_authorization });
         }
         Ok(Order { order, challenges })
     }

@@ -1,6 +1,6 @@
 //! Test doubles for hooks: an in-memory implementation, and a server that the real implementation can call.
 
-use super::{ANSWER_BYTES_MAX, HookError, Hooks, Message, Reply};
+use super::{HookError, Hooks, Message, RESPONSE_BYTES_MAX, Reply};
 use async_trait::async_trait;
 use hyper::StatusCode;
 use std::collections::{BTreeMap, VecDeque};
@@ -45,21 +45,21 @@ impl Answer {
 /// returns 200.
 #[derive(Clone)]
 pub struct Script {
-    answers: Arc<Mutex<BTreeMap<String, VecDeque<Answer>>>>,
+    responses: Arc<Mutex<BTreeMap<String, VecDeque<Answer>>>>,
     heard: watch::Sender<Vec<(String, Message)>>,
 }
 
 impl Default for Script {
     fn default() -> Self {
-        Self { answers: Arc::default(), heard: watch::Sender::new(Vec::new()) }
+        Self { responses: Arc::default(), heard: watch::Sender::new(Vec::new()) }
     }
 }
 
 impl Script {
     /// Sets the responses for `path`, such as `/gate`.
-    pub fn answer(&self, path: &str, answers: impl IntoIterator<Item = Answer>) {
-        let mut all = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        all.insert(path.to_owned(), answers.into_iter().collect());
+    pub fn respond(&self, path: &str, responses: impl IntoIterator<Item = Answer>) {
+        let mut all = self.responses.lock().unwrap_or_else(PoisonError::into_inner);
+        all.insert(path.to_owned(), responses.into_iter().collect());
     }
 
     /// All received calls with their paths, in order.
@@ -70,7 +70,7 @@ impl Script {
 
     fn take(&self, path: &str, message: Message) -> Answer {
         self.heard.send_modify(|heard| heard.push((path.to_owned(), message)));
-        let mut all = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.responses.lock().unwrap_or_else(PoisonError::into_inner);
         match all.get_mut(path) {
             Some(left) if left.len() > 1 => left.pop_front().unwrap_or_else(Answer::yes),
             Some(left) => left.front().cloned().unwrap_or_else(Answer::yes),
@@ -116,8 +116,10 @@ pub struct FakeHooks {
 impl Hooks for FakeHooks {
     async fn call(&self, call: &HookCall) -> Result<(), HookError> {
         let hook = &call.hook;
-        let reply =
-            self.script.post(&hook.url, Message::of(call), hook.timeout, ANSWER_BYTES_MAX).await?;
+        let reply = self
+            .script
+            .post(&hook.url, Message::of(call), hook.timeout, RESPONSE_BYTES_MAX)
+            .await?;
         reply.accepted(hook.key.as_ref().map(|key| key.0.as_str())).map(drop)
     }
 }
@@ -147,11 +149,11 @@ impl Receiver {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
         let port = listener.local_addr()?.port();
         let mut server = JoinSet::new();
-        let answers = script.clone();
+        let responses = script.clone();
         server.spawn(async move {
             let mut calls = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let script = answers.clone();
+                let script = responses.clone();
                 calls.spawn(async move {
                     // The caller notices if the call fails.
                     let _ = serve(stream, &script).await;

@@ -1,7 +1,7 @@
 //! Calls hooks over HTTP and HTTPS.
 
 use super::post::Poster;
-use super::{ANSWER_BYTES_MAX, HookError, Hooks, Message, Targets};
+use super::{HookError, Hooks, Message, RESPONSE_BYTES_MAX, Targets};
 use crate::https;
 use crate::metrics::warren_hook_attempt_seconds;
 use async_trait::async_trait;
@@ -30,7 +30,8 @@ impl HttpHooks {
 impl Hooks for HttpHooks {
     async fn call(&self, call: &HookCall) -> Result<(), HookError> {
         let (begun, hook) = (Instant::now(), &call.hook);
-        let reply = self.0.post(&hook.url, Message::of(call), hook.timeout, ANSWER_BYTES_MAX).await;
+        let reply =
+            self.0.post(&hook.url, Message::of(call), hook.timeout, RESPONSE_BYTES_MAX).await;
         let key = hook.key.as_ref().map(|key| key.0.as_str());
         let outcome = reply.and_then(|reply| reply.accepted(key)).map(drop);
         let result = outcome.as_ref().err().map_or("yes", HookError::word);

@@ -18,7 +18,7 @@ use warren_core::objects::hook_call::HookCall;
 use warren_core::safe_text::is_hidden;
 
 /// How much of a response is read, which is enough for the reason for a rejection. Warren doesn't wait for the rest.
-pub const ANSWER_BYTES_MAX: usize = 4 * 1024;
+pub const RESPONSE_BYTES_MAX: usize = 4 * 1024;
 /// Maximum length of a failure reason. It's shown on one line and stored in the rollout's timeline.
 pub const REASON_BYTES_MAX: usize = 256;
 
@@ -89,7 +89,7 @@ impl HookError {
 
     /// The start of the hook's response body, prefixed with its host. `None` if there's no body.
     #[must_use]
-    pub fn answer(&self) -> Option<String> {
+    pub fn response(&self) -> Option<String> {
         match self {
             Self::Refused { host, words, .. } if !words.is_empty() => {
                 Some(format!("{host}: {words}"))

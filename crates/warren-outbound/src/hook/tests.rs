@@ -61,8 +61,8 @@ struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    async fn call(&self, path: &str, answer: Answer, timeout: Duration) -> Result<(), HookError> {
-        self.script.answer(path, [answer]);
+    async fn call(&self, path: &str, response: Answer, timeout: Duration) -> Result<(), HookError> {
+        self.script.respond(path, [response]);
         let mut hook_call = hook_call(&format!("{}{path}", self.base));
         hook_call.hook.timeout = timeout;
         self.hooks.call(&hook_call).await
@@ -75,24 +75,24 @@ impl Stage<'_> {
         for yes in [Answer::yes(), status(204, ""), Answer::Flood(10 << 20)] {
             assert_eq!(self.call("/yes", yes.clone(), long).await, Ok(()), "{yes:?}");
         }
-        for (answer, says, may_pass) in [
+        for (response, says, may_pass) in [
             (status(500, "no\n  disk\u{7}"), "500 Internal Server Error", true),
             (status(429, ""), "429 Too Many Requests", true),
             (status(403, "load test: p99 is 2s"), "403 Forbidden", false),
             (Answer::Redirect, "does not follow redirects", false),
             (Answer::Close, "cannot reach", true),
         ] {
-            let error = self.call("/no", answer.clone(), long).await.unwrap_err();
-            assert!(error.to_string().contains(says), "{answer:?}: {error}");
-            assert_eq!(error.may_pass(), may_pass, "{answer:?}");
+            let error = self.call("/no", response.clone(), long).await.unwrap_err();
+            assert!(error.to_string().contains(says), "{response:?}: {error}");
+            assert_eq!(error.may_pass(), may_pass, "{response:?}");
             let text = error.to_string();
             assert!(!text.contains("disk") && !text.contains("p99"), "everybody reads {text}");
         }
         let said =
-            self.call("/no", status(403, "no\n  disk\u{7}"), long).await.unwrap_err().answer();
+            self.call("/no", status(403, "no\n  disk\u{7}"), long).await.unwrap_err().response();
         assert!(said.is_some_and(|said| said.ends_with(": no disk")));
         let long_words = self.call("/no", status(400, &"ä".repeat(9_000)), long).await.unwrap_err();
-        assert!(long_words.answer().unwrap().len() < 2 * REASON_BYTES_MAX, "{long_words:?}");
+        assert!(long_words.response().unwrap().len() < 2 * REASON_BYTES_MAX, "{long_words:?}");
         for hangs in [Answer::Hang, Answer::HangInBody] {
             let short = Duration::from_millis(80);
             let error = self.call("/hangs", hangs, short).await.unwrap_err();
@@ -110,8 +110,8 @@ impl Stage<'_> {
         assert_eq!(heard, ("/signed?channel=releases".to_owned(), Message::of(&signed)));
 
         let refusal = Answer::Status(403, "not signed with Jefe".to_owned());
-        self.script.answer("/signed?channel=releases", [refusal]);
-        let said = self.hooks.call(&signed).await.unwrap_err().answer();
+        self.script.respond("/signed?channel=releases", [refusal]);
+        let said = self.hooks.call(&signed).await.unwrap_err().response();
         assert!(said.is_some_and(|said| said.ends_with(": not signed with ***")));
     }
 }
@@ -197,13 +197,13 @@ async fn https_hooks_are_called_where_the_certificate_is_trusted() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let script = Script::default();
-    let answers = script.clone();
+    let responses = script.clone();
     let mut server = JoinSet::new();
     server.spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             if let Ok(stream) = acceptor.accept(stream).await {
-                let _ = serve(stream, &answers).await;
+                let _ = serve(stream, &responses).await;
             }
         }
     });

@@ -1,7 +1,7 @@
 //! Fake metric servers for tests. The real implementation can query a [`Receiver`](crate::hook::fake::Receiver)
 //! instead.
 
-use super::{Answered, MetricServers, READ_BYTES_MAX, TIMEOUT, ask_by};
+use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, ask_by};
 use crate::hook::fake::{Answer, Script};
 use async_trait::async_trait;
 use serde_json::json;
@@ -17,7 +17,7 @@ pub struct FakeMetricServers {
 
 #[async_trait]
 impl MetricServers for FakeMetricServers {
-    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> Answered {
+    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> MetricResponse {
         let post = |url: HookUrl, message| async move {
             self.script.post(&url, message, TIMEOUT, READ_BYTES_MAX).await
         };

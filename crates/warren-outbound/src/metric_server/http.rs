@@ -1,6 +1,6 @@
 //! Queries metric servers over HTTP and HTTPS.
 
-use super::{Answered, MetricServers, READ_BYTES_MAX, TIMEOUT, ask_by};
+use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, ask_by};
 use crate::hook::{Poster, Targets};
 use crate::https;
 use crate::metrics::warren_metric_server_seconds;
@@ -35,7 +35,7 @@ impl HttpMetricServers {
 
 #[async_trait]
 impl MetricServers for HttpMetricServers {
-    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> Answered {
+    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> MetricResponse {
         let begun = Instant::now();
         let is_own = question.source == MetricSource::Prometheus(None);
         let poster = if is_own { &self.managers } else { &self.users };

@@ -20,9 +20,9 @@ use warren_core::spec::{HookUrl, MetricSource};
 /// The query timeout, equal to the shortest interval between two measurements.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum response size. It fits a few thousand series, so that Warren can say how many there are.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// How much of a response is read: one extra byte, to detect that it's too long.
-const READ_BYTES_MAX: usize = ANSWER_BYTES_MAX + 1;
+const READ_BYTES_MAX: usize = RESPONSE_BYTES_MAX + 1;
 
 /// Queries metric servers.
 #[async_trait]
@@ -31,12 +31,12 @@ pub trait MetricServers: Send + Sync + 'static {
     ///
     /// The sample is [`Sample::NoData`] if the server has no value, and [`Sample::Error`] if the server doesn't exist,
     /// fails, or returns anything but a single number.
-    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> Answered;
+    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> MetricResponse;
 }
 
 /// The result of a query.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Answered {
+pub struct MetricResponse {
     /// The value, or why there is none. Everyone can read this in the rollout, so it contains no text from the server.
     pub sample: Sample,
     /// The server's explanation for rejecting the query, with the secret redacted, or empty if it didn't reject it.
@@ -44,7 +44,7 @@ pub struct Answered {
     pub said: String,
 }
 
-impl Answered {
+impl MetricResponse {
     /// The sample as shown to users who may deploy, with the server's explanation appended to an error.
     #[must_use]
     pub fn in_full(self) -> Sample {
@@ -66,11 +66,11 @@ async fn ask_by<F: Future<Output = Result<Reply, HookError>>>(
     own: Option<&HookUrl>,
     secret: Option<&str>,
     post: impl FnOnce(HookUrl, Message) -> F,
-) -> Answered {
+) -> MetricResponse {
     let response = match build_request(question, own, secret) {
         Ok((url, message, read)) => match post(url, message).await {
-            Ok(reply) if reply.body.len() > ANSWER_BYTES_MAX => {
-                let limit_mib = ANSWER_BYTES_MAX >> 20;
+            Ok(reply) if reply.body.len() > RESPONSE_BYTES_MAX => {
+                let limit_mib = RESPONSE_BYTES_MAX >> 20;
                 Ok(Sample::Error(format!(
                     "{} responded with more than {limit_mib} MiB",
                     reply.host
@@ -94,7 +94,7 @@ async fn ask_by<F: Future<Output = Result<Reply, HookError>>>(
         Sample::Error(why) => Sample::Error(first_words(why.as_bytes())),
         sample => sample,
     };
-    Answered { sample, said }
+    MetricResponse { sample, said }
 }
 
 /// Reduces the body of an error response to its explanation, which Prometheus wraps in JSON.

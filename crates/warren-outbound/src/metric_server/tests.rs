@@ -43,14 +43,14 @@ struct Stage<'a> {
 
 impl Stage<'_> {
     /// Queries a Prometheus server that gives this response.
-    async fn prometheus(&self, answer: Answer) -> Sample {
-        self.script.answer("/p/api/v1/query", [answer]);
+    async fn prometheus(&self, response: Answer) -> Sample {
+        self.script.respond("/p/api/v1/query", [response]);
         self.ask(&format!("prometheus={}/p/", self.base), "up").await
     }
 
     /// Queries a webhook that gives this response.
-    async fn webhook(&self, answer: Answer) -> Sample {
-        self.script.answer("/score", [answer]);
+    async fn webhook(&self, response: Answer) -> Sample {
+        self.script.respond("/score", [response]);
         let source = format!("webhook={}/score", self.base);
         self.ask(&source, "/{{track}}/score").await
     }
@@ -85,17 +85,17 @@ impl Stage<'_> {
 
     async fn refuses_everything_else(&self) {
         let refused = r#"{"status":"error","errorType":"bad_data","error":"1:3: parse\n error"}"#;
-        for (answer, says) in [
+        for (response, says) in [
             (vector(&["1", "2", "3"]), "3 series instead of one"),
             (vector(&["much"]), "no number"),
             (page(400, refused), "returned 400 Bad Request"),
             (page(200, r#"{"data":{"resultType":"matrix","result":[]}}"#), "a matrix"),
         ] {
-            says_why(self.prometheus(answer).await, says);
+            says_why(self.prometheus(response).await, says);
         }
         says_why(self.webhook(page(200, r#"{"canary":{}}"#)).await, "without a number");
         says_why(self.webhook(page(200, r#"{"canary":{"score":"1"}}"#)).await, "at /canary/score");
-        for (answer, says) in [
+        for (response, says) in [
             (page(200, "<html>Log in</html>"), "does not respond "),
             (page(503, "<html>Later</html>"), "503 Service Unavailable"),
             (Answer::Redirect, "does not follow redirects"),
@@ -103,11 +103,11 @@ impl Stage<'_> {
             (Answer::Half, "cannot reach"),
             (Answer::Flood(100 << 20), "more than 1 MiB"),
         ] {
-            says_why(self.prometheus(answer.clone()).await, says);
-            says_why(self.webhook(answer).await, says);
+            says_why(self.prometheus(response.clone()).await, says);
+            says_why(self.webhook(response).await, says);
         }
-        for answer in [Answer::Hang, Answer::HangInBody] {
-            self.script.answer("/hangs/api/v1/query", [answer]);
+        for response in [Answer::Hang, Answer::HangInBody] {
+            self.script.respond("/hangs/api/v1/query", [response]);
             let source = format!("prometheus={}/hangs", self.base);
             let answered = self.hasty.ask(&question(&source, "up"), None).await;
             says_why(answered.sample, "did not respond within");
@@ -126,7 +126,7 @@ impl Stage<'_> {
             (200, kind.as_str(), ""),
         ] {
             for (source, path) in [("prometheus", "/x/api/v1/query"), ("webhook", "/x")] {
-                self.script.answer(path, [page(status, body)]);
+                self.script.respond(path, [page(status, body)]);
                 let question = question(&format!("{source}={}/x", self.base), "/score");
                 let answered = self.servers.ask(&question, Some("Bearer hunter2")).await;
                 let Sample::Error(shown) = &answered.sample else { panic!("{answered:?}") };
@@ -160,8 +160,8 @@ impl Stage<'_> {
 }
 
 #[track_caller]
-fn says_why(answer: Sample, says: &str) {
-    let Sample::Error(why) = answer else { panic!("{says}: {answer:?}") };
+fn says_why(response: Sample, says: &str) {
+    let Sample::Error(why) = response else { panic!("{says}: {response:?}") };
     assert!(why.contains(says) && !why.contains("html") && why.len() < 300, "{says}: {why}");
 }
 
@@ -190,7 +190,7 @@ async fn fake_servers_keep_the_contract() {
 #[tokio::test]
 async fn only_the_configured_server_is_exempt_from_hook_targets() {
     let receiver = Receiver::start(Script::default()).await.unwrap();
-    receiver.script.answer("/p/api/v1/query", [vector(&["7"])]);
+    receiver.script.respond("/p/api/v1/query", [vector(&["7"])]);
     let own = HookUrl::parse(&receiver.url("/p")).unwrap();
     let servers = HttpMetricServers::new(Targets::default(), Some(own));
     for source in ["prometheus", "webhook"] {

@@ -157,9 +157,9 @@ fn dns() -> (SocketAddr, Vec<internal::DataPlaneSocket>, Vec<OwnedFd>) {
 async fn ask(dns: SocketAddr) -> u8 {
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.send_to(QUESTION, dns).await.unwrap();
-    let mut answer = [0; 512];
-    timeout(DEADLINE, socket.recv(&mut answer)).await.expect("dns answers").unwrap();
-    answer[7]
+    let mut response = [0; 512];
+    timeout(DEADLINE, socket.recv(&mut response)).await.expect("dns answers").unwrap();
+    response[7]
 }
 
 #[tokio::test]

@@ -20,8 +20,8 @@ async fn acknowledged_writes_survive_a_restart() {
     for kind in [StoreKind::Redb, StoreKind::Sled, StoreKind::Memory(disk)] {
         let dir = tempfile::tempdir().unwrap();
         let manager = Manager::alone(options(dir.path(), kind.clone())).await;
-        let answers = manager.raft.propose(found()).await.unwrap();
-        assert_eq!(answers, [Ok(Applied::Done), Ok(Applied::Node { id: NodeId(1) })]);
+        let responses = manager.raft.propose(found()).await.unwrap();
+        assert_eq!(responses, [Ok(Applied::Done), Ok(Applied::Node { id: NodeId(1) })]);
         let again = manager.raft.propose(found()).await.unwrap();
         assert_eq!(again[0], Err(Rejection::AlreadyInitialised), "a refusal is an answer");
         let before = manager.raft.state().borrow().clone();
@@ -52,9 +52,9 @@ async fn concurrent_writers_are_batched_and_get_their_own_responses() {
             for round in 0..8 {
                 let (key, value) = (format!("w{writer}"), round.to_string());
                 let no_service = Command::ForgetTasks { tasks: Vec::new() };
-                let answers =
+                let responses =
                     raft.propose(vec![no_service, set_label(&key, &value)]).await.unwrap();
-                assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+                assert!(responses.iter().all(Result::is_ok), "{responses:?}");
                 assert_eq!(
                     label(&raft.state().borrow(), &key),
                     Some(value),

@@ -65,8 +65,8 @@ fn counter() -> ServiceSpec {
 
 async fn make_counter(raft: &Raft) -> ServiceId {
     let spec = Box::new(counter());
-    let answers = raft.propose(vec![Command::CreateService { spec, by: Actor::named("test") }]);
-    match answers.await.unwrap()[..] {
+    let responses = raft.propose(vec![Command::CreateService { spec, by: Actor::named("test") }]);
+    match responses.await.unwrap()[..] {
         [Ok(Applied::Service { id, .. })] => id,
         ref other => panic!("{other:?}"),
     }
@@ -100,9 +100,9 @@ async fn client(run: Arc<Run>, service: ServiceId, seed: u64) {
             replicas: to,
             by: Actor::named(by.clone()),
         };
-        let answers = leader.propose(vec![write]).await;
+        let responses = leader.propose(vec![write]).await;
         let (ended, still) = (Instant::now(), *leader.leadership().borrow());
-        match answers.as_deref() {
+        match responses.as_deref() {
             Ok([Ok(Applied::Service { generation, changed, .. })]) => {
                 assert_eq!((generation.0, *changed), (expected + 1, true));
                 // The term is only certain if it was the same before and after.

@@ -276,8 +276,8 @@ pub(crate) async fn write_somewhere(rafts: &[Raft], command: &Command) -> (NodeI
                     Leadership::Leader { term } => term,
                     Leadership::Follower { .. } | Leadership::None => continue,
                 };
-                if let Ok(answers) = raft.propose(vec![command.clone()]).await {
-                    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+                if let Ok(responses) = raft.propose(vec![command.clone()]).await {
+                    assert!(responses.iter().all(Result::is_ok), "{responses:?}");
                     return (raft.status().node, term);
                 }
             }

@@ -78,7 +78,7 @@ pub(super) fn facts(rollout: &v1::Rollout) -> Vec<(&'static str, String)> {
         ("Rolled back because of", rollout.trigger.clone()),
         ("Approvals", rollout.approvals.join("; ")),
         ("Failed tasks", rollout.failures.join("; ")),
-        ("Hook responses", rollout.hook_answers.join("; ")),
+        ("Hook responses", rollout.hook_responses.join("; ")),
     ];
     facts.into_iter().filter(|(_, fact)| !fact.is_empty()).collect()
 }

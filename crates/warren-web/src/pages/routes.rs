@@ -45,8 +45,8 @@ impl Page for Routes {
         )?;
         let services = services.into_inner().services;
         let certificates = certificates.into_inner().certificates;
-        let answer = match explain(visit.api(), &visit.fields).await {
-            Ok(answer) => answer,
+        let response = match explain(visit.api(), &visit.fields).await {
+            Ok(response) => response,
             Err(failure) if failure.is_about_input() => frame::explained(&failure),
             Err(failure) => return Err(failure),
         };
@@ -54,7 +54,7 @@ impl Page for Routes {
             title: "Routes".to_owned(),
             fixed: form(&visit.fields),
             parts: vec![
-                Part::new("answer", answer),
+                Part::new("answer", response),
                 Part::new("routes", table(&rows(&services), &certificates)),
             ],
         })
@@ -101,12 +101,12 @@ async fn explain(api: &Api, fields: &Fields) -> Result<Markup, Failure> {
         headers: header.into_iter().collect(),
         client: fields.get(CLIENT).to_owned(),
     };
-    let answer = api.services().explain_route(read(asked)).await?.into_inner();
-    Ok(explained(&address, &answer))
+    let response = api.services().explain_route(read(asked)).await?.into_inner();
+    Ok(explained(&address, &response))
 }
 
-fn explained(address: &WebAddress, answer: &v1::ExplainRouteResponse) -> Markup {
-    let versions = answer.revisions.iter().map(|one| match one.per_mille {
+fn explained(address: &WebAddress, response: &v1::ExplainRouteResponse) -> Markup {
+    let versions = response.revisions.iter().map(|one| match one.per_mille {
         1_000 => format!("v{}", one.revision),
         per_mille => format!("v{} ({})", one.revision, share(per_mille)),
     });
@@ -115,15 +115,15 @@ fn explained(address: &WebAddress, answer: &v1::ExplainRouteResponse) -> Markup 
         dl.facts {
             div {
                 dt { "Service" }
-                dd { a href={ "services/" (answer.service) } { (answer.service) } }
+                dd { a href={ "services/" (response.service) } { (response.service) } }
             }
             div {
                 dt { "Version" }
                 dd { @if versions.is_empty() { "none" } @else { (versions) } }
             }
-            div { dt { "Why" } dd { (answer.reason) } }
+            div { dt { "Why" } dd { (response.reason) } }
         }
-        @let note = address.note(&answer.tls);
+        @let note = address.note(&response.tls);
         @if !note.is_empty() { p { "Note: " (note) "." } }
     }
 }
@@ -251,14 +251,14 @@ mod tests {
             assert_eq!(asked.path, "/cart");
             assert_eq!(asked.headers["x-canary"], "true");
             let share = |revision, per_mille| v1::RevisionWeight { revision, per_mille };
-            let answer = v1::ExplainRouteResponse {
+            let response = v1::ExplainRouteResponse {
                 service: "shop".into(),
                 revisions: vec![share(1, 900), share(2, 100)],
                 reason: "by traffic weight".into(),
                 tls: "off".into(),
                 ..Default::default()
             };
-            Ok(vec![answer.encode_to_vec()])
+            Ok(vec![response.encode_to_vec()])
         });
         let ask = async |query: &str| explain(&api, &Fields::parse(query.as_bytes())).await;
         let text = ask("address=https://shop.example/cart&header=x-canary:true").await.unwrap();

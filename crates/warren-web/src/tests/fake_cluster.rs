@@ -10,24 +10,24 @@ use tower::util::BoxCloneSyncService;
 /// A call's response, as encoded messages.
 pub(crate) type Answer = Result<Vec<Vec<u8>>, Status>;
 
-/// An API whose calls are handled by `answer`, which gets the method name (`ListNodes`) and the encoded request.
-pub(crate) fn api<F>(answer: F) -> Api
+/// An API whose calls are handled by `handle`, which gets the method name (`ListNodes`) and the encoded request.
+pub(crate) fn api<F>(handle: F) -> Api
 where
     F: Fn(&str, &[u8]) -> Answer + Clone + Send + Sync + 'static,
 {
     let transport = tower::service_fn(move |request: Request<Body>| {
-        let answer = answer.clone();
-        async move { Ok::<_, Status>(respond(answer, request).await) }
+        let handle = handle.clone();
+        async move { Ok::<_, Status>(respond(handle, request).await) }
     });
     Api::new(BoxCloneSyncService::new(transport), None)
 }
 
-async fn respond(answer: impl Fn(&str, &[u8]) -> Answer, request: Request<Body>) -> Response<Body> {
+async fn respond(handle: impl Fn(&str, &[u8]) -> Answer, request: Request<Body>) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let body = to_bytes(axum::body::Body::new(body), 100_000).await.unwrap();
     let call = parts.uri.path().rsplit('/').next().unwrap();
     // Skip the gRPC frame header: a compression flag and a 4-byte length.
-    let messages = match answer(call, &body[5..]) {
+    let messages = match handle(call, &body[5..]) {
         Ok(messages) => messages,
         Err(status) => return status.into_http(),
     };

@@ -59,12 +59,12 @@ struct Guest {
 
 impl Guest {
     async fn of(shop: Shop) -> Self {
-        Self::enter(move |call| shop.answer(call)).await
+        Self::enter(move |call| shop.handle(call)).await
     }
 
     /// Opens the dashboard of a cluster that returns these responses.
-    async fn enter(answer: impl Fn(&str) -> Answer + Clone + Send + Sync + 'static) -> Self {
-        Self::with(fake_cluster::api(move |call, _| answer(call))).await
+    async fn enter(handle: impl Fn(&str) -> Answer + Clone + Send + Sync + 'static) -> Self {
+        Self::with(fake_cluster::api(move |call, _| handle(call))).await
     }
 
     /// Opens the dashboard with this API.
@@ -86,9 +86,9 @@ impl Guest {
 
     async fn load(&self, path: &str) -> (StatusCode, String) {
         let request = Request::get(path).header("cookie", &self.cookie);
-        let answer = self.auth.respond(request.body(Body::empty()).unwrap()).await;
-        let status = answer.status();
-        let body = to_bytes(answer.into_body(), 1_000_000).await.unwrap();
+        let handle = self.auth.respond(request.body(Body::empty()).unwrap()).await;
+        let status = handle.status();
+        let body = to_bytes(handle.into_body(), 1_000_000).await.unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
@@ -158,7 +158,7 @@ async fn cluster_errors_use_the_normal_layout() {
     let mut written = String::new();
     for status in [refused, silent] {
         let guest = Guest::enter(move |call| match call {
-            "GetCaller" => Shop::OPEN.answer(call),
+            "GetCaller" => Shop::OPEN.handle(call),
             _ => Err(status.clone()),
         });
         let guest = guest.await;
@@ -176,7 +176,7 @@ async fn token_for_some_apps_sees_the_overview() {
         "ListNodes" | "ListCertificates" | "ListSources" => {
             Err(Status::permission_denied("the token is limited to shop"))
         }
-        _ => Shop::OPEN.answer(call),
+        _ => Shop::OPEN.handle(call),
     });
     let guest = guest.await;
     for page in ["", "apps"] {
@@ -217,7 +217,7 @@ async fn text_from_the_cluster_is_escaped() {
 
 #[tokio::test]
 async fn a_shared_link_shows_no_settings_and_no_audit_log() {
-    let api = fake_cluster::api(|call, _| Shop::OPEN.answer(call)).read_only();
+    let api = fake_cluster::api(|call, _| Shop::OPEN.handle(call)).read_only();
     let guest = Guest::with(api).await;
     for (name, page) in PAGES {
         let (status, text) = guest.get(page).await;

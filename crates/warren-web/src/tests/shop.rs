@@ -38,7 +38,7 @@ impl Shop {
     };
 
     /// Handles a call.
-    pub(super) fn answer(&self, call: &str) -> Answer {
+    pub(super) fn handle(&self, call: &str) -> Answer {
         let message = match call {
             "GetCaller" => {
                 let caller = caller(self.granted).0;

@@ -25,7 +25,7 @@ const SPAN_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of requests per task and outcome. No proxy handles so many in one report.
 const REQUESTS_MAX: u64 = 1 << 32;
 /// The number of responses in a bucket of a history. No proxy sends so many in half an hour.
-const ANSWERS: RangeInclusive<f64> = 0.0..=1e12;
+const COUNTS: RangeInclusive<f64> = 0.0..=1e12;
 /// The numbers of one task in a cell of a history: its own number, and those that the judge reads.
 const HISTORY_NUMBERS: usize = 1 + size_of::<TaskNumbers>() / size_of::<u32>();
 
@@ -136,7 +136,7 @@ pub fn parse_history(message: &internal::RequestHistory) -> Result<History, Fiel
         return Err(FieldError::new("cells", format!("{count} cells, and the limit is {most}")));
     }
     let latencies = &message.latencies;
-    if latencies.len() > BUCKETS || latencies.iter().any(|count| !ANSWERS.contains(count)) {
+    if latencies.len() > BUCKETS || latencies.iter().any(|count| !COUNTS.contains(count)) {
         return Err(FieldError::new("latencies", "these are not response counts"));
     }
     let mut history = History::default();

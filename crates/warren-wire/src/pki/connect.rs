@@ -47,7 +47,7 @@ pub async fn check_alive(
     own: &Credentials,
 ) -> Result<(), TrustError> {
     let connected = timeout(ALIVE_TIMEOUT, connect_by_key(address, [key].into(), Some(own))).await;
-    connected.map_err(|_| no_answer(address, ALIVE_TIMEOUT))?.map(drop)
+    connected.map_err(|_| no_response(address, ALIVE_TIMEOUT))?.map(drop)
 }
 
 /// Connects to the manager at `address` and returns its CA's certificate (PEM), which must have this `hash`. No data is
@@ -82,7 +82,7 @@ async fn handshake(
         connected.map_err(|error| failed(explain(&error)))
     };
     let connected = timeout(HANDSHAKE_TIMEOUT, connect).await;
-    connected.map_err(|_| no_answer(address, HANDSHAKE_TIMEOUT))?
+    connected.map_err(|_| no_response(address, HANDSHAKE_TIMEOUT))?
 }
 
 fn config(
@@ -107,7 +107,7 @@ fn config(
     Ok(config)
 }
 
-fn no_answer(address: &str, limit: Duration) -> TrustError {
+fn no_response(address: &str, limit: Duration) -> TrustError {
     TrustError::Handshake(format!("{address}: no response within {limit:?}"))
 }
 

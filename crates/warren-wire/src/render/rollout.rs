@@ -123,7 +123,7 @@ impl Sources<'_> {
             to_image,
             to_digest,
             queued: None,
-            hook_answers: if self.deploys { rollout.hook_answers.clone() } else { Vec::new() },
+            hook_responses: if self.deploys { rollout.hook_responses.clone() } else { Vec::new() },
             freeze_override: rollout.overrides_freeze().unwrap_or_default().to_owned(),
             expected_outcome: if live { self.expected(service, rollout) } else { String::new() },
             analysis: evidence.map(|evidence| analysis(self.observed, rollout, evidence)),

@@ -11,7 +11,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// Between two reads of the answer.
 const READ_TIME_MAX: Duration = Duration::from_secs(30);
 /// The whole answer; it is printed, so a larger one is a mistake.
-const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// What came back.
 #[derive(Debug, PartialEq)]
@@ -51,7 +51,7 @@ fn exchange(mut stream: TcpStream, host: &str, path: &str) -> Result<Answer> {
     // HTTP/1.0: the answer ends with the connection and comes in one piece.
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {host}\r\nUser-Agent: web\r\n\r\n")?;
     let mut bytes = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes)?;
+    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut bytes)?;
     parse(&bytes).ok_or_else(|| Error::new(ErrorKind::InvalidData, "the answer is not HTTP"))
 }
 
@@ -76,9 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_taken_apart() {
-        let answer = parse(b"HTTP/1.1 503 No\r\na: b\r\n\r\nbody").unwrap();
-        assert_eq!((answer.status, answer.body.as_slice()), (503, &b"body"[..]));
+    fn response_is_parsed() {
+        let response = parse(b"HTTP/1.1 503 No\r\na: b\r\n\r\nbody").unwrap();
+        assert_eq!((response.status, response.body.as_slice()), (503, &b"body"[..]));
         assert_eq!(parse(b"SSH-2.0"), None);
     }
 }

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_its_length() {
+    fn response_has_a_content_length() {
         let mut out = Vec::new();
         Response::text(201, "made").write(&mut out, "HEAD", "v1", true).unwrap();
         let text = String::from_utf8(out).unwrap();

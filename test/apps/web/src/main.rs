@@ -96,12 +96,12 @@ fn serve(version: Option<&str>) -> Result<ExitCode, Failure> {
 }
 
 fn get(url: &str) -> Result<ExitCode, Failure> {
-    let answer = client::get(url)?;
-    std::io::stdout().write_all(&answer.body)?;
-    if (200..300).contains(&answer.status) {
+    let response = client::get(url)?;
+    std::io::stdout().write_all(&response.body)?;
+    if (200..300).contains(&response.status) {
         return Ok(ExitCode::SUCCESS);
     }
-    Err(Failure { message: format!("{url} answered {}", answer.status), code: 1 })
+    Err(Failure { message: format!("{url} answered {}", response.status), code: 1 })
 }
 
 fn resolve(name: &str) -> Result<ExitCode, Failure> {
@@ -134,7 +134,7 @@ fn print_environment() -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Without a container, a task's own files begin in the folder that a variable names.
+/// Without a container, a task's own files begin in the directory that a variable names.
 fn cat(path: &str) -> Result<ExitCode, Failure> {
     let path = std::env::var("WARREN_FILES").unwrap_or_default() + path;
     let content =

@@ -8,12 +8,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 /// A resolver on the same machine or bridge answers in a few milliseconds.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// UDP may lose a packet; losing three in a row is a fault worth reporting.
 const TRIES: usize = 3;
 const DNS_PORT: u16 = 53;
 /// What fits a UDP answer without EDNS.
-const ANSWER_BYTES_MAX: usize = 512;
+const RESPONSE_BYTES_MAX: usize = 512;
 
 /// What `/etc/resolv.conf` says.
 #[derive(Debug, Default, PartialEq)]
@@ -93,13 +93,13 @@ fn ask(server: SocketAddr, name: &str) -> Result<Vec<Ipv4Addr>> {
     let any = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(ANSWER_TIME_MAX))?;
+    socket.set_read_timeout(Some(RESPONSE_TIME_MAX))?;
     // The local port tells answers apart from those to other sockets; the id does so among the tries on this one.
     let mut last = Error::from(ErrorKind::TimedOut);
     for id in 1..=TRIES {
         let id = u16::try_from(id).unwrap_or_default();
         socket.send(&question(id, name)?)?;
-        let mut answer = [0; ANSWER_BYTES_MAX];
+        let mut answer = [0; RESPONSE_BYTES_MAX];
         match socket.recv(&mut answer) {
             Ok(length) => return parse_answer(id, &answer[..length]),
             Err(error) => last = error,

@@ -6,18 +6,18 @@ use crate::http::{Request, Response};
 use crate::serve::Server;
 
 /// Answers one request and counts it where it is a user's.
-pub(crate) fn answer(server: &Server, request: &Request) -> Response {
+pub(crate) fn respond(server: &Server, request: &Request) -> Response {
     let start = Instant::now();
-    if let Some(response) = answer_operator(server, request) {
+    if let Some(response) = respond_to_operator(server, request) {
         return response;
     }
-    let response = answer_user(server, request);
+    let response = respond_to_user(server, request);
     server.metrics.record(response.status, start.elapsed());
     response
 }
 
 /// Probes, metrics and faults: not counted, and never made slow or failing by a fault that is for users.
-fn answer_operator(server: &Server, request: &Request) -> Option<Response> {
+fn respond_to_operator(server: &Server, request: &Request) -> Option<Response> {
     let faults = server.faults();
     let version = &server.options.version;
     let response = match (request.path.as_str(), request.method.as_str()) {
@@ -52,7 +52,7 @@ fn change_faults(server: &Server, body: &[u8]) -> Response {
     }
 }
 
-fn answer_user(server: &Server, request: &Request) -> Response {
+fn respond_to_user(server: &Server, request: &Request) -> Response {
     let faults = server.faults();
     if faults.latency_ms > 0 {
         be_slow(Duration::from_millis(faults.latency_ms));

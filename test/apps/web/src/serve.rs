@@ -124,7 +124,7 @@ pub(crate) fn run(options: Options) -> Result<ExitCode> {
     // The same port for datagrams. If another process has it, the server does without.
     if let Ok(socket) = UdpSocket::bind(listener.local_addr()?) {
         let server = server.clone();
-        std::thread::spawn(move || server.answer_datagrams(&socket));
+        std::thread::spawn(move || server.serve_datagrams(&socket));
     }
     let mut out = std::io::stdout();
     writeln!(out, "web {} listens on {}", server.options.version, listener.local_addr()?)?;
@@ -287,7 +287,7 @@ impl Server {
             load.requests += 1;
             load.unheard -= usize::from(std::mem::take(unheard));
             drop(load);
-            let kept = self.answer(&request, stream, &mut buffer);
+            let kept = self.respond(&request, stream, &mut buffer);
             let mut load = self.load.lock().expect("no holder panics");
             load.requests -= 1;
             self.idle.notify_all();
@@ -300,7 +300,7 @@ impl Server {
     }
 
     /// Answers a request. Returns whether the connection stays open for another one.
-    fn answer(
+    fn respond(
         &self,
         request: &Request,
         stream: &mut TcpStream,
@@ -319,14 +319,14 @@ impl Server {
             response.write(stream, &request.method, &self.options.version, false)?;
             return Ok(false);
         }
-        let response = routes::answer(self, request);
+        let response = routes::respond(self, request);
         let keep = request.keep_alive && !self.is_stopping();
         response.write(stream, &request.method, &self.options.version, keep)?;
         Ok(keep)
     }
 
     /// Tells who it is in reply to each datagram.
-    fn answer_datagrams(&self, socket: &UdpSocket) {
+    fn serve_datagrams(&self, socket: &UdpSocket) {
         while let Ok((_, client)) = socket.recv_from(&mut [0; 512]) {
             let _ = socket.send_to(self.who().as_bytes(), client);
         }

@@ -65,7 +65,7 @@ impl Stream {
                 }
                 Ok(())
             }),
-            Self::Tokens => tokens::answer(server, &request.body, stream),
+            Self::Tokens => tokens::respond(server, &request.body, stream),
         }
     }
 }

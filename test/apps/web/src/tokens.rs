@@ -105,7 +105,7 @@ impl Model {
 }
 
 /// Sends the answer to a request. If the server is told to stop, it cuts the answer off, as vLLM does by default.
-pub(crate) fn answer(server: &Server, question: &[u8], stream: &mut TcpStream) -> Result<()> {
+pub(crate) fn respond(server: &Server, question: &[u8], stream: &mut TcpStream) -> Result<()> {
     let (mut last, faults, length) = (Instant::now(), server.faults(), length(question));
     let _running = server.model.begin();
     // Each token has its time. So one that is late does not slow down the whole answer.

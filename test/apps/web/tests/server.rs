@@ -82,10 +82,10 @@ fn exchange(mut stream: TcpStream, method: &str, path: &str, body: &str) -> (u16
         "{method} {path} HTTP/1.1\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     )
     .expect("it reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    let status = answer.split(' ').nth(1).expect("a status").parse().expect("a number");
-    (status, answer.split("\r\n\r\n").nth(1).unwrap_or_default().to_owned())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers");
+    let status = response.split(' ').nth(1).expect("a status").parse().expect("a number");
+    (status, response.split("\r\n\r\n").nth(1).unwrap_or_default().to_owned())
 }
 
 fn client(arguments: &[&str]) -> Output {
@@ -185,16 +185,16 @@ fn its_streams_last_until_it_is_told_to_stop() {
 }
 
 #[test]
-fn an_answer_comes_token_by_token_and_is_measured() {
+fn completion_is_streamed_and_measured() {
     let web = start(&[
         ("FAULT_FIRST_TOKEN_MS", "500"),
         ("FAULT_TOKEN_MS", "180"),
         ("FAULT_CACHE_USED", "0.98"),
     ]);
-    let (status, answer) = web.ask("POST", ANSWERS, "{\"max_tokens\": 5}");
+    let (status, response) = web.ask("POST", ANSWERS, "{\"max_tokens\": 5}");
     assert_eq!(status, 200);
-    assert_eq!(answer.matches("\"object\":\"chat.completion.chunk\"").count(), 5, "{answer}");
-    assert!(answer.ends_with("data: [DONE]\n\n"), "{answer}");
+    assert_eq!(response.matches("\"object\":\"chat.completion.chunk\"").count(), 5, "{response}");
+    assert!(response.ends_with("data: [DONE]\n\n"), "{response}");
     let (_, page) = web.ask("GET", "/metrics", "");
     for line in [
         "vllm:time_to_first_token_seconds_bucket{version=\"v7\",le=\"0.5\"} 0",
@@ -211,7 +211,7 @@ fn an_answer_comes_token_by_token_and_is_measured() {
 }
 
 #[test]
-fn answers_wait_for_each_other_and_end_when_the_server_is_told_to_stop() {
+fn completions_queue_and_finish_on_shutdown() {
     let mut web = start(&[]);
     let question = "{\"max_tokens\":1000000}";
     let asking: Vec<TcpStream> = (0..18)
@@ -231,9 +231,9 @@ fn answers_wait_for_each_other_and_end_when_the_server_is_told_to_stop() {
     }
     web.terminate();
     for mut stream in asking {
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("its end");
-        assert!(!answer.contains("[DONE]"), "{answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("its end");
+        assert!(!response.contains("[DONE]"), "{response}");
     }
     assert_eq!(web.wait().code(), Some(0));
 }
@@ -270,7 +270,7 @@ fn an_upload_can_be_longer_than_what_the_server_would_keep() {
 }
 
 #[test]
-fn it_answers_datagrams_on_the_same_port() {
+fn udp_is_served_on_the_same_port() {
     let web = start(&[]);
     let client = UdpSocket::bind("127.0.0.1:0").expect("a port");
     client.set_read_timeout(Some(DEADLINE)).expect("a time-out");
@@ -291,15 +291,15 @@ fn it_finishes_what_it_has_begun_and_then_ends_well() {
         assert!(start.elapsed() < DEADLINE, "the request was never read");
     }
     web.terminate();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     assert_eq!(web.wait().code(), Some(0));
     assert!(TcpStream::connect(&web.address).is_err(), "the port is closed");
 }
 
 #[test]
-fn it_answers_who_waits_at_its_door_when_it_is_told_to_stop() {
+fn accept_backlog_is_served_on_shutdown() {
     let mut web = start(&[]);
     // A process that gets no time takes nobody from its queue.
     web.send(Signal::SIGSTOP);
@@ -319,9 +319,9 @@ fn it_answers_who_waits_at_its_door_when_it_is_told_to_stop() {
         if number >= 7 {
             let _ = write!(stream, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n");
         }
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("it answers");
-        assert!(answer.starts_with("HTTP/1.1 200"), "{number}: {answer:?}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("it answers");
+        assert!(response.starts_with("HTTP/1.1 200"), "{number}: {response:?}");
     }
     assert_eq!(web.wait().code(), Some(0));
 }

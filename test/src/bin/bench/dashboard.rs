@@ -109,13 +109,13 @@ fn sizes(binary: &Path) -> anyhow::Result<()> {
 
 /// The bytes of code and data that cargo has compiled for `warren-web`. `None` if they are not beside the binary.
 fn code_of_the_dashboard(binary: &Path) -> anyhow::Result<Option<u64>> {
-    let folder = binary.parent().context("a program lies in a folder")?.join("deps");
+    let dir = binary.parent().context("a binary has a parent directory")?.join("deps");
     let is_library = |entry: &DirEntry| {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         name.starts_with("libwarren_web-") && name.ends_with(".rlib")
     };
-    let libraries = std::fs::read_dir(folder).into_iter().flatten().flatten().filter(is_library);
+    let libraries = std::fs::read_dir(dir).into_iter().flatten().flatten().filter(is_library);
     let newest = libraries.max_by_key(|entry| entry.metadata().and_then(|of| of.modified()).ok());
     let Some(newest) = newest else { return Ok(None) };
     let size = Command::new("size").arg("--totals").arg(newest.path()).output();
@@ -155,9 +155,9 @@ impl Visitor {
         accept: &str,
     ) -> anyhow::Result<Response<Incoming>> {
         let request = Request::get(path).header("cookie", &self.cookie).header("accept", accept);
-        let answer = client.send(request.body(http::no_body())?).await?;
-        ensure!(answer.status() == 200, "{path}: {}", answer.status());
-        Ok(answer)
+        let response = client.send(request.body(http::no_body())?).await?;
+        ensure!(response.status() == 200, "{path}: {}", response.status());
+        Ok(response)
     }
 
     /// Loads a page and its assets. Returns their total size in bytes.
@@ -175,8 +175,8 @@ impl Visitor {
     /// Follows the changes of a page, as its script does. Returns after the first one.
     async fn follow(&self, page: &str) -> anyhow::Result<Incoming> {
         let path = format!("{}{page}", self.base);
-        let answer = self.ask(&mut Client::new(self.address), &path, "text/event-stream").await?;
-        let mut changes = answer.into_body();
+        let response = self.ask(&mut Client::new(self.address), &path, "text/event-stream").await?;
+        let mut changes = response.into_body();
         let first = timeout(CHANGE_TIME_MAX, changes.frame()).await;
         first.context("the page is silent")?.context("the page was closed")??;
         Ok(changes)

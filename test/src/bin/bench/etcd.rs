@@ -50,14 +50,14 @@ struct Header {
 }
 
 impl Etcd {
-    /// Starts a member with its data in `folder`. Returns `None` if etcd is not installed.
-    pub(crate) async fn start(folder: &Path) -> anyhow::Result<Option<Self>> {
-        Ok(Self::start_members(folder, 1).await?.and_then(|mut members| members.pop()))
+    /// Starts a member with its data in `dir`. Returns `None` if etcd is not installed.
+    pub(crate) async fn start(dir: &Path) -> anyhow::Result<Option<Self>> {
+        Ok(Self::start_members(dir, 1).await?.and_then(|mut members| members.pop()))
     }
 
     /// Starts a cluster of `count` members. The first one returned is the leader.
     pub(crate) async fn start_members(
-        folder: &Path,
+        dir: &Path,
         count: usize,
     ) -> anyhow::Result<Option<Vec<Self>>> {
         if Command::new("etcd").arg("--version").stdout(Stdio::null()).status().is_err() {
@@ -74,7 +74,7 @@ impl Etcd {
             let child = Command::new("etcd")
                 .args(["--name", &name, "--initial-cluster", &cluster])
                 .arg("--data-dir")
-                .arg(folder.join(&name))
+                .arg(dir.join(&name))
                 .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
                 .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
                 .stdout(Stdio::null())

@@ -128,12 +128,12 @@ fn swarm(machine: &Machine) -> anyhow::Result<Measured> {
 }
 
 async fn nomad(machine: &Machine) -> anyhow::Result<Measured> {
-    std::fs::write(machine.folder().join("agent.hcl"), NOMAD_AGENT)?;
-    std::fs::write(machine.folder().join("web.hcl"), NOMAD_JOB)?;
+    std::fs::write(machine.directory().join("agent.hcl"), NOMAD_AGENT)?;
+    std::fs::write(machine.directory().join("web.hcl"), NOMAD_JOB)?;
     let _agent = {
         let _inside = machine.namespace.enter()?;
         let line = "exec nomad agent -dev -config agent.hcl -data-dir $PWD/nomad";
-        Program::start(&mut shell(machine, line)?, &machine.folder().join("nomad.log"))?
+        Program::start(&mut shell(machine, line)?, &machine.directory().join("nomad.log"))?
     };
     let is_ready = "nomad node status -self | grep 'Driver Status.*docker'";
     wait::until("Nomad is ready", Duration::from_secs(60), async || sh(machine, is_ready)).await?;
@@ -187,9 +187,9 @@ fn proportional_mib(machine: &Machine, name: &str) -> anyhow::Result<f64> {
 fn shell(machine: &Machine, line: &str) -> anyhow::Result<Command> {
     let socket = machine.engine.as_ref().context("an engine")?.socket();
     let mut shell = Command::new("sh");
-    shell.args(["-ec", line]).current_dir(machine.folder());
+    shell.args(["-ec", line]).current_dir(machine.directory());
     shell.env("WARREN", binary::warren()?).env("WEB", binary::web()?);
-    shell.env("WARREN_DATA_DIR", machine.folder().join("warren"));
+    shell.env("WARREN_DATA_DIR", machine.directory().join("warren"));
     shell
         .env("DOCKER_HOST", format!("unix://{}", socket.display()))
         .env("WARREN_DOCKER_SOCKET", socket);

@@ -70,23 +70,23 @@ pub(crate) fn conditions() -> String {
     let profile = profile.iter().nth_back(1).unwrap_or_default().display();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: Vec<&str> = load.split_whitespace().take(3).collect();
-    let folder = std::env::temp_dir();
+    let dir = std::env::temp_dir();
     format!(
         "conditions: {cores} cores, {profile} build, store redb on {} ({}), load {} at the start",
-        folder.display(),
-        file_system(&folder),
+        dir.display(),
+        file_system(&dir),
         load.join(" ")
     )
 }
 
-/// The type of the file system that contains `folder`. Results from an in-memory file system are meaningless.
-fn file_system(folder: &Path) -> String {
+/// The type of the file system that contains `dir`. Results from an in-memory file system are meaningless.
+fn file_system(dir: &Path) -> String {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let mounts = mounts.lines().filter_map(|line| {
         let mut words = line.split_whitespace().skip(1);
         Some((words.next()?, words.next()?))
     });
-    let holding = mounts.filter(|(at, _)| folder.starts_with(at));
+    let holding = mounts.filter(|(at, _)| dir.starts_with(at));
     let nearest = holding.max_by_key(|(at, _)| at.len());
     nearest.map_or("unknown", |(_, kind)| kind).to_owned()
 }

@@ -11,8 +11,8 @@ const RECORD: usize = 256;
 const SEGMENT: u64 = 64 << 20;
 
 /// Measures durable records per second, with `batch` records per flush.
-pub(crate) fn writes_per_second(folder: &Path, batch: u32, time: Duration) -> anyhow::Result<f64> {
-    let path = folder.join("raw-log");
+pub(crate) fn writes_per_second(dir: &Path, batch: u32, time: Duration) -> anyhow::Result<f64> {
+    let path = dir.join("raw-log");
     let file = File::create(&path)?;
     let zeros = vec![0_u8; 1 << 20];
     for at in (0..SEGMENT).step_by(zeros.len()) {

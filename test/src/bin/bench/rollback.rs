@@ -67,7 +67,7 @@ async fn roll_back(web: &Web, load: &Load, strategy: DeploymentStrategy) -> anyh
         ..Settings::default()
     };
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
-    load.answered_by(NAME, "v2").await?;
+    load.served_by(NAME, "v2").await?;
     let asked = Instant::now();
     web.roll_back().await?;
     let rollout = web.end().await?;

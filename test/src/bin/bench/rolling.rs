@@ -36,7 +36,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
                 let new = 1 - run % 2;
                 taken.add(warren(&web, &images[new], ["v1", "v2"][new], parallelism).await?);
             }
-            load.answered_by(NAME, "v2").await?;
+            load.served_by(NAME, "v2").await?;
             let image = Some(images[0].clone());
             let back = Change { version: "v1", image, ..Change::default() };
             web.roll_out(&back).await?;

@@ -47,13 +47,13 @@ fn page(series: usize) -> String {
 async fn serve(page: String) -> anyhow::Result<(SocketAddr, JoinSet<anyhow::Result<()>>)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
-    let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{page}", page.len());
+    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{page}", page.len());
     let mut server: JoinSet<anyhow::Result<()>> = JoinSet::new();
     server.spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await?;
             ensure!(stream.read(&mut [0; 1024]).await? > 0, "it asks");
-            stream.write_all(answer.as_bytes()).await?;
+            stream.write_all(response.as_bytes()).await?;
         }
     });
     Ok((address, server))

@@ -46,7 +46,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
             let mut last_requests = Vec::new();
             for web in some {
                 let load = Load::start(&node, &[&web.name]).await?;
-                load.answered_by(&web.name, change.version).await?;
+                load.served_by(&web.name, change.version).await?;
                 let asked = Instant::now();
                 back.push(switch_back(&node, web).await?);
                 last_requests.push(last_request(load, &web.name, change.version, asked));

@@ -22,8 +22,8 @@ const RUNS: usize = 3;
 const CLIENTS: [u32; 2] = [1, 64];
 
 pub(crate) async fn run() -> anyhow::Result<()> {
-    let folder = TempDir::new()?;
-    let etcd = Etcd::start(folder.path()).await?;
+    let dir = TempDir::new()?;
+    let etcd = Etcd::start(dir.path()).await?;
     if etcd.is_none() {
         say("| (etcd is not installed: `apt-get install etcd-server` to compare) | | | | |");
     }
@@ -34,7 +34,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
             // The runs alternate, so that a busy minute affects all three.
             for _ in 0..RUNS {
                 ours.push(warren(&node, clients).await?);
-                disk.push(raw::writes_per_second(folder.path(), clients, TIME)?);
+                disk.push(raw::writes_per_second(dir.path(), clients, TIME)?);
                 if let Some(etcd) = &etcd {
                     theirs.push(peer(etcd, clients).await?);
                 }
@@ -53,8 +53,8 @@ pub(crate) async fn run() -> anyhow::Result<()> {
 
 /// Compares three managers with three etcd members. On both sides, every client talks to the leader.
 pub(crate) async fn replicated() -> anyhow::Result<()> {
-    let folder = TempDir::new()?;
-    let members = Etcd::start_members(folder.path(), 3).await?;
+    let dir = TempDir::new()?;
+    let members = Etcd::start_members(dir.path(), 3).await?;
     if members.is_none() {
         say("| (etcd is not installed: `apt-get install etcd-server` to compare) | | | | |");
     }

@@ -30,7 +30,7 @@ async fn main() -> anyhow::Result<()> {
     tokio::select! {
         done = show(stays) => done?,
         _ = tokio::signal::ctrl_c() => {
-            say("\nInterrupted: the node, its tasks and its folder are being removed.");
+            say("\nInterrupted: the node, its tasks and its directory are being removed.");
             return image::forget().await;
         }
     }
@@ -62,7 +62,10 @@ async fn show(stays: bool) -> anyhow::Result<()> {
     let runtime = if image::docker().await.is_some() { Runtime::Docker } else { Runtime::Process };
     step(1, "A node. It is manager, agent and DNS server in one process.");
     let node = Node::start(runtime).await?;
-    say(&format!("   It runs tasks with the {} runtime, in a folder of its own.", runtime.name()));
+    say(&format!(
+        "   It runs tasks with the {} runtime, in a directory of its own.",
+        runtime.name()
+    ));
     run(&node, &["status"]).await?;
 
     step(2, "A service: three tasks of a small web server, probed over HTTP.");

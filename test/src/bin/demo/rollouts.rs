@@ -50,7 +50,7 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
     let (last, first) = (switch.last_old.context("v2")?, switch.first_new.context("v5")?);
     let mixed = last.saturating_duration_since(first);
     say(&format!("   From the first answer with v5 to the last with v2: {}ms.", mixed.as_millis()));
-    load.answered_by("web", "v5").await?;
+    load.served_by("web", "v5").await?;
     count(&load)?;
 
     step(11, "Second thoughts: back at once. Every task of v2 is still there.");

@@ -69,10 +69,10 @@ impl Person {
         };
         let start = v1::ExecRequest { message: Some(v1::exec_request::Message::Start(start)) };
         let mut tasks = v1::tasks_client::TasksClient::new(self.channel.clone());
-        let mut answers = tasks.exec(self.asks(stream::iter([start]))).await?.into_inner();
+        let mut responses = tasks.exec(self.asks(stream::iter([start]))).await?.into_inner();
         let mut said = Vec::new();
-        while let Some(answer) = answers.message().await? {
-            match answer.message {
+        while let Some(response) = responses.message().await? {
+            match response.message {
                 Some(Message::Stdout(bytes) | Message::Stderr(bytes)) => said.extend(bytes),
                 Some(Message::ExitCode(_)) | None => break,
             }

@@ -157,9 +157,9 @@ async fn large(manager: &Node) -> anyhow::Result<()> {
             .to_owned();
         calls.spawn(async move { unfinished(channel, &path, 900 << 10).await });
     }
-    for answer in calls.join_all().await {
-        let answer = answer?;
-        let status = Status::from_header_map(answer.headers()).context("a status")?;
+    for response in calls.join_all().await {
+        let response = response?;
+        let status = Status::from_header_map(response.headers()).context("a status")?;
         ensure!(status.code() == Code::ResourceExhausted, "{status:?}");
     }
     let after = memory(manager)?;

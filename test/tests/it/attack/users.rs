@@ -121,10 +121,10 @@ async fn probed_files() -> anyhow::Result<()> {
 }
 
 /// How many binaries the node stores.
-fn files_below(folder: &std::path::Path) -> anyhow::Result<usize> {
+fn files_below(dir: &std::path::Path) -> anyhow::Result<usize> {
     let program = std::fs::metadata("/bin/true")?.len();
     let mut count = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let kind = entry.file_type()?;
         if kind.is_dir() {
@@ -158,8 +158,8 @@ async fn hooks() -> anyhow::Result<()> {
     node.ok(&["service", "update", "web", "--env", "VERSION=v2", "--detach"]).await?;
     let asked = || GetRolloutRequest { service_id: "web".to_owned() };
     wait::until("the hook is given up", SOON, async || {
-        let answer = RolloutsClient::new(deployer.shown()).get_rollout(asked()).await?;
-        let rollout: Rollout = answer.into_inner().rollout.context("a rollout")?;
+        let response = RolloutsClient::new(deployer.shown()).get_rollout(asked()).await?;
+        let rollout: Rollout = response.into_inner().rollout.context("a rollout")?;
         ensure!(rollout.reason.contains("hook_targets"), "{rollout:?}");
         Ok(())
     })

@@ -66,7 +66,7 @@ impl Stolen {
             .max_encoding_message_size(SESSION_BYTES_MAX)
             .max_decoding_message_size(SESSION_BYTES_MAX);
         let attached = timeout(SOON, client.attach(ReceiverStream::new(said))).await?;
-        Ok(attached.map(|answer| Session { say, hear: answer.into_inner() }))
+        Ok(attached.map(|response| Session { say, hear: response.into_inner() }))
     }
 
     /// The reason why a hello with this change is rejected.
@@ -84,11 +84,11 @@ impl Stolen {
     }
 
     /// The reason why a response to a request that the node never got is rejected.
-    async fn answer(&self, id: Vec<u8>) -> anyhow::Result<Status> {
+    async fn respond(&self, id: Vec<u8>) -> anyhow::Result<Status> {
         let channel = self.dialer.connect(&self.manager, MANAGER_NAME).await?;
         let first = internal::RelayReply { reply: Some(internal::relay_reply::Reply::Id(id)) };
         let mut client = SessionsClient::new(channel);
-        let answered = timeout(SOON, client.answer_relay(tokio_stream::once(first))).await?;
+        let answered = timeout(SOON, client.reply_to_relay(tokio_stream::once(first))).await?;
         answered.err().context("it is taken")
     }
 }
@@ -152,8 +152,8 @@ async fn floods() -> anyhow::Result<()> {
     let log = manager.log_end();
     let lines = log.lines().filter(|line| line.contains("session closed")).count();
     ensure!(lines == 4, "one line for each session: {log}");
-    let answer = thief.answer(vec![7; 16]).await?;
-    ensure!(answer.code() == Code::NotFound, "an answer to nothing: {answer}");
+    let response = thief.respond(vec![7; 16]).await?;
+    ensure!(response.code() == Code::NotFound, "an answer to nothing: {response}");
     let tasks = manager.json(&["service", "ps", "web"]).await?;
     ensure!(tasks[0]["id"] == task && tasks[0]["phase"] == "running", "{tasks}");
     Ok(())
@@ -229,8 +229,8 @@ async fn tokens(manager: &Node) -> anyhow::Result<()> {
 }
 
 /// What another local user can read or list in a data directory.
-fn readable(folder: &Path, found: &mut Vec<String>) -> anyhow::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+fn readable(dir: &Path, found: &mut Vec<String>) -> anyhow::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
         let (path, kind) = {
             let entry = entry?;
             (entry.path(), entry.file_type()?)

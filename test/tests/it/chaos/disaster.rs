@@ -26,7 +26,7 @@ async fn lose_the_data(fleet: &mut Fleet) -> anyhow::Result<()> {
     ensure!(info["epoch"] == 2, "{info}");
     fleet.settled(&all(fleet)).await?;
     ensure!(runs(fleet).await? == before, "every container was adopted: {before:?}");
-    load.all_answered("web", "with the manager's data lost and restored")?;
+    load.all_succeeded("web", "with the manager's data lost and restored")?;
 
     // The cluster works as before: new tasks reach the machines and appear in DNS.
     web.scale(9).await?;
@@ -36,7 +36,7 @@ async fn lose_the_data(fleet: &mut Fleet) -> anyhow::Result<()> {
         let kept = before.iter().all(|(task, pid)| after.get(task) == Some(pid));
         ensure!(kept, "no container was touched: {before:?} {after:?}");
     }
-    load.all_answered("web", "with more tasks").map(drop)
+    load.all_succeeded("web", "with more tasks").map(drop)
 }
 
 #[tokio::test]

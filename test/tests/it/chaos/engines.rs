@@ -17,7 +17,7 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     fleet.node_mut(HUNG).resume().await?;
     fleet.settled(&all(fleet)).await?;
     ensure!(runs(fleet).await? == before, "all were adopted");
-    load.all_answered("web", "with a node killed and started")?;
+    load.all_succeeded("web", "with a node killed and started")?;
 
     // The engine hangs. Running tasks keep serving, the node reports the problem, and new tasks wait or go elsewhere.
     fleet.bed_mut().engine(HUNG).hang(true)?;
@@ -30,7 +30,7 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     web.scale(8).await?;
     // Then the node dies while the engine can't tell it what's running.
     fleet.node_mut(HUNG).crash()?;
-    load.all_answered("web", "with an engine that hangs")?;
+    load.all_succeeded("web", "with an engine that hangs")?;
     fleet.bed_mut().engine(HUNG).hang(false)?;
     fleet.node_mut(HUNG).resume().await?;
     fleet.settled(&all(fleet)).await?;
@@ -39,7 +39,7 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
         let kept = before.iter().all(|(task, pid)| after.get(task) == Some(pid));
         ensure!(kept, "no container was touched: {before:?} {after:?}");
     }
-    load.all_answered("web", "with the engine back")?;
+    load.all_succeeded("web", "with the engine back")?;
     Ok(())
 }
 

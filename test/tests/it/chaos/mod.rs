@@ -67,8 +67,8 @@ async fn runs(fleet: &Fleet) -> anyhow::Result<Vec<Runs>> {
 /// Some requests failed, but none do once the failure has been detected.
 async fn none_fails_any_more(load: &Load, name: &str) -> anyhow::Result<Tally> {
     let during = load.begin_anew(name)?;
-    load.answered_by(name, "v1").await?;
-    load.all_answered(name, "after it was noticed")?;
+    load.served_by(name, "v1").await?;
+    load.all_succeeded(name, "after it was noticed")?;
     ensure!(during.requests > during.failed, "{during}");
     Ok(during)
 }

@@ -44,8 +44,8 @@ async fn lose_a_machine(fleet: &mut Fleet) -> anyhow::Result<()> {
     }
     for name in NAMES {
         // The new version has served requests, so each rollout is underway.
-        load.answered_by(name, "v2").await?;
-        load.all_answered(name, "before the machine is lost")?;
+        load.served_by(name, "v2").await?;
+        load.all_succeeded(name, "before the machine is lost")?;
     }
     fleet.lose(lost).await?;
     fleet.is(left[0], lost, "down").await?;
@@ -62,14 +62,14 @@ async fn lose_a_machine(fleet: &mut Fleet) -> anyhow::Result<()> {
     for web in &webs {
         web.runs_only(2).await?;
         load.take(&web.name)?;
-        load.answered_by(&web.name, "v2").await?;
-        load.all_answered(&web.name, "on the machines that are left")?;
+        load.served_by(&web.name, "v2").await?;
+        load.all_succeeded(&web.name, "on the machines that are left")?;
     }
     // It comes back with nothing running, and adopts no old task.
     fleet.power_up(lost).await?;
     fleet.settled(&all(fleet)).await?;
     for web in &webs {
-        load.all_answered(&web.name, "with the machine back")?;
+        load.all_succeeded(&web.name, "with the machine back")?;
     }
     ledger.nothing_lost(fleet, left[0]).await
 }

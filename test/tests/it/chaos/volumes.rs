@@ -9,7 +9,7 @@ use warren_test::wait;
 use super::of_containers;
 
 /// The directory of the volume `data` on a machine.
-async fn folder(fleet: &Fleet, index: usize) -> anyhow::Result<PathBuf> {
+async fn directory(fleet: &Fleet, index: usize) -> anyhow::Result<PathBuf> {
     let engine = fleet.bed().machine(index).engine.as_ref().context("an engine")?;
     Ok(engine.client()?.inspect_volume("data").await?.mountpoint.into())
 }
@@ -47,7 +47,7 @@ async fn keep_data(fleet: &mut Fleet) -> anyhow::Result<()> {
     manager.ok(&[&["service", "create", "db", "--image", &image][..], &mount].concat()).await?;
     let db = Web::of(manager, "db", image);
     runs_on(&db, "m2").await?;
-    let written = folder(fleet, 1).await?.join("written");
+    let written = directory(fleet, 1).await?.join("written");
     std::fs::write(&written, "by the first task")?;
     wait::until("the size of the data is known", SOON, async || {
         let seen = fleet.node(0).json(&["volume", "inspect", "data"]).await?;
@@ -66,7 +66,7 @@ async fn keep_data(fleet: &mut Fleet) -> anyhow::Result<()> {
     lose_data(fleet, &db).await?;
     fleet.node(0).ok(&["volume", "forget", "data", "--yes"]).await?;
     runs_on(&db, "m1").await?;
-    let files = std::fs::read_dir(folder(fleet, 0).await?)?.count();
+    let files = std::fs::read_dir(directory(fleet, 0).await?)?.count();
     ensure!(files == 0, "it starts with an empty volume");
     Ok(())
 }

@@ -40,7 +40,7 @@ async fn cut_off(fleet: &Fleet) -> anyhow::Result<()> {
         ensure!(kept, "tasks that were reached all the time: {before:?} {after:?}");
     }
     ensure!(runs_of(fleet, &[0, 1]).await? == replaced, "the replacements stay");
-    load.all_answered("web", "while the worker came back")?;
+    load.all_succeeded("web", "while the worker came back")?;
     // It accepts tasks again.
     web.scale(9).await?;
     fleet.settled(&all(fleet)).await?;

@@ -178,11 +178,11 @@ async fn deleted_snapshot() -> anyhow::Result<()> {
     manager.stop().await?;
     // A recovered log begins with a snapshot.
     manager.ok(&["cluster", "recover", "--force-new-cluster", "--yes"]).await?;
-    let folder = manager.data_dir().join("raft/snapshots");
-    for file in std::fs::read_dir(&folder)? {
+    let dir = manager.data_dir().join("raft/snapshots");
+    for file in std::fs::read_dir(&dir)? {
         std::fs::remove_file(file?.path())?;
     }
     let said = manager.refused(&["--http", "off"]).await?;
-    let named = format!("{} is damaged: the snapshot is missing", folder.display());
+    let named = format!("{} is damaged: the snapshot is missing", dir.display());
     says_how_to_replace(&said, &named)
 }

@@ -112,7 +112,7 @@ async fn spread_again() -> anyhow::Result<()> {
     .await?;
     let again = first.json(&["rebalance", "--plan"]).await?;
     ensure!(again["moves"] == serde_json::json!([]), "{again}");
-    load.all_answered("web", "while its tasks were moved")?;
+    load.all_succeeded("web", "while its tasks were moved")?;
     let audit = first.ok(&["audit"]).await?;
     ensure!(audit.contains("rebalance") && audit.contains("tasks=2"), "{audit}");
     drop((second, third));

@@ -112,8 +112,8 @@ async fn may(caller: &Caller, call: &str) -> anyhow::Result<bool> {
     let mut client = Grpc::new(caller.channel.clone());
     client.ready().await?;
     let path = PathAndQuery::try_from(call)?;
-    let answer = tokio::time::timeout(PATIENCE, client.streaming(request, path, Raw)).await;
-    let Ok(Err(status)) = answer else { return Ok(true) };
+    let response = tokio::time::timeout(PATIENCE, client.streaming(request, path, Raw)).await;
+    let Ok(Err(status)) = response else { return Ok(true) };
     ensure!(status.code() != Code::Unimplemented, "{call}: {status}");
     let refused = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
     // A call that's open to everyone may still reject a token or a key.

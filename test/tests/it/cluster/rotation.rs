@@ -197,8 +197,8 @@ async fn backup_and_secret_decrypt_right_after_rotation() {
 
 async fn right_after() -> anyhow::Result<()> {
     let manager = Node::start(Runtime::Process).await?;
-    let folder = tempfile::tempdir()?;
-    let paths = ["backup", "passphrase"].map(|name| folder.path().join(name).display().to_string());
+    let dir = tempfile::tempdir()?;
+    let paths = ["backup", "passphrase"].map(|name| dir.path().join(name).display().to_string());
     let [file, passphrase] = [&paths[0], &paths[1]].map(String::as_str);
     std::fs::write(passphrase, "correct horse battery\n")?;
     let begun = manager.command(&["cluster", "rotate-ca", "--yes", "--wait-timeout", "0s"]).await?;

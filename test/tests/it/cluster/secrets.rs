@@ -40,8 +40,8 @@ async fn fetch(channel: &Channel, task: &str, secret: &str, version: u32) -> Res
     let (task_id, name) = (task.to_owned(), secret.to_owned());
     let kind = v1::FileKind::Secret.into();
     let asked = internal::FetchFileRequest { task_id, kind, name, version };
-    let answer = SessionsClient::new(channel.clone()).fetch_file(asked).await;
-    answer.map(|answer| answer.into_inner().content).map_err(|status| status.code())
+    let response = SessionsClient::new(channel.clone()).fetch_file(asked).await;
+    response.map(|response| response.into_inner().content).map_err(|status| status.code())
 }
 
 async fn only_its_own() -> anyhow::Result<()> {

@@ -20,8 +20,8 @@ const ROUNDING: Duration = Duration::from_millis(10);
 async fn age(manager: &Node) -> anyhow::Result<Duration> {
     let mut request = Request::new(ListServicesRequest {});
     request.metadata_mut().insert(STALE, "1".parse()?);
-    let answer = Api::of(manager).services.list_services(request).await?;
-    let age = answer.metadata().get(AGE).context("it has heard no leader")?;
+    let response = Api::of(manager).services.list_services(request).await?;
+    let age = response.metadata().get(AGE).context("it has heard no leader")?;
     Ok(Duration::from_millis(age.to_str()?.parse()?))
 }
 

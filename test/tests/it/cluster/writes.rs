@@ -104,8 +104,8 @@ async fn create(api: &Api, name: &str) -> Result<(), Status> {
 }
 
 /// What a caller who trusts the response would conclude.
-fn told_by(answer: Result<(), Status>) -> Told {
-    let Err(status) = answer else { return Told::Created };
+fn told_by(response: Result<(), Status>) -> Told {
+    let Err(status) = response else { return Told::Created };
     let hint = status.metadata().get("warren-hint").and_then(|hint| hint.to_str().ok());
     let unchanged = hint.is_some_and(|hint| hint.starts_with("nothing was changed"));
     match status.code() {
@@ -140,14 +140,14 @@ async fn restart_by_command(data_dir: PathBuf) -> anyhow::Result<()> {
 
 async fn generation(node: &Node) -> anyhow::Result<u64> {
     let request = GetServiceRequest { service_id: "again".to_owned() };
-    let answer = Api::of(node).services.get_service(request).await?.into_inner();
-    Ok(answer.service.context("the service")?.generation)
+    let response = Api::of(node).services.get_service(request).await?.into_inner();
+    Ok(response.service.context("the service")?.generation)
 }
 
 async fn names(node: &Node) -> anyhow::Result<BTreeSet<String>> {
-    let answer = Api::of(node).services.list_services(ListServicesRequest {}).await?.into_inner();
+    let response = Api::of(node).services.list_services(ListServicesRequest {}).await?.into_inner();
     let name = |service: Service| Some(service.spec?.name);
-    Ok(answer.services.into_iter().filter_map(name).collect())
+    Ok(response.services.into_iter().filter_map(name).collect())
 }
 
 #[tokio::test]
@@ -164,8 +164,8 @@ async fn own_writes() -> anyhow::Result<()> {
     let writes = (2..=REPLICAS_MAX).zip(apis.iter().cycle()).map(|(replicas, api)| async move {
         let service_id = "web".to_owned();
         let request = ScaleServiceRequest { service_id, replicas, expect_generation: 0, for_ms: 0 };
-        let answer = api.services.clone().scale_service(request).await?.into_inner();
-        let shown = answer.service.context("the service")?;
+        let response = api.services.clone().scale_service(request).await?.into_inner();
+        let shown = response.service.context("the service")?;
         let shown_replicas = shown.spec.context("its spec")?.replicas;
         let own = Some(replicas);
         ensure!(

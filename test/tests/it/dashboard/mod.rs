@@ -22,7 +22,7 @@ use self::people::{Person, Way};
 /// The port that the service publishes.
 const PORT: u16 = 18_080;
 /// Where the guides keep their screenshots.
-const FOLDER: &str = "docs/guides/pictures";
+const DIR: &str = "docs/guides/pictures";
 /// The maximum size of a guide's screenshot. Every clone of the repository downloads every version of it.
 const BYTES_MAX: usize = 150_000;
 /// A script that finds accessibility problems in a page.
@@ -51,12 +51,12 @@ async fn people_follow_and_steer_rollouts_in_a_browser() {
     };
     let mut stage = Stage::set([first, second, third]).await.unwrap();
     if let Err(error) = scenes::play(&mut stage).await {
-        let folder = folder().unwrap();
+        let dir = directory().unwrap();
         for Person { way, browser, .. } in stage.people() {
             let picture = browser.picture(true).await.unwrap_or_default();
-            std::fs::write(folder.join(format!("failed-{way:?}.png")), picture).unwrap();
+            std::fs::write(dir.join(format!("failed-{way:?}.png")), picture).unwrap();
         }
-        panic!("{error:?}\nThe pages looked like failed-*.png in {}", folder.display());
+        panic!("{error:?}\nThe pages looked like failed-*.png in {}", dir.display());
     }
 }
 
@@ -85,19 +85,19 @@ impl Stage {
     /// Checks the current page at every screen size, and saves screenshots for reviewers. The guide uses the one named
     /// `in_guide`.
     async fn show(&self, name: &str, in_guide: Option<&str>) -> anyhow::Result<()> {
-        let (folder, browser) = (folder()?, &self.mouse.browser);
+        let (dir, browser) = (directory()?, &self.mouse.browser);
         for look in LOOKS {
             browser.look(look).await?;
             let faults = browser.script(FAULTS).await?;
             ensure!(faults == json!([]), "{name} on the {} screen: {faults:#}", look.name);
             let picture = browser.picture(true).await?;
-            std::fs::write(folder.join(format!("{name}-{}.png", look.name)), picture)?;
+            std::fs::write(dir.join(format!("{name}-{}.png", look.name)), picture)?;
             if in_guide == Some(look.name) && std::env::var_os(WANTED).is_some() {
                 let picture = browser.picture(false).await?;
                 ensure!(picture.len() <= BYTES_MAX, "{name} has {} bytes", picture.len());
-                let folder = tree::root().join(FOLDER);
-                std::fs::create_dir_all(&folder)?;
-                std::fs::write(folder.join(format!("{name}.png")), picture)?;
+                let dir = tree::root().join(DIR);
+                std::fs::create_dir_all(&dir)?;
+                std::fs::write(dir.join(format!("{name}.png")), picture)?;
             }
         }
         browser.look(LOOKS[0]).await
@@ -105,8 +105,8 @@ impl Stage {
 }
 
 /// The directory of screenshots for reviewers.
-fn folder() -> anyhow::Result<PathBuf> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("dashboard");
-    std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-    Ok(folder)
+fn directory() -> anyhow::Result<PathBuf> {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("dashboard");
+    std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
+    Ok(dir)
 }

@@ -335,10 +335,10 @@ async fn come_back_after_a_crash(ring: &mut Ring) -> anyhow::Result<()> {
     let mut program = UnixStream::connect(known)?;
     program.write_all(b"get=1\n\n")?;
     program.shutdown(Shutdown::Write)?;
-    let mut answer = String::new();
-    program.read_to_string(&mut answer)?;
-    ensure!(answer.ends_with("errno=0\n\n"), "{answer}");
-    ensure!(!answer.contains("key="), "{answer}");
+    let mut response = String::new();
+    program.read_to_string(&mut response)?;
+    ensure!(response.ends_with("errno=0\n\n"), "{response}");
+    ensure!(!response.contains("key="), "{response}");
     ensure!(ring.talk(0, 1, BRIEF).is_err(), "nothing passes");
     Ok(())
 }

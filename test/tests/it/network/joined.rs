@@ -187,8 +187,8 @@ async fn switch_everywhere(fleet: &Fleet) -> anyhow::Result<()> {
         let ended = web.roll_out(&change).await?;
         ensure!(ended.outcome == "completed", "{ended:?}");
         for (load, machine) in loads.iter().zip(fleet.bed().machines()) {
-            load.answered_by("web", version).await?;
-            load.all_answered("web", &format!("by the resolver of {}", machine.name))?;
+            load.served_by("web", version).await?;
+            load.all_succeeded("web", &format!("by the resolver of {}", machine.name))?;
         }
     }
     fleet.settled(&ALL).await

@@ -50,22 +50,22 @@ async fn generic_grpc_clients_can_discover_the_api() {
     let schema = MessageRequest::FileContainingSymbol("warren.v1.UpdateConfig".to_owned());
     let list = MessageRequest::ListServices(String::new());
     let asked = futures::stream::iter([ask(list), ask(schema)]);
-    let mut answers = ServerReflectionClient::new(channel)
+    let mut responses = ServerReflectionClient::new(channel)
         .server_reflection_info(asked)
         .await
         .unwrap()
         .into_inner();
-    let answer = answers.message().await.unwrap().unwrap().message_response;
-    let Some(MessageResponse::ListServicesResponse(list)) = answer else {
-        panic!("no list of services: {answer:?}")
+    let response = responses.message().await.unwrap().unwrap().message_response;
+    let Some(MessageResponse::ListServicesResponse(list)) = response else {
+        panic!("no list of services: {response:?}")
     };
     let found: BTreeSet<&str> = list.service.iter().map(|service| service.name.as_str()).collect();
     for name in ["Services", "Tasks", "Nodes", "Clusters", "Events", "Rollouts"] {
         assert!(found.contains(&*format!("warren.v1.{name}")), "{name} is not in {found:?}");
     }
-    let answer = answers.message().await.unwrap().unwrap().message_response;
-    let Some(MessageResponse::FileDescriptorResponse(schema)) = answer else {
-        panic!("no schema: {answer:?}")
+    let response = responses.message().await.unwrap().unwrap().message_response;
+    let Some(MessageResponse::FileDescriptorResponse(schema)) = response else {
+        panic!("no schema: {response:?}")
     };
     let schema = String::from_utf8_lossy(&schema.file_descriptor_proto[0]).into_owned();
     assert!(["ServiceSpec", "max_surge"].iter().all(|name| schema.contains(name)), "{schema}");

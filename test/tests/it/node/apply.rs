@@ -42,8 +42,8 @@ async fn unread() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     let image = Runtime::Process.web_image("v1").await?;
     let service = |name: &str| format!("---\nname: {name}\nimage: {image}\nreplicas: 0\n");
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("both.yaml");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("both.yaml");
     std::fs::write(&file, service("api") + &service("web"))?;
     let (reader, writer) = std::io::pipe()?;
     drop(reader);

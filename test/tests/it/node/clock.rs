@@ -42,9 +42,9 @@ async fn a_stepped_clock_restarts_nothing() {
     let built = Testbed::build(Plan::machines(1)).await;
     let Some(bed) = testbed::or_skip(test, built) else { return };
     let machine = bed.machine(0);
-    let Some(clock) = testbed::or_skip(test, Clock::make(machine.folder())) else { return };
+    let Some(clock) = testbed::or_skip(test, Clock::make(machine.directory())) else { return };
     let mut node =
-        machine.node_with_clock(Runtime::Process, &[], Some(clock.clone())).expect("a folder");
+        machine.node_with_clock(Runtime::Process, &[], Some(clock.clone())).expect("a directory");
     let _inside = machine.namespace.enter().expect("a thread may enter");
     check(&mut node, &clock).await.unwrap();
     drop(node);

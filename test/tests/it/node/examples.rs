@@ -14,9 +14,9 @@ fn examples() -> anyhow::Result<Vec<File>> {
     Ok(found)
 }
 
-fn files_in(folder: &str) -> Vec<File> {
+fn files_in(dir: &str) -> Vec<File> {
     let is_in = |file: &File| {
-        let name = file.path.strip_prefix(folder).and_then(|name| name.strip_suffix(".yaml"));
+        let name = file.path.strip_prefix(dir).and_then(|name| name.strip_suffix(".yaml"));
         name.is_some_and(|name| !name.contains('/'))
     };
     tree::files().into_iter().filter(is_in).collect()

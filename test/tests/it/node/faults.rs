@@ -215,8 +215,8 @@ async fn engine_outage_stops_nothing() {
     if engine("engine_outage_stops_nothing").await.is_none() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let gate = Gate::open_at(&folder.path().join("docker.sock")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let gate = Gate::open_at(&dir.path().join("docker.sock")).unwrap();
     let socket = gate.path().to_str().unwrap().to_owned();
     let arguments = ["--docker-socket", &socket];
     let node = Node::start_with(Runtime::Docker, &arguments).await.unwrap();

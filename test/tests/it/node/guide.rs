@@ -210,8 +210,8 @@ impl Tour {
                 request = request.header(*name, *value);
             }
             let mut client = Client::new(site.clone());
-            let answer = client.send(request.body(http::no_body())?).await?;
-            let (status, text) = http::read(answer).await?;
+            let response = client.send(request.body(http::no_body())?).await?;
+            let (status, text) = http::read(response).await?;
             ensure!(status == 200, "{status}: {text}");
             Ok(())
         })
@@ -231,8 +231,8 @@ impl Tour {
         let name = of.last().context("a name")?;
         let server = self.node.dns_address()?;
         wait::until(&format!("{name} leads somewhere"), NAMED, async || {
-            let answer = dns::ask(server, name, kind, Over::Udp).await?;
-            ensure!(!answer.answers.is_empty(), "{answer:?}");
+            let response = dns::ask(server, name, kind, Over::Udp).await?;
+            ensure!(!response.answers.is_empty(), "{response:?}");
             Ok(())
         })
         .await

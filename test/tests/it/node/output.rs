@@ -33,7 +33,7 @@ impl Session<'_> {
     }
 
     async fn expect(&mut self, code: i32, command: &str) -> anyhow::Result<String> {
-        let directory = self.machine.folder();
+        let directory = self.machine.directory();
         let socket = self.machine.engine.as_ref().context("an engine")?.socket();
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("exec \"$0\" {command} 2>&1")]).arg(binary::warren()?);
@@ -140,15 +140,15 @@ async fn first_day() -> anyhow::Result<()> {
     session.follow("service rollback web", 1).await?;
     session.show("run web -- get http://web:8080/health").await?;
     std::fs::write(
-        machine.folder().join("cache.yaml"),
+        machine.directory().join("cache.yaml"),
         "name: cache\nimage: web:v1\nupdate: {min_ready: 1s}",
     )?;
     session.follow("apply -f cache.yaml", 1).await?;
     for tag in ["v1", "v2"] {
-        std::fs::write(machine.folder().join("compose.yaml"), COMPOSE.replace("$TAG", tag))?;
+        std::fs::write(machine.directory().join("compose.yaml"), COMPOSE.replace("$TAG", tag))?;
         session.follow("deploy", 2).await?;
     }
-    std::fs::write(machine.folder().join("compose.yaml"), BROKEN_COMPOSE)?;
+    std::fs::write(machine.directory().join("compose.yaml"), BROKEN_COMPOSE)?;
     let said = session.expect(UNFINISHED, "deploy").await?;
     ensure!(said.contains("hello-api is paused"), "{said}");
     session.show("down --yes").await?;

@@ -123,7 +123,7 @@ async fn secret_survives_a_restart_and_is_removed_with_its_task(
     create(&node, runtime, &["--secret", "db", "--replicas", "2"]).await?;
     let memory = memory(&node, runtime);
     let count = || Ok::<_, anyhow::Error>(std::fs::read_dir(&memory)?.count());
-    ensure!(count()? == 2, "a folder for each task");
+    ensure!(count()? == 2, "a directory for each task");
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
     let place = format!(" {} tmpfs ", memory.display());
     ensure!(mounts.contains(&place), "secrets are in memory: {mounts}");
@@ -134,7 +134,7 @@ async fn secret_survives_a_restart_and_is_removed_with_its_task(
     node.ok(&["service", "scale", "web", "1"]).await?;
     wait::until("the files of the task that ended are gone", SOON, async || {
         let left = count()?;
-        ensure!(left == 1, "{left} folders");
+        ensure!(left == 1, "{left} directories");
         Ok(())
     })
     .await?;
@@ -169,10 +169,10 @@ fn holds(text: &[u8], forms: &[Vec<u8>]) -> bool {
     forms.iter().any(|form| text.windows(form.len()).any(|part| part == form))
 }
 
-/// The files under `folder` that contain the value in any encoding, apart from those in `except`.
-fn holders(folder: &Path, except: &Path, forms: &[Vec<u8>]) -> anyhow::Result<Vec<PathBuf>> {
+/// The files under `dir` that contain the value in any encoding, apart from those in `except`.
+fn holders(dir: &Path, except: &Path, forms: &[Vec<u8>]) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let (path, kind) = (entry.path(), entry.file_type()?);
         if path == except {
@@ -249,7 +249,7 @@ async fn secret_is_never_exposed(runtime: Runtime) -> anyhow::Result<()> {
         ensure!(!text(&task, "detail").contains(&canary), "{task}");
     }
     let except = memory(&node, runtime);
-    let home = node.data_dir().parent().context("a folder")?.to_owned();
+    let home = node.data_dir().parent().context("a directory")?.to_owned();
     let found = holders(&home, &except, &forms)?;
     ensure!(found.is_empty(), "it is on the disk: {found:?}");
     let proof = holders(&except, Path::new(""), &forms)?;
@@ -307,7 +307,7 @@ async fn failed_tmpfs_mount_is_reported_and_stores_no_secret() {
 async fn without_memory() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     let place = memory(&node, Runtime::Process);
-    std::fs::create_dir_all(place.parent().context("a folder")?)?;
+    std::fs::create_dir_all(place.parent().context("a directory")?)?;
     // Nothing can be mounted on a file.
     std::fs::write(&place, "")?;
     give(&node, &["secret", "create", "db"], "one").await?;

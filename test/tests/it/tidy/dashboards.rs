@@ -8,7 +8,7 @@ use warren_test::tree;
 
 use super::{alerts, refuse};
 
-const FOLDER: &str = "docs/dashboards/";
+const DIR: &str = "docs/dashboards/";
 /// The columns of a dashboard.
 const COLUMNS: u64 = 24;
 /// Grafana's query variables, each with a test value.
@@ -17,7 +17,7 @@ const VARIABLES: [(&str, &str); 3] =
 
 /// The dashboards, with their paths.
 fn dashboards() -> Vec<(String, Value)> {
-    let files = tree::files().into_iter().filter(|file| file.path.starts_with(FOLDER));
+    let files = tree::files().into_iter().filter(|file| file.path.starts_with(DIR));
     files.map(|file| (file.path, serde_json::from_str(&file.text).expect("it is JSON"))).collect()
 }
 

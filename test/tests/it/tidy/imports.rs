@@ -64,15 +64,15 @@ fn long_cycle_is_found() {
 
 /// The module that a file defines, or `None` for binaries, tests and benches.
 fn module_of(path: &str) -> Option<Module> {
-    let (folder, rest) = path.split_once("/src/")?;
-    if path.contains("/tests") || !(folder.starts_with("crates/") || folder.starts_with("cmd/")) {
+    let (dir, rest) = path.split_once("/src/")?;
+    if path.contains("/tests") || !(dir.starts_with("crates/") || dir.starts_with("cmd/")) {
         return None;
     }
     let names = rest.strip_suffix(".rs")?;
     let names = names.strip_suffix("/mod").unwrap_or(names);
     let is_root = ["lib", "main"].contains(&names);
     let names = names.split('/').filter(|_| !is_root).map(str::to_owned);
-    Some([folder.to_owned()].into_iter().chain(names).collect())
+    Some([dir.to_owned()].into_iter().chain(names).collect())
 }
 
 impl<'a> Imports<'a> {

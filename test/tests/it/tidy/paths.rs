@@ -45,8 +45,8 @@ fn tree_has_no_machine_specific_paths() {
         }
     }
     refuse(
-        "a file names a folder of one machine or a registry",
-        "use a relative path, a temporary folder, or a name under example.com",
+        "a file names a directory of one machine or a registry",
+        "use a relative path, a temporary directory, or a name under example.com",
         &offences,
     );
 }
@@ -55,8 +55,8 @@ fn tree_has_no_machine_specific_paths() {
 fn contributor_docs_name_existing_files() {
     let root = tree::root();
     let is_path = |span: &&str| {
-        let folders = ["cmd/", "crates/", "docs/", "proto/", "test/"];
-        folders.iter().any(|folder| span.starts_with(folder)) && !span.contains('<')
+        let dirs = ["cmd/", "crates/", "docs/", "proto/", "test/"];
+        dirs.iter().any(|dir| span.starts_with(dir)) && !span.contains('<')
     };
     let mut offences = Vec::new();
     for file in tree::files() {

@@ -73,8 +73,8 @@ async fn order(acme: Acme) -> anyhow::Result<()> {
 /// HTTP clients are redirected to HTTPS.
 async fn redirects(node: &Node) -> anyhow::Result<()> {
     let mut client = Client::new(Site::http(node.published(80), "shop.test"));
-    let answer = client.send(Request::get("/cart?id=7").body(http::no_body())?).await?;
-    let (status, to) = (answer.status().as_u16(), answer.headers().get("location"));
+    let response = client.send(Request::get("/cart?id=7").body(http::no_body())?).await?;
+    let (status, to) = (response.status().as_u16(), response.headers().get("location"));
     let to = to.and_then(|to| to.to_str().ok()).unwrap_or_default();
     ensure!(status == 308 && to == "https://shop.test/cart?id=7", "{status} to {to:?}");
     Ok(())

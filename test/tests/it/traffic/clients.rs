@@ -22,7 +22,7 @@ use warren_test::http::{self, Client, Site};
 use warren_test::tls::{Certificate, trusting};
 use warren_test::{pool, wait};
 
-use super::{PORT, answers, leads_to, port_80};
+use super::{PORT, leads_to, port_80, responds};
 use crate::node::{SOON, create_web};
 
 /// An external dependency of these tests: a file and its Debian package.
@@ -227,7 +227,7 @@ async fn python(has_grpc: bool, has_websockets: bool) -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     let ports = [format!("--publish={PORT}:http"), format!("--publish={GRPC_PORT}:8080/http2")];
     create_web(&node, Runtime::Process, "web", &ports.each_ref().map(String::as_str)).await?;
-    answers(node.published(PORT)).await?;
+    responds(node.published(PORT)).await?;
     if has_grpc {
         let server = node.published(GRPC_PORT).to_string();
         let said = run(PYTHON, &["-c", CALL, &server]).await?;
@@ -251,7 +251,7 @@ async fn python_application_runs_as_a_task() {
 async fn application() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     create_script(&node, APPLICATION, "http").await?;
-    answers(node.published(PORT)).await?;
+    responds(node.published(PORT)).await?;
     let mut client = Client::new(node.published(PORT));
     for part in ["", "a", "few", "words"] {
         let bytes = Bytes::from_static(part.as_bytes());
@@ -259,8 +259,8 @@ async fn application() -> anyhow::Result<()> {
         let with_length = Full::new(bytes).boxed_unsync();
         let in_chunks = StreamBody::new(stream::iter([chunk])).boxed_unsync();
         for body in [with_length, in_chunks] {
-            let answer = client.send(Request::post("/").body(body)?).await?;
-            let (status, text) = http::read(answer).await?;
+            let response = client.send(Request::post("/").body(body)?).await?;
+            let (status, text) = http::read(response).await?;
             ensure!(status == 200 && text == format!("got {part}"), "{part}: {status}: {text}");
         }
     }
@@ -320,7 +320,7 @@ async fn compare() -> anyhow::Result<()> {
     let port = format!("--publish={PORT}:http");
     create_web(&node, Runtime::Process, "web", &[&port]).await?;
     let warren = node.published(PORT);
-    answers(warren).await?;
+    responds(warren).await?;
     let (_running, nginx) = start_nginx(&node.scratch("nginx")).await?;
     let post = |headers: &str| format!("POST / HTTP/1.1\r\nhost: a\r\n{headers}\r\n\r\n0\r\n\r\n");
     for request in HEADERS.map(post).into_iter().chain(REQUESTS.map(str::to_owned)) {
@@ -336,13 +336,13 @@ async fn compare() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts an nginx with its files in `folder`. It runs until the process is dropped.
-async fn start_nginx(folder: &Path) -> anyhow::Result<(Child, SocketAddr)> {
+/// Starts an nginx with its files in `dir`. It runs until the process is dropped.
+async fn start_nginx(dir: &Path) -> anyhow::Result<(Child, SocketAddr)> {
     let address = pool::lasting();
-    std::fs::create_dir(folder)?;
-    std::fs::write(folder.join("settings"), SETTINGS.replace("ADDRESS", &address.to_string()))?;
+    std::fs::create_dir(dir)?;
+    std::fs::write(dir.join("settings"), SETTINGS.replace("ADDRESS", &address.to_string()))?;
     let mut nginx = Command::new(NGINX.0);
-    nginx.args(["-e", "stderr", "-c", "settings", "-p"]).arg(folder);
+    nginx.args(["-e", "stderr", "-c", "settings", "-p"]).arg(dir);
     let child = nginx.stdin(Stdio::null()).kill_on_drop(true).spawn().context("nginx starts")?;
     wait::until("nginx answers", SOON, async || http::get(address, "/").await).await?;
     Ok((child, address))

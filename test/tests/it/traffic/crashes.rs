@@ -9,7 +9,7 @@ use warren_test::cluster::{Node, Runtime};
 use warren_test::wait::until;
 use warren_test::{http, sweep};
 
-use super::{PORT, answers, refuses};
+use super::{PORT, refuses, responds};
 use crate::node::{SOON, create_web};
 
 /// How long a port may be unresponsive after the data plane is killed.
@@ -31,7 +31,7 @@ async fn crash() -> anyhow::Result<()> {
     let publish = format!("--publish={PORT}:http");
     create_web(&node, Runtime::Process, "web", &[&publish]).await?;
     let address = node.published(PORT);
-    answers(address).await?;
+    responds(address).await?;
     has_no_rights(&node)?;
     crash_data_plane(&node).await?;
 
@@ -42,13 +42,13 @@ async fn crash() -> anyhow::Result<()> {
     // A killed process keeps its sockets until the kernel has cleaned up after it.
     until("the port is closed", SOON, async || refuses(address).await).await?;
     node.resume().await?;
-    answers(address).await?;
+    responds(address).await?;
 
     // The next node process replaces a hung data plane.
     node.crash()?;
     node.freeze_data_plane()?;
     node.resume().await?;
-    answers(address).await?;
+    responds(address).await?;
 
     // It can also close the ports of an earlier node process.
     node.crash()?;

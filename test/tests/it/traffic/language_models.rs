@@ -55,8 +55,8 @@ async fn judge() -> anyhow::Result<()> {
     node.ok(&["node", "label", id, "gpu=true"]).await?;
     let node = &node;
     let good = async {
-        let (change, answers) = (("FAULT_SLOW_START_S", "1"), [SHORT, SHORT, SHORT, SHORT, LONG]);
-        let (web, ended) = roll_out(node, "good", PORT, change, &answers).await?;
+        let (change, responses) = (("FAULT_SLOW_START_S", "1"), [SHORT, SHORT, SHORT, SHORT, LONG]);
+        let (web, ended) = roll_out(node, "good", PORT, change, &responses).await?;
         ensure!(ended.outcome == "completed", "{ended:#?}");
         web.runs_only(2).await
     };
@@ -77,7 +77,7 @@ async fn roll_out(
     name: &str,
     port: u16,
     (variable, value): (&str, &str),
-    answers: &[u32],
+    responses: &[u32],
 ) -> anyhow::Result<(Web, Rollout)> {
     let image = Runtime::Process.web_image("v1").await?;
     let mut model = model(name, &image, port)?;
@@ -87,7 +87,7 @@ async fn roll_out(
     let site = Site::from(node.published(port));
     leads_to(&site, "/", "v1").await?;
     model["env"] = json!({ variable: value });
-    let asking = try_join_all(answers.iter().map(|tokens| ask(&site, *tokens)));
+    let asking = try_join_all(responses.iter().map(|tokens| ask(&site, *tokens)));
     let ended = tokio::select! {
         ended = update(node, &web, &model) => ended?,
         Err(cut) = asking => return Err(cut.context(format!("an answer of {name}"))),
@@ -154,8 +154,8 @@ async fn ask(site: &Site, tokens: u32) -> anyhow::Result<Infallible> {
     loop {
         let question = Full::new(Bytes::from(json!({ "max_tokens": tokens }).to_string()));
         let request = Request::post("/v1/chat/completions").body(question.boxed_unsync())?;
-        let (status, answer) = http::read(Client::new(site.clone()).send(request).await?).await?;
-        let is_whole = status == 200 && answer.ends_with("data: [DONE]\n\n");
-        ensure!(is_whole, "{status}: {} of {tokens} tokens", answer.matches("data: ").count());
+        let (status, response) = http::read(Client::new(site.clone()).send(request).await?).await?;
+        let is_whole = status == 200 && response.ends_with("data: [DONE]\n\n");
+        ensure!(is_whole, "{status}: {} of {tokens} tokens", response.matches("data: ").count());
     }
 }

@@ -35,7 +35,7 @@ use crate::node::{SOON, tasks};
 const PORT: u16 = 18_080;
 
 /// Waits until a published port reaches the workload, and returns its response.
-async fn answers(address: SocketAddr) -> anyhow::Result<String> {
+async fn responds(address: SocketAddr) -> anyhow::Result<String> {
     wait::until(&format!("{address} answers"), SOON, async || {
         let (status, text) = http::get(address, "/").await?;
         ensure!(status == 200, "{status}: {text}");

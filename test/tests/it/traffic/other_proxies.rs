@@ -15,7 +15,7 @@ use warren_test::pool;
 use warren_test::program::Program;
 
 use super::clients::{NGINX, create_script, has};
-use super::{PORT, answers};
+use super::{PORT, responds};
 use crate::node::{SOON, resolve};
 
 /// Request lines and headers. The upstream reports the request line and every header that's named here.
@@ -98,7 +98,7 @@ async fn compare(test: &str) -> anyhow::Result<()> {
     };
     let proxies = [node.published(PORT), nginx, traefik];
     for proxy in proxies {
-        answers(proxy).await?;
+        responds(proxy).await?;
     }
     let mut unexpected = Vec::new();
     for (line, headers) in CASES {

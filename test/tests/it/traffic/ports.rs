@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use warren_test::cluster::{Node, Runtime};
 use warren_test::{http, pool, wait};
 
-use super::{PORT, answers, has_no_problem, has_problem, refuses};
+use super::{PORT, has_no_problem, has_problem, refuses, responds};
 use crate::node::{SOON, create_web};
 
 /// The timeout for a reply to a datagram. Locally it takes milliseconds, unless it was lost.
@@ -40,13 +40,13 @@ async fn publish() -> anyhow::Result<()> {
     ];
     create_web(&node, Runtime::Process, "web", &ports.each_ref().map(String::as_str)).await?;
 
-    let who = answers(node.published(PORT)).await?;
+    let who = responds(node.published(PORT)).await?;
     ensure!(who.contains("\"version\":\"v1\""), "{who}");
     let (_, head) = http::get(node.published(PORT), "/echo").await?;
     let client = "x-forwarded-for: 127.0.0.1";
     ensure!(head.to_ascii_lowercase().contains(client), "the task does not see its client: {head}");
 
-    answers(node.published(18_081)).await?;
+    responds(node.published(18_081)).await?;
     let (_, head) = http::get(node.published(18_081), "/echo").await?;
     ensure!(!head.to_ascii_lowercase().contains("forwarded"), "TCP is forwarded as it is: {head}");
 
@@ -54,14 +54,14 @@ async fn publish() -> anyhow::Result<()> {
     let reply = wait::until("the UDP port replies", SOON, async || datagram(udp).await).await?;
     ensure!(reply == who, "{reply}");
 
-    answers(node.published(18_084)).await?;
+    responds(node.published(18_084)).await?;
     let (status, text) = http::get(node.published(18_083), "/cart?token=7b1c42").await?;
     ensure!(status == 502, "{status}: {text}");
     let log = node.log_end();
     ensure!(log.contains(" path=/cart ") && log.contains(" revision=v1 "), "{log}");
     ensure!(!log.contains("7b1c42"), "queries can have secrets: {log}");
 
-    answers((other, 18_085).into()).await?;
+    responds((other, 18_085).into()).await?;
     refuses(node.published(18_085)).await?;
 
     taken_by_a_service(&node).await?;
@@ -95,7 +95,7 @@ async fn taken_by_a_process(node: &Node) -> anyhow::Result<()> {
     let who = format!("(process {}) already uses it", std::process::id());
     has_problem(node, &["port 18086/tcp of service web", &who]).await?;
     drop(taken);
-    answers(address).await?;
+    responds(address).await?;
     has_no_problem(node).await
 }
 
@@ -117,7 +117,7 @@ async fn without_right() -> anyhow::Result<()> {
     create_web(&node, Runtime::Process, "web", &["--route=shop.test", &publish]).await?;
     let advice = "need root or CAP_NET_BIND_SERVICE; start Warren as root";
     has_problem(&node, &["port 80/tcp for the routes of services", advice]).await?;
-    answers(node.published(PORT)).await?;
+    responds(node.published(PORT)).await?;
     Ok(())
 }
 
@@ -135,7 +135,7 @@ async fn idle() -> anyhow::Result<()> {
     let port = format!("--publish={PORT}:http");
     create_web(&node, Runtime::Process, "web", &[&port]).await?;
     let address = node.published(PORT);
-    answers(address).await?;
+    responds(address).await?;
     let connections = stream::repeat_with(|| TcpStream::connect(address)).take(IDLE);
     let mut idle: Vec<TcpStream> = connections.buffer_unordered(100).try_collect().await?;
     let (status, text) = http::get(address, "/").await?;

@@ -6,7 +6,7 @@ use warren_test::fleet::Fleet;
 use warren_test::testbed::{self, Engines, Plan};
 use warren_test::{http, wait};
 
-use super::{PORT, answers, refuses};
+use super::{PORT, refuses, responds};
 use crate::cluster::{joined, token};
 use crate::node::{SOON, create_web};
 
@@ -29,8 +29,8 @@ async fn out_of_reach() -> anyhow::Result<()> {
         let publish = format!("--publish={port}:http");
         create_web(&manager, Runtime::Process, name, &[&place, &publish]).await?;
     }
-    answers(manager.published(PORT)).await?;
-    answers(worker.published(PORT + 1)).await?;
+    responds(manager.published(PORT)).await?;
+    responds(worker.published(PORT + 1)).await?;
     for (name, node, port) in [("web", "w1", PORT), ("api", "m1", PORT + 1)] {
         let port = port.to_string();
         wait::until(&format!("{node} says why it does not serve {name}"), SOON, async || {
@@ -58,13 +58,13 @@ async fn until_it_leaves() -> anyhow::Result<()> {
     let publish = format!("--publish={PORT}:http");
     let place = "--constraint=node.role==manager";
     create_web(&manager, Runtime::Process, "web", &[place, &publish]).await?;
-    answers(worker.published(PORT)).await?;
+    responds(worker.published(PORT)).await?;
     manager.ok(&["node", "drain", "w1", "--wait"]).await?;
     let (status, text) = http::get(worker.published(PORT), "/").await?;
     ensure!(status == 200, "{status}: {text}");
     worker.ok(&["cluster", "leave", "--yes"]).await?;
     refuses(worker.published(PORT)).await?;
-    answers(manager.published(PORT)).await?;
+    responds(manager.published(PORT)).await?;
     Ok(())
 }
 
@@ -83,8 +83,8 @@ async fn on_another_machine(fleet: &Fleet) -> anyhow::Result<()> {
     let create = ["service", "create", "web", "--image", &image, "--port", "http=8080"];
     fleet.node(0).ok(&[&create[..], &["--min-ready", "0s", &publish]].concat()).await?;
     let [here, there] = [0, 1].map(|index| fleet.node(index).published(PORT));
-    let who = answers(here).await?;
-    ensure!(answers(there).await? == who, "there is only one task");
+    let who = responds(here).await?;
+    ensure!(responds(there).await? == who, "there is only one task");
     // The test is at the first address of the link.
     for address in [here, there] {
         let (_, head) = http::get(address, "/echo").await?;

@@ -7,7 +7,7 @@ use warren_test::cluster::{Node, Runtime};
 use warren_test::http::Site;
 use warren_test::wait;
 
-use super::{PORT, answers, has_no_problem, has_problem, ids, leads_to, port_80, refuses};
+use super::{PORT, has_no_problem, has_problem, ids, leads_to, port_80, refuses, responds};
 use crate::node::{SOON, create_web};
 
 #[tokio::test]
@@ -114,7 +114,7 @@ async fn entry_point() -> anyhow::Result<()> {
     has_problem(&node, &["port 80/tcp for the routes of services", &who]).await?;
     drop(taken);
     leads_to(&Site::http(node.published(80), "shop.test"), "/", "v1").await?;
-    answers(node.published(PORT)).await?;
+    responds(node.published(PORT)).await?;
     has_no_problem(&node).await?;
 
     node.stop().await?;

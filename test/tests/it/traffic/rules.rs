@@ -11,7 +11,7 @@ use warren_test::http::{self, Client};
 use warren_test::wait;
 
 use super::split::holds;
-use super::{PORT, answers};
+use super::{PORT, responds};
 use crate::node::{SOON, create_web};
 
 /// The number of requests of each kind.
@@ -25,7 +25,7 @@ async fn canary(rules: &[&str]) -> anyhow::Result<Node> {
     let publish = format!("--publish={PORT}:http");
     let reached = ["--replicas=2", "--route=shop.test", &publish];
     create_web(&node, Runtime::Process, "web", &reached).await?;
-    answers(node.published(PORT)).await?;
+    responds(node.published(PORT)).await?;
     let update = ["service", "update", "web", "--env=VERSION=v2", "--analysis=off", "--detach"];
     let steps = ["--strategy=canary", "--canary-steps=0,10,50,100", "--canary-window=10m"];
     node.ok(&[&update[..], &steps, rules].concat()).await?;
@@ -39,15 +39,15 @@ pub(super) async fn ask(
     header: (&str, &str),
 ) -> anyhow::Result<(String, Option<String>)> {
     let request = Request::get("/health").header(header.0, header.1);
-    let answer = client.send(request.body(http::no_body())?).await?;
-    let cookie = cookie(&answer);
-    let (status, text) = http::read(answer).await?;
+    let response = client.send(request.body(http::no_body())?).await?;
+    let cookie = cookie(&response);
+    let (status, text) = http::read(response).await?;
     let who: Value = serde_json::from_str(&text).with_context(|| format!("{status}: {text}"))?;
     Ok((who["version"].as_str().unwrap_or_default().to_owned(), cookie))
 }
 
-fn cookie<B>(answer: &Response<B>) -> Option<String> {
-    let cookie = answer.headers().get("set-cookie")?.to_str().ok()?;
+fn cookie<B>(response: &Response<B>) -> Option<String> {
+    let cookie = response.headers().get("set-cookie")?.to_str().ok()?;
     Some(cookie.split(';').next()?.to_owned())
 }
 
@@ -156,7 +156,7 @@ async fn mirror() -> anyhow::Result<()> {
     let address = node.published(PORT);
     let copied = async |expected: u32| {
         wait::until(&format!("{expected} requests are copied"), SOON, async || {
-            let labels = ["service=\"web\"", "outcome=\"answered\""];
+            let labels = ["service=\"web\"", "outcome=\"completed\""];
             let copies = node.metric("warren_mirrored_requests_total", &labels).await?;
             ensure!((copies - f64::from(expected)).abs() < 0.1, "{copies}");
             Ok(())

@@ -12,7 +12,7 @@ use warren_test::http::{self, Client};
 use warren_test::load::PortLoad;
 use warren_test::wait;
 
-use super::{PORT, answers, ids};
+use super::{PORT, ids, responds};
 use crate::node::{SOON, create_web, tasks, web_manifest};
 
 // req: A3, A18, A43, B29, C7, D16, D17, D28, D35, D36
@@ -25,7 +25,7 @@ async fn split() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     let publish = format!("--publish={PORT}:http");
     create_web(&node, Runtime::Process, "web", &["--replicas", "2", &publish]).await?;
-    answers(node.published(PORT)).await?;
+    responds(node.published(PORT)).await?;
 
     // The port has the same name in both versions, but another number.
     let moved = ["--port-rm=8080", "--port=http=9090", "--health-http=9090/health", &publish];
@@ -56,7 +56,7 @@ async fn manifest() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     let publish = format!("--publish={PORT}:http");
     create_web(&node, Runtime::Process, "web", &["--replicas", "2", &publish]).await?;
-    answers(node.published(PORT)).await?;
+    responds(node.published(PORT)).await?;
 
     let web = web_manifest("v2").await?;
     let version = "env: {VERSION: v2, FAULT_SLOW_START_S: 3}\n";

@@ -11,7 +11,7 @@ use warren_test::http::Client;
 use warren_test::testbed::{self, Engines, Plan};
 use warren_test::{dns, wait};
 
-use super::answers;
+use super::responds;
 use super::split::{holds, shares};
 use crate::node::{SOON, create_web, resolve, tasks};
 
@@ -25,7 +25,7 @@ async fn keeps() -> anyhow::Result<()> {
     create_web(&node, Runtime::Process, "web", &["--replicas=2", "--address=virtual"]).await?;
     let leads_to = async || resolve(&node, "web.warren.", 1).await.map(|found| found[0]);
     let address = leads_to().await?;
-    answers(address).await?;
+    responds(address).await?;
     let canary = ["--strategy=canary", "--canary-steps=10,100", "--canary-window=10m", "--detach"];
     let update = ["service", "update", "web", "--env=VERSION=v2", "--analysis=off"];
     node.ok(&[&update[..], &canary].concat()).await?;

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use warren_test::cluster::{Node, Runtime};
 use warren_test::{http, wait};
 
-use super::{PORT, answers, leads_to};
+use super::{PORT, leads_to, responds};
 use crate::cluster::joined;
 use crate::node::{SOON, create_web};
 
@@ -20,7 +20,7 @@ async fn by_hand() -> anyhow::Result<()> {
     let publish = format!("--publish={PORT}:http");
     let place = "--constraint=node.role==worker";
     create_web(&manager, Runtime::Process, "web", &[place, &publish]).await?;
-    answers(worker.published(PORT)).await?;
+    responds(worker.published(PORT)).await?;
     let set = ["traffic", "set", "web", "v1=100"];
     let said = worker.command(&set).await?;
     ensure!(said.code == Some(1) && said.talk.contains("while no manager leads"), "{said:?}");

@@ -46,6 +46,6 @@ impl Run for Completion {
 }
 
 /// Prints completions and exits if a shell asks for them.
-pub fn answer(tree: fn() -> clap::Command) {
+pub fn complete(tree: fn() -> clap::Command) {
     CompleteEnv::with_factory(|| names::offered(tree())).var(VARIABLE).complete();
 }

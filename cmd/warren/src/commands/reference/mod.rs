@@ -16,7 +16,7 @@ pub struct Reference {
     page: Page,
     /// Directory for the man pages
     #[arg(default_value = ".")]
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -39,9 +39,9 @@ impl Reference {
             Page::Cli => output::raw(cli::page(tree)),
             Page::Config => output::raw(config()),
             Page::Man => {
-                std::fs::create_dir_all(&self.folder)?;
+                std::fs::create_dir_all(&self.dir)?;
                 for (name, page) in manual(tree)? {
-                    std::fs::write(self.folder.join(name), page)?;
+                    std::fs::write(self.dir.join(name), page)?;
                 }
                 Ok(())
             }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use warren_wire::v1;
 use warren_wire::v1::exec_request::Message as Asked;
-use warren_wire::v1::exec_response::Message as Answered;
+use warren_wire::v1::exec_response::Message as Received;
 
 /// The maximum number of input bytes in one message. The API accepts no more.
 const INPUT_BYTES_MAX: usize = 64 * 1024;
@@ -123,13 +123,13 @@ async fn send(asks: &mpsc::Sender<v1::ExecRequest>, message: Asked) {
 
 fn print(response: v1::ExecResponse) -> Result<Option<i32>> {
     match response.message {
-        Some(Answered::Stdout(bytes)) => {
+        Some(Received::Stdout(bytes)) => {
             let mut out = std::io::stdout().lock();
             out.write_all(&bytes)?;
             out.flush()?;
         }
-        Some(Answered::Stderr(bytes)) => std::io::stderr().lock().write_all(&bytes)?,
-        Some(Answered::ExitCode(code)) => return Ok(Some(code)),
+        Some(Received::Stderr(bytes)) => std::io::stderr().lock().write_all(&bytes)?,
+        Some(Received::ExitCode(code)) => return Ok(Some(code)),
         None => {}
     }
     Ok(None)

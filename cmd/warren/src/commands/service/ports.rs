@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use warren_wire::v1;
 
 /// How long a finished command waits for the response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum number of ports to list, so that the result of the command stays in view.
 const PORTS_MAX: usize = 5;
@@ -22,7 +22,7 @@ pub fn has_ports(service: &v1::Service) -> bool {
 pub async fn warn(client: &Client, name: &str) {
     let asked = request(v1::ExplainServiceRequest { service_id: name.to_owned() });
     let mut services = client.services();
-    if let Ok(Ok(response)) = timeout(ANSWER_TIMEOUT, services.explain_service(asked)).await {
+    if let Ok(Ok(response)) = timeout(RESPONSE_TIMEOUT, services.explain_service(asked)).await {
         warnings(name, &response.into_inner().waits).iter().for_each(output::say);
     }
 }

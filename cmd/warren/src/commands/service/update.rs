@@ -52,21 +52,21 @@ impl Run for Update {
         let service = client.service(&self.name).await?.service.unwrap_or_default();
         let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let (asked, note) = self.change.request(&service)?;
-        let answer = client.services().update_service(change(asked)?).await?.into_inner();
-        if !answer.changed {
+        let response = client.services().update_service(change(asked)?).await?.into_inner();
+        if !response.changed {
             output::say(format_args!("{name}: no changes"));
         }
-        let warning = shared_volumes::warning(Some(&service), answer.service.as_ref());
-        notes(&name, &answer).iter().chain(&note).chain(&warning).for_each(output::say);
-        AcceptedUpdate { name: &name, answer }.wait(&client, &self.wait).await
+        let warning = shared_volumes::warning(Some(&service), response.service.as_ref());
+        notes(&name, &response).iter().chain(&note).chain(&warning).for_each(output::say);
+        AcceptedUpdate { name: &name, response }.wait(&client, &self.wait).await
     }
 }
 
 /// Notes about an update that the cluster has accepted: whether there will be downtime, what blocks the rollout, and
 /// with `--verbose`, what would cause a rollback.
-pub fn notes(name: &str, answer: &v1::UpdateServiceResponse) -> Vec<String> {
-    let Some(plan) = answer.plan.as_ref().filter(|plan| plan.changes) else { return Vec::new() };
-    if answer.service.as_ref().is_some_and(progress::is_job) {
+pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
+    let Some(plan) = response.plan.as_ref().filter(|plan| plan.changes) else { return Vec::new() };
+    if response.service.as_ref().is_some_and(progress::is_job) {
         return plan
             .notes
             .iter()
@@ -83,7 +83,7 @@ pub fn notes(name: &str, answer: &v1::UpdateServiceResponse) -> Vec<String> {
     if output::is_verbose() && !plan.triggers.is_empty() {
         lines.push(format!("{name}: rolls back if {}", plan.triggers.join("; or ")));
     }
-    let spec = answer.service.as_ref().and_then(|service| read_spec(service.spec.clone()).ok());
+    let spec = response.service.as_ref().and_then(|service| read_spec(service.spec.clone()).ok());
     if let Some(mut settings) = spec.map(|spec| spec.update) {
         let weakened =
             settings.restore_weakened(settings.profile.map(profile).unwrap_or_default().safety());
@@ -103,7 +103,7 @@ pub struct AcceptedUpdate<'a> {
     /// The name of the service.
     pub name: &'a str,
     /// The cluster's response.
-    pub answer: v1::UpdateServiceResponse,
+    pub response: v1::UpdateServiceResponse,
 }
 
 impl AcceptedUpdate<'_> {
@@ -114,10 +114,10 @@ impl AcceptedUpdate<'_> {
     /// The service does not have the requested version in the end, its tasks fail, or waiting ended first.
     pub async fn wait(self, client: &Client, wait: &WaitArgs) -> Result {
         let name = self.name;
-        if !self.answer.changed && wait.detach {
+        if !self.response.changed && wait.detach {
             return Ok(());
         }
-        let has_ports = self.answer.service.as_ref().is_some_and(ports::has_ports);
+        let has_ports = self.response.service.as_ref().is_some_and(ports::has_ports);
         let begun = Instant::now();
         let ended = Box::pin(self.ended(client, wait)).await;
         if !wait.detach && ended.is_ok() {
@@ -131,17 +131,18 @@ impl AcceptedUpdate<'_> {
     }
 
     async fn ended(self, client: &Client, wait: &WaitArgs) -> Result {
-        let Self { name, answer } = self;
-        if is_in_use(&answer) {
-            output::say(format_args!("{name}: v{} is live", answer.revision));
+        let Self { name, response } = self;
+        if is_in_use(&response) {
+            output::say(format_args!("{name}: v{} is live", response.revision));
             return Ok(());
         }
-        if answer.rollout_id.is_empty() {
-            let goal = Goal::of(&answer.service.unwrap_or_default());
+        if response.rollout_id.is_empty() {
+            let goal = Goal::of(&response.service.unwrap_or_default());
             return progress::wait(client, name, goal, wait).await;
         }
-        let aim = AwaitedRollout { id: answer.rollout_id, revision: answer.revision, step: None };
-        if answer.queued {
+        let aim =
+            AwaitedRollout { id: response.rollout_id, revision: response.revision, step: None };
+        if response.queued {
             output::say(format_args!(
                 "{name}: the update is queued as {} until the current rollout ends; see `warren rollout status {name}`",
                 aim.id
@@ -149,7 +150,7 @@ impl AcceptedUpdate<'_> {
         }
         rollout::follow(client, name, &aim, Show::Talk, wait).await?;
         // The rollout of a one-off service is over when its tasks have started, not when they've succeeded.
-        match answer.service.filter(|service| progress::is_one_off(service) && !wait.detach) {
+        match response.service.filter(|service| progress::is_one_off(service) && !wait.detach) {
             Some(service) => progress::wait(client, name, Goal::of(&service), wait).await,
             None => Ok(()),
         }
@@ -157,9 +158,9 @@ impl AcceptedUpdate<'_> {
 }
 
 /// Whether the service already was as requested, and its last rollout only keeps tasks without traffic for a while.
-fn is_in_use(answer: &v1::UpdateServiceResponse) -> bool {
-    let live = answer.service.as_ref().and_then(|service| service.rollout.as_ref());
-    !answer.changed && live.is_some_and(|live| !live.expected_outcome.is_empty())
+fn is_in_use(response: &v1::UpdateServiceResponse) -> bool {
+    let live = response.service.as_ref().and_then(|service| service.rollout.as_ref());
+    !response.changed && live.is_some_and(|live| !live.expected_outcome.is_empty())
 }
 
 #[cfg(test)]
@@ -177,8 +178,8 @@ mod tests {
             ..Default::default()
         };
         let notes = |plan| {
-            let answer = v1::UpdateServiceResponse { plan: Some(plan), ..Default::default() };
-            notes("web", &answer)
+            let response = v1::UpdateServiceResponse { plan: Some(plan), ..Default::default() };
+            notes("web", &response)
         };
         let lines = notes(plan.clone());
         assert!(lines[0].starts_with("warning: web will be down"), "{lines:?}");
@@ -191,14 +192,14 @@ mod tests {
 
     #[test]
     fn a_repeated_update_follows_its_rollout_only_until_the_outcome_is_certain() {
-        let answer = |changed, expected: &str| {
+        let response = |changed, expected: &str| {
             let rollout = v1::Rollout { expected_outcome: expected.into(), ..Default::default() };
             let service = v1::Service { rollout: Some(rollout), ..Default::default() };
             v1::UpdateServiceResponse { service: Some(service), changed, ..Default::default() }
         };
-        assert!(is_in_use(&answer(false, "rolled-back")));
-        assert!(!is_in_use(&answer(false, "")), "it is in progress");
-        assert!(!is_in_use(&answer(true, "completed")), "this update started another");
+        assert!(is_in_use(&response(false, "rolled-back")));
+        assert!(!is_in_use(&response(false, "")), "it is in progress");
+        assert!(!is_in_use(&response(true, "completed")), "this update started another");
         assert!(!is_in_use(&v1::UpdateServiceResponse::default()));
     }
 }

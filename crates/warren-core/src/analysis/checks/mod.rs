@@ -7,15 +7,15 @@
 //! | question | file |
 //! |---|---|
 //! | What is measured, with which thresholds? | `rule` |
-//! | What has a source reported? | `source`, and `requests`, `tasks` and `answers` for each kind of source |
+//! | What has a source reported? | `source`, and `requests`, `tasks` and `responses` for each kind of source |
 //! | What do tasks serve, and how is it queried? | `../promql` |
 //! | How does a value compare with a threshold? | `sample`, and `binomial` for proportions of requests |
 //! | What does one measurement say? | `verdict` |
 //! | What do several of them say? | `tally` |
 
-mod answers;
 mod binomial;
 mod requests;
+mod responses;
 mod rule;
 pub(super) mod sample;
 pub(super) mod source;
@@ -26,8 +26,8 @@ mod verdict;
 
 pub use crate::analysis::promql::Expression;
 pub use crate::analysis::promql::exposition::Exposition;
-pub use answers::{MetricAnswers, MetricQuery};
 pub use requests::RequestWindow;
+pub use responses::{MetricQuery, MetricResponses};
 pub use rule::{Rule, rules};
 pub use sample::{Sample, Track};
 pub use source::{Source, Window};

@@ -61,7 +61,7 @@ impl Source for RequestWindow {
         }
         let latency = |quantile| Sample::Latency {
             quantile,
-            answers: Box::new(counts.latency.clone()),
+            latencies: Box::new(counts.latency.clone()),
             hanging,
         };
         match metric {

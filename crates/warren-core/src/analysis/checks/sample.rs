@@ -37,7 +37,7 @@ pub enum Sample {
         /// The quantile, as in 0.95.
         quantile: f64,
         /// The latencies of the requests that got a response.
-        answers: Box<Histogram>,
+        latencies: Box<Histogram>,
         /// The number of requests that have been waiting far too long for a response.
         hanging: u64,
     },
@@ -81,7 +81,7 @@ impl Sample {
     fn counted(&self) -> Option<f64> {
         match self {
             Self::Share { all, .. } => Some(*all as f64),
-            Self::Latency { answers, hanging, .. } => Some((answers.total() + hanging) as f64),
+            Self::Latency { latencies, hanging, .. } => Some((latencies.total() + hanging) as f64),
             Self::Quantile { buckets, .. } => Some(events(buckets)),
             Self::Value(_) | Self::NoData(_) | Self::Error(_) => None,
         }
@@ -97,7 +97,7 @@ impl Sample {
                 let bound = if is_max { highest } else { lowest };
                 return Some(bound(*part as f64, *all as f64));
             }
-            Self::Latency { quantile, answers, .. } => (*quantile, answers.total() as f64),
+            Self::Latency { quantile, latencies, .. } => (*quantile, latencies.total() as f64),
             Self::Quantile { quantile, buckets } => (*quantile, events(buckets)),
         };
         if all < f64::from(min_requests) {
@@ -115,12 +115,12 @@ impl Sample {
                 return if is_beyond { Standing::Beyond } else { Standing::Within };
             }
             Self::Share { part, all } => (*part as f64, *all as f64, limit),
-            Self::Latency { quantile, answers, hanging } => {
+            Self::Latency { quantile, latencies, hanging } => {
                 let limit = Duration::try_from_secs_f64(limit).unwrap_or_default();
                 let last = Histogram::bucket(limit);
-                let slow = answers.filled().filter(|(bucket, _)| *bucket > last);
+                let slow = latencies.filled().filter(|(bucket, _)| *bucket > last);
                 let slow: u64 = slow.map(|(_, count)| u64::from(count)).sum();
-                ((slow + hanging) as f64, (answers.total() + hanging) as f64, 1.0 - quantile)
+                ((slow + hanging) as f64, (latencies.total() + hanging) as f64, 1.0 - quantile)
             }
             Self::Quantile { quantile, buckets } => {
                 let all = events(buckets);
@@ -164,7 +164,9 @@ impl Sample {
     /// The quantile `share` of the requests or events. Absent if there are none.
     fn at(&self, share: f64) -> Option<f64> {
         match self {
-            Self::Latency { answers, .. } => answers.quantile(share).map(|time| time.as_secs_f64()),
+            Self::Latency { latencies, .. } => {
+                latencies.quantile(share).map(|time| time.as_secs_f64())
+            }
             Self::Quantile { buckets, .. } => Some(interpolated(share, buckets)),
             Self::Value(_) | Self::Share { .. } | Self::NoData(_) | Self::Error(_) => None,
         }
@@ -256,10 +258,10 @@ mod tests {
     #[test]
     fn stable_latency_baseline_widens_with_fewer_requests() {
         let baseline = |requests: u64| {
-            let mut answers = Box::new(Histogram::default());
+            let mut latencies = Box::new(Histogram::default());
             let times = (1..=requests).map(|i| Duration::from_millis(1_000 * i / requests));
-            times.for_each(|time| answers.record(time));
-            let sample = Sample::Latency { quantile: 0.9, answers, hanging: 0 };
+            times.for_each(|time| latencies.record(time));
+            let sample = Sample::Latency { quantile: 0.9, latencies, hanging: 0 };
             sample.baseline(true, 50)
         };
         assert_eq!(baseline(49), None);

@@ -1,7 +1,7 @@
 //! The contract tests that every metric source passes.
 
-use super::answers::{MetricAnswers, MetricQuery};
 use super::requests::RequestWindow;
+use super::responses::{MetricQuery, MetricResponses};
 use super::tasks::{Series, SourceProblems, TaskMetrics, TaskWindow};
 use super::{Sample, Source, Track, Window};
 use crate::analysis::request_counts::{Counts, RequestOutcome};
@@ -43,7 +43,7 @@ impl Stage for TaskWindow {
     }
 }
 
-impl Stage for MetricAnswers {
+impl Stage for MetricResponses {
     const QUERIES: &'static [&'static str] = &["up"];
 
     fn report(&mut self, query: &str, track: Track, at: ClusterTime) {
@@ -97,5 +97,5 @@ fn measures<S: Stage>(query: &str) {
 fn every_source_passes_the_contract() {
     check_contract::<RequestWindow>();
     check_contract::<TaskWindow>();
-    check_contract::<MetricAnswers>();
+    check_contract::<MetricResponses>();
 }

@@ -184,10 +184,10 @@ mod tests {
     fn a_latency_fails_if_too_many_requests_take_longer() {
         let limits = bounds(&[(Bound::Max, "500ms")], &[(Bound::Max, "200ms")]);
         let of = |quantile, slow: u64, ms| {
-            let mut answers = Box::new(Histogram::default());
-            (slow..1_000).for_each(|_| answers.record(Duration::from_millis(20)));
-            (0..slow).for_each(|_| answers.record(Duration::from_millis(ms)));
-            Sample::Latency { quantile, answers, hanging: 0 }
+            let mut latencies = Box::new(Histogram::default());
+            (slow..1_000).for_each(|_| latencies.record(Duration::from_millis(20)));
+            (0..slow).for_each(|_| latencies.record(Duration::from_millis(ms)));
+            Sample::Latency { quantile, latencies, hanging: 0 }
         };
         let sample = |slow, ms| of(0.95, slow, ms);
         let measuring = Measuring::default();

@@ -100,7 +100,7 @@ pub struct Recorder {
     history: History,
     /// The open cell, and the latencies of the stable version in it.
     cell: HistoryCell,
-    answers: Histogram,
+    responses: Histogram,
 }
 
 impl Recorder {
@@ -110,7 +110,7 @@ impl Recorder {
         let all = u32::try_from(counts.total()).unwrap_or(u32::MAX);
         self.cell.requests = self.cell.requests.saturating_add(all);
         if is_stable {
-            self.answers.merge(&counts.latency);
+            self.responses.merge(&counts.latency);
         }
         if self.cell.tasks.len() < HISTORY_TASKS {
             self.cell.tasks.push((task, numbers(counts, &self.history.latencies.slow())));
@@ -119,7 +119,7 @@ impl Recorder {
 
     /// Ends the open cell. Call this every [`CELL`](super::CELL), also without requests.
     pub fn end_cell(&mut self) {
-        self.history.latencies.add(&std::mem::take(&mut self.answers));
+        self.history.latencies.add(&std::mem::take(&mut self.responses));
         let mut cell = std::mem::take(&mut self.cell);
         cell.tasks.shrink_to_fit();
         self.history.push(cell);

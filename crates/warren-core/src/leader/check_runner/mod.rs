@@ -2,7 +2,7 @@
 //! The results are part of the state.
 
 use crate::analysis::checks::{
-    Measurement, Measurements, MetricAnswers, MetricQuery, RequestWindow, Rule, Sample, Series,
+    Measurement, Measurements, MetricQuery, MetricResponses, RequestWindow, Rule, Sample, Series,
     Source, SourceProblems, Tally, TaskMetrics, TaskWindow, Track, Window, assess,
 };
 use crate::analysis::request_counts::ServiceCounts;
@@ -47,7 +47,7 @@ struct Memory {
     /// When the restarts were last added.
     restarts_at: ClusterTime,
     /// Each server's responses, keyed by the text of its source.
-    answers: BTreeMap<String, MetricAnswers>,
+    responses: BTreeMap<String, MetricResponses>,
 }
 
 impl Measurer {
@@ -95,13 +95,13 @@ impl Measurer {
 
     /// Adds a server's response. It's ignored if the rollout or its traffic split has changed since the query, because
     /// it would mix data from before and after the change.
-    pub(crate) fn answer(&mut self, view: LeaderView<'_>, question: &MetricQuery, answer: Sample) {
+    pub(crate) fn record(&mut self, view: LeaderView<'_>, question: &MetricQuery, sample: Sample) {
         let Some(service) = view.state.service_named(&question.service) else { return };
         let open = self.open_questions(view, service);
         if open.iter().any(|(_, open)| open == question) {
             let memory = self.memories.entry(question.rollout).or_default();
-            let answers = memory.answers.entry(question.source.to_string()).or_default();
-            answers.add(question, answer, view.now);
+            let responses = memory.responses.entry(question.source.to_string()).or_default();
+            responses.add(question, sample, view.now);
         }
     }
 
@@ -227,14 +227,14 @@ impl Memory {
             MetricSource::Container if counts_restarts(check) => &self.restarts,
             MetricSource::Container | MetricSource::Gpu | MetricSource::Scrape(_) => &self.tasks,
             MetricSource::Prometheus(_) | MetricSource::Webhook(_) => {
-                self.answers_of(&check.source)
+                self.responses_of(&check.source)
             }
         }
     }
 
-    fn answers_of(&self, server: &MetricSource) -> &MetricAnswers {
-        static NONE: MetricAnswers = MetricAnswers::new();
-        self.answers.get(&server.to_string()).unwrap_or(&NONE)
+    fn responses_of(&self, server: &MetricSource) -> &MetricResponses {
+        static NONE: MetricResponses = MetricResponses::new();
+        self.responses.get(&server.to_string()).unwrap_or(&NONE)
     }
 }
 
@@ -261,7 +261,7 @@ impl Due {
     fn is_answered(&self, memory: &Memory, track: Track, now: ClusterTime) -> bool {
         let MetricCheck { source, query, .. } = &self.rule.check;
         let window = Window { until: now, length: self.rule.measuring.window };
-        memory.answers_of(source).is_new(query, track, window, self.last)
+        memory.responses_of(source).is_new(query, track, window, self.last)
     }
 }
 

@@ -121,9 +121,9 @@ impl Stage {
         questions.map(|question| format!("{} {}", question.query, question.revision)).collect()
     }
 
-    fn answer(&mut self, question: &MetricQuery, answer: Sample) {
+    fn record(&mut self, question: &MetricQuery, response: Sample) {
         let now = self.now();
-        self.observer.answered(&self.feed.state, question, answer, now);
+        self.observer.answered(&self.feed.state, question, response, now);
     }
 
     /// Measures what is due, and stores the results.
@@ -150,11 +150,11 @@ fn each_measurement_needs_fresh_responses_for_both_versions() {
     stage.advance(CELL);
     assert_eq!(stage.asks(), ["score v2", "score v1"]);
     let questions = stage.questions();
-    stage.answer(&questions[0], Sample::of(1.0));
+    stage.record(&questions[0], Sample::of(1.0));
     assert_eq!(stage.asks(), ["score v1"]);
     stage.measure();
     assert!(stage.live().tallies().is_none(), "the other half is missing");
-    stage.answer(&questions[1], Sample::of(1.0));
+    stage.record(&questions[1], Sample::of(1.0));
     stage.measure();
     let good = |stage: &Stage| stage.live().tallies().unwrap().metrics[0].good;
     assert_eq!((good(&stage), stage.asks().len()), (1, 0));
@@ -169,7 +169,7 @@ fn response_after_a_traffic_shift_is_ignored() {
     stage.advance(MINUTE);
     let late = stage.questions();
     stage.shift();
-    late.iter().for_each(|question| stage.answer(question, Sample::of(1.0)));
+    late.iter().for_each(|question| stage.record(question, Sample::of(1.0)));
     stage.advance(MINUTE);
     assert_eq!(stage.asks().len(), 2);
 }
@@ -179,7 +179,7 @@ fn failing_server_does_not_starve_other_metrics() {
     let mut stage = Stage::new(&["broken", "other"]);
     stage.advance(MINUTE);
     for question in stage.questions().iter().filter(|question| question.query == "broken") {
-        stage.answer(question, Sample::Error("it hangs".to_owned()));
+        stage.record(question, Sample::Error("it hangs".to_owned()));
     }
     stage.measure();
     assert_eq!(stage.asks(), ["other v2", "other v1"]);
@@ -194,7 +194,7 @@ fn a_broken_server_fails_no_version_before_the_blind_limit() {
     let finding = loop {
         stage.advance(CELL);
         for question in stage.questions() {
-            stage.answer(&question, Sample::Error("it answers with HTML".to_owned()));
+            stage.record(&question, Sample::Error("it answers with HTML".to_owned()));
         }
         stage.measure();
         if let Some(finding) = stage.finding() {
@@ -213,8 +213,8 @@ fn timeline_lists_metrics_that_a_step_continued_without() {
     stage.advance(MINUTE);
     for question in stage.questions() {
         let missing = Sample::NoData("no data".to_owned());
-        let answer = if question.query == "score" { missing } else { Sample::of(1.0) };
-        stage.answer(&question, answer);
+        let response = if question.query == "score" { missing } else { Sample::of(1.0) };
+        stage.record(&question, response);
     }
     stage.measure();
     stage.moves(Transition::Step(1));

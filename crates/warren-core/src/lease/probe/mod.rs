@@ -85,9 +85,9 @@ pub fn due(
     }
     suspects.sort_by_key(|(asked, node)| (*asked, node.id));
     suspects.truncate(SUSPECTS_MAX.saturating_sub(just_asked));
-    let answers = |known: &NodeObserved| known.connected && now.since(known.heard) < lease;
+    let responds = |known: &NodeObserved| known.connected && now.since(known.heard) < lease;
     let peers = state.nodes().filter(|node| node.up && node.id != own);
-    let peers = peers.filter(|node| observed.nodes.get(&node.id).is_some_and(answers));
+    let peers = peers.filter(|node| observed.nodes.get(&node.id).is_some_and(responds));
     let peers: Vec<&Node> = peers.map(AsRef::as_ref).collect();
     let asks = suspects.into_iter().map(|(_, node)| Ask {
         suspect: node.id,

@@ -170,13 +170,13 @@ fn unsolicited_and_stale_probe_results_are_ignored() {
     let (one, other) = (NodeId(1), NodeId(2));
     let [first, second] = [1, 2].map(ClusterTime::from_ms);
     let mut probes = Probes::default();
-    assert!(!probes.answer(one, first, true), "nobody was asked");
+    assert!(!probes.record(one, first, true), "nobody was asked");
     probes.ask(vec![one], first);
-    assert!(!probes.answer(other, first, true), "another was asked");
+    assert!(!probes.record(other, first, true), "another was asked");
     probes.ask(vec![one], second);
-    assert!(!probes.answer(one, first, true), "it was asked again since");
+    assert!(!probes.record(one, first, true), "it was asked again since");
     assert!(!probes.is_vouched());
-    assert!(probes.answer(one, second, true) && probes.is_vouched());
+    assert!(probes.record(one, second, true) && probes.is_vouched());
     probes.ask(vec![other], second);
     assert!(!probes.is_vouched(), "a peer that is no longer asked does not vouch");
 }
@@ -227,21 +227,21 @@ proptest! {
     fn node_goes_down_between_grace_period_and_upper_bound(
         nodes in 3_usize..8,
         dies_at in 0_u64..90_000,
-        answers in proptest::collection::vec(proptest::option::weighted(0.8, proptest::bool::weighted(0.7)), 64),
+        responses in proptest::collection::vec(proptest::option::weighted(0.8, proptest::bool::weighted(0.7)), 64),
     ) {
         let mut site = Site::new(nodes);
-        let answer = |peer: NodeId, silence: u64| {
+        let record = |peer: NodeId, silence: u64| {
             let nth = usize::try_from(silence / 3_000).unwrap() * 3 + usize::try_from(peer.0).unwrap();
-            answers[nth % answers.len()].map(|reached| reached && silence < dies_at)
+            responses[nth % responses.len()].map(|reached| reached && silence < dies_at)
         };
-        let silence = site.down_after(answer).expect("it eventually goes down");
+        let silence = site.down_after(record).expect("it eventually goes down");
         prop_assert!((9_000..=60_000).contains(&silence));
         prop_assert!(silence <= dies_at.max(3_000) + 6_000 + STEP, "a result is valid for 6s");
         if silence > 9_000 {
             let vouched = |(at, ask): &(ClusterTime, Ask)| {
                 let asked_after = at.as_ms() - 100_000;
                 asked_after + 6_000 >= silence - STEP
-                    && ask.peers.iter().any(|peer| answer(*peer, asked_after) == Some(true))
+                    && ask.peers.iter().any(|peer| record(*peer, asked_after) == Some(true))
             };
             prop_assert!(site.asks.iter().any(vouched), "down at {silence} for no reason");
         }

@@ -13,11 +13,11 @@ const TARGET: &str = "/run/secrets/db";
 pub async fn task_files_are_readable_but_read_only(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let containers = bench.runtime.info().await?.kind == RuntimeKind::Docker;
-    let folder = std::env::temp_dir().join(format!("warren-files-{}", fixture.scope().cluster));
-    let store = FileStore::new(folder.clone(), 0o711);
+    let dir = std::env::temp_dir().join(format!("warren-files-{}", fixture.scope().cluster));
+    let store = FileStore::new(dir.clone(), 0o711);
     let outcome = check(&bench, &store, containers).await;
     store.close()?;
-    ensure!(!folder.exists(), "the files stay");
+    ensure!(!dir.exists(), "the files stay");
     outcome
 }
 
@@ -33,8 +33,8 @@ async fn check(bench: &Bench<'_>, store: &FileStore, containers: bool) -> Checke
         gid: None,
     };
     let owner = if containers { None } else { process::owner(None, spec.address) };
-    let folder = store.write(spec.labels.task, false, owner, &[file])?;
-    let files = FileSet { folder, targets: vec![TARGET.to_owned()] };
+    let dir = store.write(spec.labels.task, false, owner, &[file])?;
+    let files = FileSet { dir, targets: vec![TARGET.to_owned()] };
     let source = files.source(TARGET);
     let path = if containers { TARGET.to_owned() } else { source.display().to_string() };
     // The same task runs a second time, as other tasks cannot read its files.
@@ -52,7 +52,7 @@ async fn check(bench: &Bench<'_>, store: &FileStore, containers: bool) -> Checke
         ensure!(exit.code == Some(1), "root of a container wrote it: {exit:?} {text:?}");
         ensure!(std::fs::read(&source)? == b"canary", "it was changed");
     } else {
-        let told = with_files(2, &[]).files.map(|files| files.folder.display().to_string());
+        let told = with_files(2, &[]).files.map(|files| files.dir.display().to_string());
         let (_, _, text) = bench.output(&with_files(2, &["show"])).await?;
         let line = format!("WARREN_FILES={}", told.unwrap_or_default());
         ensure!(text.contains(&line), "{text:?} does not say {line}");

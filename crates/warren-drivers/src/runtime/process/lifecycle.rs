@@ -78,7 +78,7 @@ async fn check_access(
     user: UserIds,
 ) -> Result<(), RuntimeError> {
     let mut own = vec![dir.path.clone()];
-    own.extend(spec.files.as_ref().map(|files| files.folder.clone()));
+    own.extend(spec.files.as_ref().map(|files| files.dir.clone()));
     // With a file name appended, the check includes the working directory itself.
     let inside = spec.template.working_dir.iter().map(|dir| Path::new(dir).join("x"));
     let working_dir: Vec<PathBuf> = inside.collect();
@@ -213,7 +213,7 @@ fn environment(spec: &ContainerSpec, dir: &TaskDir) -> BTreeMap<String, String> 
     let work = dir.file("work").display().to_string();
     environment.entry("TMPDIR".to_owned()).or_insert(work);
     if let Some(files) = &spec.files {
-        let dir = files.folder.display().to_string();
+        let dir = files.dir.display().to_string();
         environment.insert("WARREN_FILES".to_owned(), dir);
     }
     environment

@@ -62,7 +62,7 @@ pub struct ProcessOptions {
     /// The cluster and node whose tasks this runtime manages.
     pub scope: Scope,
     /// The runtime's directory, which is created if it's missing.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The command that calls [`supervise_main`], to which Warren appends the supervisor's arguments. Using
     /// `/proc/self/exe` runs the current binary even after its file has been replaced.
     pub supervisor: Vec<OsString>,
@@ -83,7 +83,7 @@ impl Process {
     /// # Errors
     /// [`RuntimeError::Unavailable`] if the directory can't be written.
     pub async fn open(options: ProcessOptions) -> Result<Self, RuntimeError> {
-        let root = Root::new(options.folder.clone());
+        let root = Root::new(options.dir.clone());
         let made = root.clone();
         files::blocking(&root, move || made.make()).await?;
         Ok(Self { root, options })

@@ -41,10 +41,10 @@ async fn a_bind_mount_must_exist_and_can_be_read_only() {
         assert!(output.contains("Read-only"), "{output}");
 
         let mut spec = bench.spec(3, &["sleep"]);
-        let source = "/no/such/folder".to_owned();
+        let source = "/no/such/directory".to_owned();
         spec.template.mounts = vec![mount(MountKind::Bind(source), false)];
         match bench.runtime.create(&spec).await {
-            Err(RuntimeError::Refused { why, .. }) => assert!(why.contains("/no/such/folder")),
+            Err(RuntimeError::Refused { why, .. }) => assert!(why.contains("/no/such/directory")),
             other => panic!("{other:?}"),
         }
     })

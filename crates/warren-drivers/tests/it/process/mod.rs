@@ -69,7 +69,7 @@ struct Processes {
 fn options(dir: &Path, scope: Scope) -> ProcessOptions {
     ProcessOptions {
         scope,
-        folder: dir.to_owned(),
+        dir: dir.to_owned(),
         supervisor: vec![env!("CARGO_BIN_EXE_warren-test-supervisor").into()],
         log_bytes_max: Bytes::from_mib(1),
     }

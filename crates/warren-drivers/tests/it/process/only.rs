@@ -25,7 +25,7 @@ fn send(pid: u32, signal: Signal) {
     kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal).unwrap();
 }
 
-const DIR_VARIABLE: &str = "WARREN_TEST_FOLDER";
+const DIR_VARIABLE: &str = "WARREN_TEST_DIR";
 
 /// Not a real test: a helper for the test below, acting as a Warren that starts tasks and waits to be killed.
 #[tokio::test]

@@ -55,7 +55,7 @@ async fn a_task_reaches_neither_root_nor_other_tasks() {
              for file in /proc/{pid}/environ {dir}/task.json {dir}/log /etc/shadow; do
                  cat $file && echo got $file
              done
-             ls {dir} {dir}/work && echo got the folder
+             ls {dir} {dir}/work && echo got the directory
              for pid in {pid} {warren} 1; do kill -9 $pid && echo got $pid; done
              touch here && echo wrote $(pwd) $TMPDIR",
             warren = std::process::id(),

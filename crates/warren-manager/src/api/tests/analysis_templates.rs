@@ -73,7 +73,7 @@ async fn a_template_is_tested_with_the_stable_version_of_a_service() {
     let cluster = Cluster::start().await;
     running(&cluster).await;
     cluster.nodes.metrics.lock().unwrap().insert("jobs_waiting".to_owned(), 7.0);
-    cluster.metric_servers.script.answer("/api/v1/query", [vector(&["2"])]);
+    cluster.metric_servers.script.respond("/api/v1/query", [vector(&["2"])]);
     let metrics = vec![
         metric("waiting", SCRAPE, "sum(jobs_waiting)"),
         metric("missing", SCRAPE, "sum(jobs_wating)"),
@@ -118,15 +118,15 @@ async fn update_with_a_broken_metric_is_rejected() {
     assert_eq!(refused.field.as_deref(), Some("spec.analysis"));
     assert!(refused.message.contains("no metric jobs_wating"), "{refused}");
     let server = metric("failed", "prometheus=http://metrics", "jobs_failed");
-    cluster.metric_servers.script.answer("/api/v1/query", [Answer::Close]);
+    cluster.metric_servers.script.respond("/api/v1/query", [Answer::Close]);
     let refused = refusal(services.update_service(update(server.clone())).await);
     assert!(refused.message.starts_with("failed: "), "{refused}");
     let said = Answer::Status(400, r#"{"errorType":"bad_data","error":"1:3: typo"}"#.to_owned());
-    cluster.metric_servers.script.answer("/api/v1/query", [said]);
+    cluster.metric_servers.script.respond("/api/v1/query", [said]);
     let refused = refusal(services.update_service(update(server.clone())).await);
     assert!(refused.message.contains("1:3: typo"), "deployers see the details: {refused}");
 
-    cluster.metric_servers.script.answer("/api/v1/query", [vector(&["2"]), Answer::Close]);
+    cluster.metric_servers.script.respond("/api/v1/query", [vector(&["2"]), Answer::Close]);
     services.update_service(update(server.clone())).await.unwrap();
     // The service has this metric already, so the server may be down now.
     let other = v1::MetricCheck {

@@ -373,14 +373,14 @@ impl NodeAccess for FakeNodes {
         if !ask.follow && node == NodeId(2) {
             return Err(ApiError::unavailable("n2 is not connected"));
         }
-        let (sender, answers) = mpsc::channel(16);
+        let (sender, responses) = mpsc::channel(16);
         self.logs.lock().unwrap().insert(node, sender);
         if ask.follow {
             self.logs.lock().unwrap()[&node]
                 .try_send(Ok(Reply::Live(internal::RelayLive {})))
                 .unwrap();
         }
-        Ok(ReceiverStream::new(answers).boxed())
+        Ok(ReceiverStream::new(responses).boxed())
     }
 
     async fn exec(

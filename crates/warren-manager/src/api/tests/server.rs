@@ -34,8 +34,8 @@ async fn reflection_lists_the_public_services_and_no_others() {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let answers = client.server_reflection_info(tokio_stream::once(ask)).await.unwrap();
-    let response = next(&mut answers.into_inner()).await.unwrap().unwrap().message_response;
+    let responses = client.server_reflection_info(tokio_stream::once(ask)).await.unwrap();
+    let response = next(&mut responses.into_inner()).await.unwrap().unwrap().message_response;
     let Some(MessageResponse::ListServicesResponse(list)) = response else {
         panic!("{response:?}")
     };

@@ -269,10 +269,10 @@ async fn image_is_resolved_only_when_it_may_have_changed() {
         image: "web:latest".into(),
         ..Default::default()
     };
-    let answer = services.update_service(request.clone()).await.unwrap().into_inner();
+    let response = services.update_service(request.clone()).await.unwrap().into_inner();
     assert_eq!(cluster.nodes.asked.lock().unwrap().len(), 2, "one lookup per update");
-    assert!(answer.plan.is_some_and(|plan| plan.changes), "the response includes the plan");
-    let moved = answer.service.unwrap();
+    assert!(response.plan.is_some_and(|plan| plan.changes), "the response includes the plan");
+    let moved = response.service.unwrap();
     assert_eq!(moved.revision, 2);
     assert_eq!(moved.spec.unwrap().pinned, "sha256:2");
     let same = services.update_service(request).await.unwrap().into_inner();

@@ -116,7 +116,7 @@ impl TrafficChanges {
                 () = shutdown.cancelled() => return,
                 Ok(()) = connected.changed() => {}
                 Ok(()) = leader.changed() => {}
-                client = self.listener.accept() => self.answer(&client, &agent).await,
+                client = self.listener.accept() => self.respond(&client, &agent).await,
                 id = recorded => {
                     self.changes.retain(|change| change.id != id);
                     self.update();
@@ -125,7 +125,7 @@ impl TrafficChanges {
         }
     }
 
-    async fn answer(&mut self, client: &control::Channel, agent: &Published) {
+    async fn respond(&mut self, client: &control::Channel, agent: &Published) {
         let asked = timeout(RESPONSE_TIMEOUT, client.receive::<internal::TrafficChange>()).await;
         let Ok(Ok(Some((change, _)))) = asked else { return };
         let refused = self.accept(change, agent).err().unwrap_or_default();
@@ -265,8 +265,8 @@ pub async fn set_traffic(data_dir: &Path, change: internal::TrafficChange) -> Re
         node.send(&change, &[]).await?;
         node.receive::<internal::TrafficChangeResult>().await
     };
-    let answer = timeout(RESPONSE_TIMEOUT, asked).await;
-    match answer.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+    let response = timeout(RESPONSE_TIMEOUT, asked).await;
+    match response.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
         Ok(Some((result, _))) if result.refused.is_empty() => Ok(()),
         Ok(Some((result, _))) => Err(Error::new(Kind::Failed, result.refused)),
         Err(error) if error.kind() != ErrorKind::PermissionDenied => {

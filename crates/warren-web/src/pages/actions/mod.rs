@@ -422,8 +422,8 @@ mod tests {
         let visit = Visit { fields, ..visit_of(ann, "rollouts/web/promote") };
         for _ in 0..2 {
             let path = ("web".to_owned(), "promote".to_owned());
-            let answer = act(Extension(visit.clone()), Path(path)).await;
-            assert_eq!(answer.status(), StatusCode::SEE_OTHER);
+            let response = act(Extension(visit.clone()), Path(path)).await;
+            assert_eq!(response.status(), StatusCode::SEE_OTHER);
         }
         let expected = v1::PromoteRolloutRequest {
             service_id: "web".into(),
@@ -454,8 +454,8 @@ mod tests {
         let fields = Fields::parse(fields.as_bytes());
         let visit = Visit { fields, ..visit_of(ann, "rollouts/web/rollback") };
         let path = ("web".to_owned(), "rollback".to_owned());
-        let answer = act(Extension(visit), Path(path)).await;
-        assert_eq!(answer.status(), StatusCode::SEE_OTHER);
+        let response = act(Extension(visit), Path(path)).await;
+        assert_eq!(response.status(), StatusCode::SEE_OTHER);
         let expected = v1::RollbackServiceRequest {
             service_id: "web".into(),
             to_revision: 5,

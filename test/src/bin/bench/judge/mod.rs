@@ -57,18 +57,18 @@ async fn roll_back_canaries() -> anyhow::Result<()> {
         let (status, text) = http::post((address, PORT).into(), "/admin/faults", &fault).await?;
         ensure!(status == 200, "{status}: {text}");
     }
-    let answers = Arc::new(Answers::default());
+    let responses = Arc::new(Answers::default());
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
         let (address, delay) = (node.published(PUBLISHED), PACE * number / CLIENTS);
-        clients.spawn(send_requests(address, delay, Arc::clone(&answers)));
+        clients.spawn(send_requests(address, delay, Arc::clone(&responses)));
     }
     let (begun, mut took) = (Instant::now(), Vec::new());
     for version in VERSIONS {
-        took.push(roll_back(&web, version, &answers).await?);
+        took.push(roll_back(&web, version, &responses).await?);
     }
-    let answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
-    let requests: u32 = answers.values().map(|(_, _, count)| count).sum();
+    let responses = responses.lock().unwrap_or_else(PoisonError::into_inner);
+    let requests: u32 = responses.values().map(|(_, _, count)| count).sum();
     let rate = f64::from(requests) / begun.elapsed().as_secs_f64();
     ensure!(rate > RATE_MIN, "only {rate:.0} requests per second were answered");
     let what = format!(
@@ -84,7 +84,7 @@ async fn roll_back_canaries() -> anyhow::Result<()> {
 }
 
 /// Starts a canary that must be rolled back. Returns the seconds from its first response to its last.
-async fn roll_back(web: &Web, version: &'static str, answers: &Answers) -> anyhow::Result<f64> {
+async fn roll_back(web: &Web, version: &'static str, responses: &Answers) -> anyhow::Result<f64> {
     let steps = steps(&[(SHARE, HELD_MS), (100, 0)]);
     let change = Change {
         version,
@@ -95,13 +95,13 @@ async fn roll_back(web: &Web, version: &'static str, answers: &Answers) -> anyho
     };
     let ended = web.roll_out(&change).await?;
     ensure!(ended.outcome == "rolled-back" && ended.trigger == "error_rate", "{ended:#?}");
-    let answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
-    let (first, last, _) = answers.get(version).context("the canary got no requests")?;
+    let responses = responses.lock().unwrap_or_else(PoisonError::into_inner);
+    let (first, last, _) = responses.get(version).context("the canary got no requests")?;
     Ok(last.duration_since(*first).as_secs_f64())
 }
 
 /// Sends requests on one connection, and records which version responds.
-async fn send_requests(address: SocketAddr, delay: Duration, answers: Arc<Answers>) {
+async fn send_requests(address: SocketAddr, delay: Duration, responses: Arc<Answers>) {
     sleep(delay).await;
     let (mut pace, mut client) = (interval(PACE), Client::new(address));
     loop {
@@ -109,8 +109,8 @@ async fn send_requests(address: SocketAddr, delay: Duration, answers: Arc<Answer
         // If too many requests are lost, the rate shows it.
         if let Ok(version) = ask(&mut client).await {
             let now = Instant::now();
-            let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
-            let (_, last, count) = answers.entry(version).or_insert((now, now, 0));
+            let mut responses = responses.lock().unwrap_or_else(PoisonError::into_inner);
+            let (_, last, count) = responses.entry(version).or_insert((now, now, 0));
             (*last, *count) = (now, *count + 1);
         }
     }
@@ -118,8 +118,8 @@ async fn send_requests(address: SocketAddr, delay: Duration, answers: Arc<Answer
 
 /// Returns the version that responds, even with an error.
 async fn ask(client: &mut Client) -> anyhow::Result<String> {
-    let answer = client.send(Request::get("/").body(http::no_body())?).await?;
-    let version = answer.headers().get("x-version").context("no version")?.to_str()?.to_owned();
-    http::read(answer).await?;
+    let response = client.send(Request::get("/").body(http::no_body())?).await?;
+    let version = response.headers().get("x-version").context("no version")?.to_str()?.to_owned();
+    http::read(response).await?;
     Ok(version)
 }

@@ -134,7 +134,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     let pids = sweep::data_planes_below(&node.data_dir());
     let pid = pids.first().context("only root sees the data plane")?.to_string();
     let ours = Proxy { name: "Warren", http, tcp, grpc, https, pid };
-    ours.answers().await?;
+    ours.responds().await?;
     compare(&node, &web, &ours, &certificate).await?;
     web.roll_back().await?;
     web.end().await?;
@@ -271,10 +271,10 @@ async fn idle(proxies: &[&Proxy; 5]) -> anyhow::Result<()> {
 async fn used_connection(address: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n").await?;
-    let mut answer = [0; 1024];
-    let length = stream.read(&mut answer).await?;
-    let answer = String::from_utf8_lossy(&answer[..length]);
-    ensure!(answer.starts_with("HTTP/1.1 200"), "{address} says {answer:?}");
+    let mut response = [0; 1024];
+    let length = stream.read(&mut response).await?;
+    let response = String::from_utf8_lossy(&response[..length]);
+    ensure!(response.starts_with("HTTP/1.1 200"), "{address} says {response:?}");
     Ok(stream)
 }
 
@@ -310,7 +310,7 @@ async fn under_load(proxy: &Proxy) -> anyhow::Result<[f64; UNDER_LOAD.len()]> {
 
 impl Proxy {
     /// Waits until all ports reach the tasks.
-    async fn answers(&self) -> anyhow::Result<()> {
+    async fn responds(&self) -> anyhow::Result<()> {
         wait::until(&format!("{} forwards requests", self.name), OPEN_TIME_MAX, async || {
             for address in [self.http, self.tcp] {
                 let (status, text) = http::get(address, "/").await?;
@@ -337,7 +337,7 @@ impl Proxy {
 async fn switch_version(web: &Web, address: SocketAddr, round: usize) -> anyhow::Result<f64> {
     web.update(&switch::change(round)).await?;
     web.asked(0).await?;
-    let clients = try_join_all((0..CLIENTS).map(|_| last_old_answer(address)));
+    let clients = try_join_all((0..CLIENTS).map(|_| last_old_response(address)));
     let (last, ()) = tokio::try_join!(clients, web.approve())?;
     let proposed = switch::proposed(&web.rollout().await?, "shifted").context("a shift")?;
     web.roll_back().await?;
@@ -347,7 +347,7 @@ async fn switch_version(web: &Web, address: SocketAddr, round: usize) -> anyhow:
 }
 
 /// Sends requests on one connection until the old version stops responding. Returns when it last did.
-async fn last_old_answer(address: SocketAddr) -> anyhow::Result<Instant> {
+async fn last_old_response(address: SocketAddr) -> anyhow::Result<Instant> {
     let mut client = Client::new(address);
     let mut last = Instant::now();
     while last.elapsed() < QUIET {

@@ -195,34 +195,34 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Starts nginx with its files in `folder`.
+    /// Starts nginx with its files in `dir`.
     pub(super) async fn nginx(
-        folder: &Path,
+        dir: &Path,
         servers: &[(String, usize)],
         certificate: &str,
     ) -> anyhow::Result<Self> {
         let servers = servers.iter().map(|(at, weight)| format!("server {at} weight={weight};"));
         let mut nginx = Command::new("/usr/sbin/nginx");
-        nginx.args(["-e", "stderr", "-c", "settings", "-p"]).arg(folder);
-        Self::start("nginx", nginx, folder, (NGINX, servers.collect(), certificate)).await
+        nginx.args(["-e", "stderr", "-c", "settings", "-p"]).arg(dir);
+        Self::start("nginx", nginx, dir, (NGINX, servers.collect(), certificate)).await
     }
 
-    /// Starts haproxy with its files in `folder`.
+    /// Starts haproxy with its files in `dir`.
     pub(super) async fn haproxy(
-        folder: &Path,
+        dir: &Path,
         servers: &[(String, usize)],
         certificate: &str,
     ) -> anyhow::Result<Self> {
         let servers = (1..).zip(servers);
         let servers = servers.map(|(i, (at, weight))| format!("server t{i} {at} weight {weight}"));
         let mut haproxy = Command::new("/usr/sbin/haproxy");
-        haproxy.args(["-db", "-f"]).arg(folder.join("settings"));
-        Self::start("haproxy", haproxy, folder, (HAPROXY, servers.collect(), certificate)).await
+        haproxy.args(["-db", "-f"]).arg(dir.join("settings"));
+        Self::start("haproxy", haproxy, dir, (HAPROXY, servers.collect(), certificate)).await
     }
 
-    /// Starts Traefik with its files in `folder`.
+    /// Starts Traefik with its files in `dir`.
     pub(super) async fn traefik(
-        folder: &Path,
+        dir: &Path,
         servers: &[(String, usize)],
         certificate: &str,
     ) -> anyhow::Result<Self> {
@@ -248,16 +248,16 @@ impl Peer {
         Self::launch(
             "Traefik",
             traefik,
-            folder,
+            dir,
             [("settings.yaml", &settings), ("certificate", certificate)],
             addresses,
         )
         .await
     }
 
-    /// Starts Caddy with its files in `folder`.
+    /// Starts Caddy with its files in `dir`.
     pub(super) async fn caddy(
-        folder: &Path,
+        dir: &Path,
         servers: &[(String, usize)],
         certificate: &str,
     ) -> anyhow::Result<Self> {
@@ -275,14 +275,14 @@ impl Peer {
             settings = settings.replace(name, &address.port().to_string());
         }
         let mut caddy = Command::new("caddy");
-        caddy.args(["run", "--config=Caddyfile"]).env("HOME", folder).stderr(Stdio::null());
+        caddy.args(["run", "--config=Caddyfile"]).env("HOME", dir).stderr(Stdio::null());
         let mut ips: Vec<_> = addresses.iter().map(|address| address.ip().to_string()).collect();
         ips.dedup();
         let settings = settings.replace("ADDRESS", &ips.join(" "));
         Self::launch(
             "Caddy",
             caddy,
-            folder,
+            dir,
             [("Caddyfile", &settings), ("certificate", certificate)],
             addresses,
         )
@@ -292,7 +292,7 @@ impl Peer {
     async fn start(
         name: &'static str,
         command: Command,
-        folder: &Path,
+        dir: &Path,
         (settings, servers, certificate): (&str, Vec<String>, &str),
     ) -> anyhow::Result<Self> {
         let addresses @ [http, tcp, grpc, https] = [(); 4].map(|()| pool::lasting());
@@ -310,7 +310,7 @@ impl Peer {
         Self::launch(
             name,
             command,
-            folder,
+            dir,
             [("settings", &settings), ("certificate", certificate)],
             addresses,
         )
@@ -320,17 +320,17 @@ impl Peer {
     async fn launch(
         name: &'static str,
         mut command: Command,
-        folder: &Path,
+        dir: &Path,
         files: [(&str, &str); 2],
         [http, tcp, grpc, https]: [SocketAddr; 4],
     ) -> anyhow::Result<Self> {
-        std::fs::create_dir(folder)?;
-        files.iter().try_for_each(|(name, content)| std::fs::write(folder.join(name), content))?;
-        command.current_dir(folder).stdin(Stdio::null()).stdout(Stdio::null());
+        std::fs::create_dir(dir)?;
+        files.iter().try_for_each(|(name, content)| std::fs::write(dir.join(name), content))?;
+        command.current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.spawn()?;
         let pid = child.id().to_string();
         let peer = Self { proxy: Proxy { name, http, tcp, grpc, https, pid }, child };
-        peer.proxy.answers().await?;
+        peer.proxy.responds().await?;
         Ok(peer)
     }
 }

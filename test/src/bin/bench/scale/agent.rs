@@ -243,8 +243,8 @@ impl Agent {
             if let Some(What::HeartbeatAck(ack)) = &what {
                 lease = Duration::from_millis(ack.lease_ms.max(100));
             }
-            if let Some(answer) = self.hear(what)? {
-                say.send(message(answer)).await?;
+            if let Some(response) = self.hear(what)? {
+                say.send(message(response)).await?;
             }
             let soon = (!self.untold.is_empty()).then(|| Instant::now() + COALESCE);
             tell_at = [tell_at, soon, self.again_at].into_iter().flatten().min();

@@ -50,9 +50,9 @@ impl Site {
     }
 
     async fn do_as(&mut self, name: &str, said: &str) -> anyhow::Result<()> {
-        let folder = self.shared()?;
+        let directory = self.shared()?;
         let own = said.split_whitespace().map(|word| match word {
-            "warren.backup" | "passphrase" => folder.join(word).display().to_string(),
+            "warren.backup" | "passphrase" => directory.join(word).display().to_string(),
             _ => word.to_owned(),
         });
         let own: Vec<String> = own.collect();

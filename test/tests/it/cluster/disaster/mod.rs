@@ -19,12 +19,12 @@ const WRITES: usize = 12;
 
 /// The PIDs of a node's tasks. The process runtime starts them in directories next to the data directory.
 pub(crate) fn pids(node: &Node) -> anyhow::Result<BTreeSet<u32>> {
-    let folder = node.tasks_dir().canonicalize()?;
+    let dir = node.tasks_dir().canonicalize()?;
     let entries = std::fs::read_dir("/proc")?.flatten();
     let found = entries.filter_map(|entry| {
         let directory = std::fs::read_link(entry.path().join("cwd")).ok()?;
         let pid = entry.file_name().to_str()?.parse().ok()?;
-        (directory.starts_with(&folder) && directory.ends_with("work")).then_some(pid)
+        (directory.starts_with(&dir) && directory.ends_with("work")).then_some(pid)
     });
     Ok(found.collect())
 }

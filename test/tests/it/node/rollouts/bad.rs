@@ -65,7 +65,7 @@ async fn rolls_back(
     ensure!(rollout.trigger == "health_check", "{rollout:#?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
-    let seen = stage.load.all_answered(&web.name, &format!("{fault:?}, back in {took}ms"))?;
+    let seen = stage.load.all_succeeded(&web.name, &format!("{fault:?}, back in {took}ms"))?;
     ensure!(seen.of("v2") == 0, "users met it: {seen}");
     Ok(())
 }
@@ -82,7 +82,7 @@ async fn is_refused(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     };
     let strategy = DeploymentStrategy::Canary;
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
-    stage.load.answered_by(&web.name, "v2").await?;
+    stage.load.served_by(&web.name, "v2").await?;
     let (mut asker, _) = gatekeeper.accept().await?;
     // A reply sent before the gate asks doesn't count.
     ensure!(asker.read(&mut [0; 4096]).await? > 0, "it asks");
@@ -90,10 +90,10 @@ async fn is_refused(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     let rollout = web.end().await?;
     ensure!(rollout.outcome == "rolled-back" && rollout.trigger == "hook", "{rollout:#?}");
     ensure!(rollout.reason.ends_with("returned 409 Conflict"), "{rollout:#?}");
-    ensure!(rollout.hook_answers == ["127.0.0.1: too soon"], "{rollout:#?}");
+    ensure!(rollout.hook_responses == ["127.0.0.1: too soon"], "{rollout:#?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
-    stage.load.all_answered(&web.name, &format!("a gate said no, back in {took}ms"))?;
+    stage.load.all_succeeded(&web.name, &format!("a gate said no, back in {took}ms"))?;
     Ok(())
 }
 
@@ -132,7 +132,7 @@ async fn falls_behind(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     ensure!(why.contains("backlog was ") && why.contains("above 0"), "{rollout:#?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
-    stage.load.all_answered(&web.name, &format!("its queue grew, back in {took}ms"))?;
+    stage.load.all_succeeded(&web.name, &format!("its queue grew, back in {took}ms"))?;
     Ok(())
 }
 
@@ -146,7 +146,7 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     let strategy = DeploymentStrategy::BlueGreen;
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
     web.reach("monitoring").await?;
-    stage.load.answered_by(&web.name, "v2").await?;
+    stage.load.served_by(&web.name, "v2").await?;
     let green = web.addresses(2).await?;
     let task = SocketAddr::new(*green.first().context("a task of green")?, PORT);
     // The task may crash before it has responded.
@@ -164,9 +164,9 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     web.runs_only(1).await?;
     // Requests to the crashed task are lost, but none may fail from now on.
     stage.load.begin_anew(&web.name)?;
-    stage.load.answered_by(&web.name, "v1").await?;
+    stage.load.served_by(&web.name, "v1").await?;
     let when = format!("green crashed after the switch, back in {took}ms");
-    let seen = stage.load.all_answered(&web.name, &when)?;
+    let seen = stage.load.all_succeeded(&web.name, &when)?;
     ensure!(seen.of("v2") == 0, "green still answers: {seen}");
     Ok(())
 }
@@ -194,8 +194,11 @@ async fn rollback_starts_all_old_tasks_at_once(runtime: Runtime) -> anyhow::Resu
     .and_then(|old| (old == 3).then_some(()).context("they start one at a time"))?;
     web.end().await?;
     web.runs_only(1).await?;
-    let last =
-        stage.load.all_answered("web", "a rollback")?.last_of("v2").context("v2 never answered")?;
+    let last = stage
+        .load
+        .all_succeeded("web", "a rollback")?
+        .last_of("v2")
+        .context("v2 never answered")?;
     warren_test::say(&format!(
         "the last response of v2 came {:?} after the command",
         last.saturating_duration_since(asked)

@@ -91,7 +91,7 @@ async fn rolled_back(stage: &Stage, web: &Web, case: &Case) -> anyhow::Result<()
         if case.phase == "completed" { web.end().await? } else { web.reach(case.phase).await? };
     let exposed = !["queued", "preparing", "scaling"].contains(&case.phase);
     if exposed {
-        stage.load.answered_by(&web.name, "v2").await?;
+        stage.load.served_by(&web.name, "v2").await?;
     }
     web.roll_back().await?;
     let ended = web.end().await?;
@@ -100,10 +100,10 @@ async fn rolled_back(stage: &Stage, web: &Web, case: &Case) -> anyhow::Result<()
     let accepted = ["standby", "finalizing", "completed"].contains(&case.phase);
     ensure!((ended.id != begun.id) == accepted, "{} ended {begun:#?}", ended.id);
     web.runs_only(1).await?;
-    stage.load.answered_by(&web.name, "v1").await?;
-    let seen = stage.load.all_answered(&web.name, &format!("rolled back while {}", case.phase))?;
+    stage.load.served_by(&web.name, "v1").await?;
+    let seen = stage.load.all_succeeded(&web.name, &format!("rolled back while {}", case.phase))?;
     ensure!(!exposed || seen.of("v2") > 0, "nobody met the new version: {seen}");
-    stage.load.answered_by(&web.name, "v1").await?;
+    stage.load.served_by(&web.name, "v1").await?;
     let after = stage.load.take(&web.name)?;
     ensure!(after.failed == 0 && after.of("v2") == 0, "afterwards: {after}");
     Ok(())
@@ -131,8 +131,8 @@ async fn a_rollout_can_be_rolled_back_while_traffic_moves(runtime: Runtime) -> a
         web.roll_back().await?;
         let ended = web.end().await?;
         web.runs_only(1).await?;
-        stage.load.answered_by(&web.name, "v1").await?;
-        stage.load.all_answered(&web.name, "rolled back while traffic moves")?;
+        stage.load.served_by(&web.name, "v1").await?;
+        stage.load.all_succeeded(&web.name, "rolled back while traffic moves")?;
         ensure!(ended.outcome == "rolled-back", "too late: {}", ended.outcome);
         let turn = ended.timeline.iter().position(|moment| moment.action == "aborted");
         let before = turn.and_then(|turn| ended.timeline[..turn].last());

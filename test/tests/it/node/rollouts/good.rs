@@ -29,11 +29,11 @@ async fn no_strategy_but_recreate_loses_a_request(runtime: Runtime) -> anyhow::R
 async fn complete(stage: &Stage, web: &Web, with: &str) -> anyhow::Result<()> {
     let rollout = web.end().await?;
     ensure!(rollout.outcome == "completed", "{rollout:#?}");
-    stage.load.answered_by(&web.name, "v2").await?;
+    stage.load.served_by(&web.name, "v2").await?;
     web.runs_only(2).await?;
-    let seen = stage.load.all_answered(&web.name, with)?;
+    let seen = stage.load.all_succeeded(&web.name, with)?;
     ensure!(seen.of("v1") > 0 && seen.of("v2") > 0, "{seen}");
-    stage.load.answered_by(&web.name, "v2").await?;
+    stage.load.served_by(&web.name, "v2").await?;
     let after = stage.load.take(&web.name)?;
     ensure!(after.failed == 0 && after.of("v1") == 0, "afterwards: {after}");
     Ok(())
@@ -86,7 +86,7 @@ async fn switch(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     ensure!(green.len() == 4 && green.is_disjoint(&blue), "{green:?}, {blue:?}");
     ensure!(stage.load.seen(&web.name)?.of("v2") == 0, "v2 was met before the switch");
     web.approve().await?;
-    stage.load.answered_by(&web.name, "v2").await?;
+    stage.load.served_by(&web.name, "v2").await?;
     ensure!(stage.resolve(&web.name).await?.is_subset(&green), "an answer still names v1");
     complete(stage, web, "a blue-green switch").await
 }
@@ -95,7 +95,7 @@ async fn begin_anew(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     let strategy = DeploymentStrategy::Recreate;
     let rollout = web.roll_out(&Change { version: "v2", strategy, ..Change::default() }).await?;
     ensure!(rollout.outcome == "completed", "{rollout:#?}");
-    stage.load.answered_by(&web.name, "v2").await?;
+    stage.load.served_by(&web.name, "v2").await?;
     web.runs_only(2).await?;
     let seen = stage.load.take(&web.name)?;
     warren_test::say(&format!("{}: by its nature, {seen}", web.name));

@@ -50,7 +50,7 @@ async fn rollout_resumes_after_a_manager_kill_in_any_phase(runtime: Runtime) -> 
             ensure!(ended.outcome == outcome, "{ended:#?}");
             // The agent may still be reconnecting after the last kill.
             wait::until("one revision runs", SOON, async || web.runs_only(revision).await).await?;
-            stage.load.all_answered(&web.name, "with a manager killed in each phase")?;
+            stage.load.all_succeeded(&web.name, "with a manager killed in each phase")?;
         }
         if PHASES.iter().all(|phase| killed.contains(*phase)) {
             return Ok(());

@@ -40,7 +40,7 @@ async fn overtaken(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     let outcome = rollouts.iter().find(|past| past.id == first.id).map(|past| &past.outcome);
     ensure!(outcome.is_some_and(|outcome| outcome == "superseded"), "{rollouts:#?}");
     web.runs_only(3).await?;
-    stage.load.all_answered(&web.name, "v3 overtakes a canary of v2")?;
+    stage.load.all_succeeded(&web.name, "v3 overtakes a canary of v2")?;
     Ok(())
 }
 
@@ -52,7 +52,7 @@ async fn reverted(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     ensure!(ended.id == first.id && ended.outcome == "rolled-back", "{ended:#?}");
     ensure!(ended.trigger == "reverted", "{ended:#?}");
     web.runs_only(1).await?;
-    stage.load.all_answered(&web.name, "v1 asked for again in a canary of v2")?;
+    stage.load.all_succeeded(&web.name, "v1 asked for again in a canary of v2")?;
     Ok(())
 }
 
@@ -76,6 +76,6 @@ async fn scaled(
     ensure!(ended.outcome == "completed", "{ended:#?}");
     web.runs_only(2).await?;
     ensure!(web.service().await?.desired == replicas);
-    stage.load.all_answered(&web.name, &format!("scaled to {replicas} while {phase}"))?;
+    stage.load.all_succeeded(&web.name, &format!("scaled to {replicas} while {phase}"))?;
     Ok(())
 }

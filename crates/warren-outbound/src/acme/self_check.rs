@@ -23,7 +23,7 @@ const RESPONSE_BYTES_MAX: usize = 1024;
 
 /// A hostname's addresses, grouped by how they responded to a challenge.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Answers {
+pub struct SelfCheck {
     /// Those that returned the key authorization.
     pub right: Vec<IpAddr>,
     /// Those where some other server responded.
@@ -37,20 +37,20 @@ impl Acme {
     ///
     /// # Errors
     /// The hostname can't be resolved.
-    pub async fn answers(&self, host: &str, challenge: &Challenge) -> Result<Answers, String> {
+    pub async fn self_check(&self, host: &str, challenge: &Challenge) -> Result<SelfCheck, String> {
         let found = (self.options.lookup)(host.to_owned()).await?;
         let found = &found[..found.len().min(ADDRESSES_MAX)];
         let asked = join_all(found.iter().map(|address| ask(*address, host, challenge))).await;
-        let mut answers = Answers::default();
-        for (address, answer) in found.iter().zip(asked) {
-            let group = match answer {
-                Some(true) => &mut answers.right,
-                Some(false) => &mut answers.wrong,
-                None => &mut answers.silent,
+        let mut results = SelfCheck::default();
+        for (address, response) in found.iter().zip(asked) {
+            let group = match response {
+                Some(true) => &mut results.right,
+                Some(false) => &mut results.wrong,
+                None => &mut results.silent,
             };
             group.push(*address);
         }
-        Ok(answers)
+        Ok(results)
     }
 }
 
@@ -64,14 +64,14 @@ async fn ask(address: IpAddr, host: &str, challenge: &Challenge) -> Option<bool>
         let stream = TcpStream::connect((address, HTTP_PORT)).await.ok()?;
         exchange(stream, request, RESPONSE_BYTES_MAX).await.ok()
     };
-    let answer = timeout(RESPONSE_TIMEOUT, asked).await.ok()??;
-    is_right(&answer, challenge)
+    let response = timeout(RESPONSE_TIMEOUT, asked).await.ok()??;
+    is_right(&response, challenge)
 }
 
 /// `None` for a redirect, which ACME servers follow and which may end at the correct response.
-fn is_right(answer: &Response<Vec<u8>>, challenge: &Challenge) -> Option<bool> {
-    let is_same = || answer.body().trim_ascii() == challenge.answer.as_bytes();
-    (!answer.status().is_redirection()).then(|| answer.status().is_success() && is_same())
+fn is_right(response: &Response<Vec<u8>>, challenge: &Challenge) -> Option<bool> {
+    let is_same = || response.body().trim_ascii() == challenge.key_authorization.as_bytes();
+    (!response.status().is_redirection()).then(|| response.status().is_success() && is_same())
 }
 
 #[cfg(test)]
@@ -81,10 +81,11 @@ mod tests {
 
     #[test]
     fn only_a_success_with_the_exact_key_authorization_passes() {
-        let challenge = Challenge { token: "t".to_owned(), answer: "t.thumbprint".to_owned() };
+        let challenge =
+            Challenge { token: "t".to_owned(), key_authorization: "t.thumbprint".to_owned() };
         let right = |status: StatusCode, body: &str| {
-            let answer = Response::builder().status(status).body(body.as_bytes().to_vec());
-            is_right(&answer.unwrap(), &challenge)
+            let response = Response::builder().status(status).body(body.as_bytes().to_vec());
+            is_right(&response.unwrap(), &challenge)
         };
         assert_eq!(right(StatusCode::OK, "t.thumbprint\n"), Some(true));
         assert_eq!(right(StatusCode::OK, "<html>t.thumbprint</html>"), Some(false));

@@ -51,21 +51,21 @@ impl MetricQuery {
 
 /// One server's latest response to each query about a rollout.
 #[derive(Clone, Debug, Default)]
-pub struct MetricAnswers {
-    answers: BTreeMap<(String, Duration, Track), (ClusterTime, Sample)>,
+pub struct MetricResponses {
+    responses: BTreeMap<(String, Duration, Track), (ClusterTime, Sample)>,
 }
 
-impl MetricAnswers {
+impl MetricResponses {
     /// An empty set of responses.
     #[must_use]
     pub const fn new() -> Self {
-        Self { answers: BTreeMap::new() }
+        Self { responses: BTreeMap::new() }
     }
 
     /// Adds a response that arrives at `now`.
-    pub fn add(&mut self, question: &MetricQuery, answer: Sample, now: ClusterTime) {
+    pub fn add(&mut self, question: &MetricQuery, response: Sample, now: ClusterTime) {
         let key = (question.query.clone(), question.window, question.track);
-        self.answers.insert(key, (now, answer));
+        self.responses.insert(key, (now, response));
     }
 
     /// Whether there is a response to `query` in this window that arrived after the `last` measurement.
@@ -77,15 +77,15 @@ impl MetricAnswers {
         window: Window,
         last: Option<ClusterTime>,
     ) -> bool {
-        let answer = self.answers.get(&(query.to_owned(), window.length, track));
-        answer.is_some_and(|(at, _)| window.contains(*at) && last.is_none_or(|last| *at > last))
+        let response = self.responses.get(&(query.to_owned(), window.length, track));
+        response.is_some_and(|(at, _)| window.contains(*at) && last.is_none_or(|last| *at > last))
     }
 }
 
-impl Source for MetricAnswers {
+impl Source for MetricResponses {
     fn measure(&self, query: &str, track: Track, window: Window) -> Sample {
-        let answer = self.answers.get(&(query.to_owned(), window.length, track));
-        match answer.filter(|(at, _)| window.contains(*at)) {
+        let response = self.responses.get(&(query.to_owned(), window.length, track));
+        match response.filter(|(at, _)| window.contains(*at)) {
             Some((_, sample)) => sample.clone(),
             None => Sample::NoData("the server has not been asked yet".to_owned()),
         }
