@@ -7,7 +7,7 @@ mod room;
 mod words;
 
 use super::traffic_split::needed_for;
-use super::{Phase, Rollout, needs_requests, steps_of, trial, unanalysed, watch};
+use super::{Rollout, needs_requests, steps_of, trial, unanalysed, watch};
 use crate::command::Rejection;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -210,29 +210,14 @@ fn meanwhile(service: &Service, settings: &UpdateSettings) -> Vec<String> {
     let from = live.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string());
     let (id, to, phase, by) = (live.id, live.to, live.phase, &live.by);
     let which = format!("rollout {id} ({from} to {to}, {phase}, started by {by})");
-    notes.push(match (settings.on_update, live.phase) {
-        (_, Phase::Standby | Phase::Finalizing) => {
-            format!("{which} ends, completed: this one starts from {to}")
-        }
+    notes.push(match settings.on_update {
+        _ if phase.is_accepted() => format!("{which} ends, completed: this one starts from {to}"),
         _ if live.from.is_none() => format!("{which} ends, superseded"),
-        (OnUpdate::Reject, _) => {
-            format!("refused now: {which} is in progress, and on_update is reject")
+        OnUpdate::Reject => format!("refused now: {which} is in progress, and on_update is reject"),
+        OnUpdate::Replace if !phase.is_back() => {
+            format!("{which} ends, superseded: this one starts from {from}")
         }
-        (OnUpdate::Queue, _) | (OnUpdate::Replace, Phase::RollingBack | Phase::RollbackStalled) => {
-            format!("it waits for the end of {which}")
-        }
-        (
-            OnUpdate::Replace,
-            Phase::Queued
-            | Phase::Preparing
-            | Phase::Updating
-            | Phase::Scaling
-            | Phase::Promoting
-            | Phase::Shifting
-            | Phase::Holding
-            | Phase::Gating
-            | Phase::Monitoring,
-        ) => format!("{which} ends, superseded: this one starts from {from}"),
+        OnUpdate::Replace | OnUpdate::Queue => format!("it waits for the end of {which}"),
     });
     notes
 }
