@@ -239,6 +239,7 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         pid,
         // These stay within the container's namespaces.
         hostname: _,
+        domainname: _,
         extra_hosts: _,
         dns: _,
         dns_search: _,

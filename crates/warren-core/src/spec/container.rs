@@ -36,6 +36,9 @@ pub struct ContainerOptions {
     /// The container's hostname. By default, its ID.
     #[serde(skip_serializing_if = "is_unset")]
     pub hostname: Option<String>,
+    /// The container's NIS domain name, which `hostname --fqdn` appends to its hostname.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub domainname: Option<String>,
     /// Additional lines of `/etc/hosts`, such as `db.example:10.0.0.5`. The address `host-gateway` stands for the node.
     #[serde(skip_serializing_if = "is_unset")]
     pub extra_hosts: Vec<ExtraHost>,
@@ -107,6 +110,7 @@ impl ContainerOptions {
         at_most(&self.first_key().unwrap_or_default(), bytes, BYTES_MAX)?;
         for (field, words) in [
             ("hostname", self.hostname.as_slice()),
+            ("domainname", self.domainname.as_slice()),
             ("dns_search", &self.dns_search),
             ("dns_opt", &self.dns_opt),
             ("group_add", &self.group_add),
@@ -121,6 +125,7 @@ impl ContainerOptions {
             }
         }
         at_most("hostname", self.hostname.as_ref().map_or(0, String::len), 64)?;
+        at_most("domainname", self.domainname.as_ref().map_or(0, String::len), 64)?;
         at_most("dns", self.dns.len(), DNS_SERVERS_MAX)?;
         require(
             "dns_opt",

@@ -85,8 +85,9 @@ async fn compare() -> anyhow::Result<()> {
 }
 
 /// Each container option, as Warren's `--set` and as a flag of `docker run`. GPUs need hardware.
-const OPTIONS: [(&str, &str); 17] = [
+const OPTIONS: [(&str, &str); 18] = [
     ("hostname=front", "--hostname=front"),
+    ("domainname=shop.test", "--domainname=shop.test"),
     ("extra_hosts=['legacy:192.0.2.1']", "--add-host=legacy:192.0.2.1"),
     ("dns=[192.0.2.53]", "--dns=192.0.2.53"),
     ("dns_search=[corp.test]", "--dns-search=corp.test"),
@@ -109,7 +110,8 @@ const OPTIONS: [(&str, &str); 17] = [
 const HOST_OPTIONS: [(&str, &str); 1] = [("pid=host", "--pid=host")];
 /// Prints the effect of each option. A task also has Warren's own name server, search domain and hostnames.
 const EFFECTS: &str = r#"
-cat /proc/sys/kernel/hostname /proc/sys/net/core/somaxconn; id; ulimit -Sn; ulimit -Hn; [ -t 0 ] && echo tty
+cat /proc/sys/kernel/hostname /proc/sys/kernel/domainname /proc/sys/net/core/somaxconn
+id; ulimit -Sn; ulimit -Hn; [ -t 0 ] && echo tty
 [ $$ = 1 ] && echo first; touch /x 2>&1; head -c1 /dev/blank 2>&1 | od; ls /dev/kmsg 2>&1
 for word in $(cat /etc/hosts /etc/resolv.conf); do
     case $word in 192.0.2.1|legacy|corp.test|rotate) echo $word ;; esac

@@ -9,6 +9,7 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
     // No `..`, so that every new field needs a decision.
     let ContainerOptions {
         hostname,
+        domainname,
         extra_hosts,
         dns,
         dns_search,
@@ -29,6 +30,7 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
         pid,
     } = spec.template.container.clone();
     (body.hostname, body.tty, body.open_stdin) = (hostname, Some(tty), Some(stdin_open));
+    body.domainname = domainname;
     // Like `docker run -i`, so that a command sees the end of its client's input.
     body.stdin_once = Some(stdin_open && spec.labels.slot.is_run());
     let host = body.host_config.get_or_insert_default();
