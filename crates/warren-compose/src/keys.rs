@@ -141,7 +141,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("dns", TEXTS),
     key("dns_opt", TEXTS),
     key("dns_search", TEXTS),
-    refused("domainname", Text),
+    key("domainname", Text),
     key("entrypoint", Command),
     key("env_file", ListOf(&Short(Form::Key("path"), &ENV_FILE), &["path"])),
     key("environment", Mapping),

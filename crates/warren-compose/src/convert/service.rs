@@ -14,6 +14,7 @@ const COPIED: &[(&str, &str)] = &[
     ("working_dir", "working_dir"),
     ("init", "init"),
     ("hostname", "hostname"),
+    ("domainname", "domainname"),
     ("dns", "dns"),
     ("dns_opt", "dns_opt"),
     ("dns_search", "dns_search"),
