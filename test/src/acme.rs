@@ -70,7 +70,7 @@ impl Acme {
         let Some(program) = program.context("pebble starts")? else { return Ok(None) };
         let tls = trusting(&own.chain)?;
         let server = Self { _program: program, names, dir, address, management, tls };
-        wait::until("the ACME server answers", READY_TIME_MAX, async || {
+        wait::until("the ACME server is up", READY_TIME_MAX, async || {
             server.get(server.address, "/dir").await.with_context(|| server.log())
         })
         .await?;

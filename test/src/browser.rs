@@ -82,7 +82,7 @@ impl Browser {
         let program = Program::start_if_installed(&mut command, &dir.path().join("log"));
         let Some(program) = program.context("chromedriver starts")? else { return Ok(None) };
         let mut browser = Self { driver, session: String::new(), dir, program };
-        wait::until("the driver of the browser answers", COMMAND_TIME_MAX, async || {
+        wait::until("chromedriver is up", COMMAND_TIME_MAX, async || {
             browser.send(Request::get("/status"), "").await
         })
         .await?;
@@ -116,7 +116,7 @@ impl Browser {
     /// Navigates to a URL.
     ///
     /// # Errors
-    /// Nobody answers there.
+    /// The page is unreachable.
     pub async fn open(&self, address: &str) -> anyhow::Result<()> {
         self.command("url", &json!({ "url": address })).await.map(drop)
     }

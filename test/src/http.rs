@@ -63,7 +63,7 @@ impl Site {
     /// Sends a `GET` on a new connection. Returns the status and the body.
     ///
     /// # Errors
-    /// No answer arrives in time.
+    /// The request times out.
     pub async fn get(&self, path: &str) -> anyhow::Result<(u16, String)> {
         Client::new(self.clone()).get(path).await
     }
@@ -126,7 +126,7 @@ impl Client {
     /// Sends a `GET`. Returns the status and the body.
     ///
     /// # Errors
-    /// No answer arrives in time.
+    /// The request times out.
     pub async fn get(&mut self, path: &str) -> anyhow::Result<(u16, String)> {
         read(self.send(Request::get(path).body(no_body())?).await?).await
     }
@@ -134,7 +134,7 @@ impl Client {
     /// Sends a request, and returns the response as soon as its head has arrived.
     ///
     /// # Errors
-    /// No answer arrives in time.
+    /// The request times out.
     pub async fn send(&mut self, request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
         self.send_within(request, RESPONSE_TIME_MAX).await
     }
@@ -159,7 +159,7 @@ impl Client {
         }
         let open = self.open.as_mut().context("the connection was just opened")?;
         let response = timeout(limit, open.send_request(request)).await;
-        Ok(response.context("no answer in time")??)
+        Ok(response.context("the request timed out")??)
     }
 }
 
@@ -176,14 +176,14 @@ pub fn no_body() -> Body {
 pub async fn read(response: Response<Incoming>) -> anyhow::Result<(u16, String)> {
     let status = response.status().as_u16();
     let body = timeout(RESPONSE_TIME_MAX, response.into_body().collect()).await;
-    let body = body.context("only a part of the answer in time")??.to_bytes();
+    let body = body.context("the body timed out")??.to_bytes();
     Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Sends a `GET` on a new connection. Returns the status and the body.
 ///
 /// # Errors
-/// No answer arrives in time.
+/// The request times out.
 pub async fn get(address: SocketAddr, path: &str) -> anyhow::Result<(u16, String)> {
     request("GET", address, path, "").await
 }
@@ -206,6 +206,6 @@ async fn request(
     let request = Request::builder().method(method).uri(path).header("connection", "close");
     let request = request.body(body)?;
     let exchange = async { read(Client::new(address).send(request).await?).await };
-    let response = timeout(RESPONSE_TIME_MAX, exchange).await.context("no answer in time");
+    let response = timeout(RESPONSE_TIME_MAX, exchange).await.context("the request timed out");
     response.flatten().with_context(|| format!("{method} http://{address}{path}"))
 }

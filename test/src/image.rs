@@ -104,7 +104,7 @@ pub(crate) async fn load(
 /// Other trees' images stay.
 ///
 /// # Errors
-/// The engine stops answering.
+/// The engine stops responding.
 pub async fn forget() -> anyhow::Result<()> {
     let Some(docker) = docker().await else { return Ok(()) };
     let note = note_beside(binary::web()?);

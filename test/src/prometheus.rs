@@ -59,7 +59,7 @@ impl Prometheus {
         let program = Program::start_if_installed(&mut prometheus, &dir.path().join("log"));
         let Some(program) = program.context("prometheus starts")? else { return Ok(None) };
         let server = Self { _program: program, dir, address };
-        wait::until("Prometheus answers", READY_TIME_MAX, async || {
+        wait::until("Prometheus is up", READY_TIME_MAX, async || {
             let response = http::get(server.address, "/-/ready").await;
             let (status, text) = response.with_context(|| server.log())?;
             ensure!(status == 200, "{status}: {text}");
@@ -94,7 +94,7 @@ impl Prometheus {
         let (status, text) = http::get(self.address, &path).await?;
         ensure!(status == 200, "{expression}: {status}: {text}");
         let response: Value = serde_json::from_str(&text)?;
-        let found = response["data"]["result"].as_array().context("an answer without a result")?;
+        let found = response["data"]["result"].as_array().context("a response without a result")?;
         found.iter().map(Sample::read).collect()
     }
 

@@ -35,7 +35,7 @@ impl Machine {
             .await
             .is_ok_and(|said| said.code != Some(0))
         {
-            return Ok(Err("no Docker engine answers".to_owned()));
+            return Ok(Err("Docker isn't running".to_owned()));
         }
         let root = tempfile::Builder::new().prefix("warren-test-systemd-").tempdir()?;
         let name = root.path().file_name().unwrap_or_default().to_string_lossy().to_lowercase();

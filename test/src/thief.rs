@@ -47,7 +47,7 @@ impl Dialer {
     /// Connects to `target`, whose certificate must contain `name`.
     ///
     /// # Errors
-    /// Nobody answers, or the certificate has another name.
+    /// The connection fails, or the certificate has another name.
     pub async fn connect(&self, target: &Target, name: &str) -> anyhow::Result<Channel> {
         let Credentials { authority, certificate, key } = &self.credentials;
         let tls = ClientTlsConfig::new()
@@ -129,7 +129,7 @@ struct Liar(v1::Managers);
 
 impl Membership for Liar {
     async fn join(&self, _: Asked<internal::JoinRequest>) -> Answered<internal::JoinResponse> {
-        Err(Status::unimplemented("a thief lets nobody in"))
+        Err(Status::unimplemented("join"))
     }
 
     async fn renew(&self, _: Asked<internal::RenewRequest>) -> Answered<internal::RenewResponse> {
@@ -137,7 +137,7 @@ impl Membership for Liar {
     }
 
     async fn leave(&self, _: Asked<internal::LeaveRequest>) -> Answered<internal::LeaveResponse> {
-        Err(Status::unimplemented("a thief lets nobody go"))
+        Err(Status::unimplemented("leave"))
     }
 
     async fn get_managers(&self, _: Asked<internal::GetManagersRequest>) -> Answered<v1::Managers> {

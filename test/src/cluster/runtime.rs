@@ -27,12 +27,12 @@ impl Runtime {
     /// The demo workload's image for this runtime: the path of the binary, or the name of a container image.
     ///
     /// # Errors
-    /// The workload cannot be built, or no Docker engine answers.
+    /// The workload cannot be built, or Docker isn't running.
     pub async fn web_image(self, version: &str) -> anyhow::Result<String> {
         match self {
             Self::Process => path_text(&binary::for_every_user(binary::web()?)?),
             Self::Docker => {
-                let docker = crate::image::docker().await.context("no Docker engine answers")?;
+                let docker = crate::image::docker().await.context("Docker isn't running")?;
                 crate::image::web(&docker, version).await
             }
         }

@@ -34,7 +34,7 @@ impl Fleet {
         for container in engine.list_containers(Some(listed)).await? {
             let id = container.id.context("an id")?;
             let labels = container.labels.unwrap_or_default();
-            let task = labels.get("warren.task").with_context(|| format!("{id} is nobody's"))?;
+            let task = labels.get("warren.task").with_context(|| format!("{id} has no task"))?;
             let state = match engine.inspect_container(&id, None).await {
                 // The container has exited since it was listed.
                 Err(Error::DockerResponseServerError { status_code: 404, .. }) => continue,
@@ -70,7 +70,7 @@ impl Fleet {
         let machine = &self.bed().machine(index).namespace;
         let strays = processes::serving_in(machine)?;
         let strays: Vec<u32> = strays.into_iter().filter(|pid| !known.contains(pid)).collect();
-        ensure!(strays.is_empty(), "processes {strays:?} are nobody's");
+        ensure!(strays.is_empty(), "processes {strays:?} have no task");
         Ok(runs)
     }
 

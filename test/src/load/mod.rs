@@ -118,7 +118,7 @@ impl Load {
         }
         let load = Self { _stop: run_apart(from.network()?, clients)?, tallies };
         for name in names {
-            wait::until(&format!("{name} answers"), RESPONSE_TIME_MAX, async || {
+            wait::until(&format!("{name} responds"), RESPONSE_TIME_MAX, async || {
                 let seen = load.seen(name)?;
                 ensure!(seen.requests > seen.failed, "{seen:?}");
                 Ok(())
@@ -166,7 +166,7 @@ impl Load {
         let seen = self.take(name)?;
         crate::say(&format!("{name}: {when}: {seen}"));
         ensure!(seen.failed == 0, "{name}: {when}: {seen}: {:#?}", seen.failures);
-        ensure!(seen.requests > 0, "{name}: {when}: nobody asked");
+        ensure!(seen.requests > 0, "{name}: {when}: no requests were sent");
         Ok(seen)
     }
 
@@ -176,7 +176,7 @@ impl Load {
     /// The version does not respond in time.
     pub async fn served_by(&self, name: &str, version: &str) -> anyhow::Result<()> {
         let start = Instant::now();
-        wait::until(&format!("{name} is answered by {version}"), RESPONSE_TIME_MAX, async || {
+        wait::until(&format!("{name} is served by {version}"), RESPONSE_TIME_MAX, async || {
             let seen = self.seen(name)?;
             let last = seen.versions.get(version).map(|(_, last)| *last);
             ensure!(last.is_some_and(|last| last > start), "{seen}");
@@ -186,7 +186,7 @@ impl Load {
     }
 
     fn tally(&self, name: &str) -> anyhow::Result<&Mutex<Tally>> {
-        Ok(self.tallies.get(name).with_context(|| format!("nobody asks for {name}"))?)
+        Ok(self.tallies.get(name).with_context(|| format!("{name} has no clients"))?)
     }
 }
 
@@ -283,7 +283,7 @@ impl Client {
         let count = self.addresses.len().max(1);
         let address = *self.addresses.get(self.turn % count).context("the name has no address")?;
         let (status, text) = http::get(address, "/").await?;
-        ensure!(status == 200, "{address} answers {status}: {text}");
+        ensure!(status == 200, "{address} returned {status}: {text}");
         let who: Value = serde_json::from_str(&text)?;
         Ok(who.get("version").and_then(Value::as_str).unwrap_or_default().to_owned())
     }

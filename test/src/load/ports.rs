@@ -82,7 +82,7 @@ impl PortLoad {
     /// has lost its traffic.
     ///
     /// # Errors
-    /// A client does not get an answer in time.
+    /// A request times out.
     pub async fn start(
         name: &str,
         sites: &[impl Into<Site> + Clone],
@@ -154,7 +154,7 @@ impl PortLoad {
     /// Waits until all streams are open, at the start or after a downtime.
     ///
     /// # Errors
-    /// A client does not get an answer in time.
+    /// A request times out.
     pub async fn connected(&self) -> anyhow::Result<()> {
         let what = format!("all clients of {} are connected", self.name);
         wait::until(&what, RESPONSE_TIME_MAX, async || {
@@ -168,9 +168,9 @@ impl PortLoad {
     /// Waits until this many requests have been served since the last call to [`Self::nothing_lost`].
     ///
     /// # Errors
-    /// They are not answered in time.
+    /// They time out.
     pub async fn answered(&self, count: u64) -> anyhow::Result<()> {
-        wait::until(&format!("{} answers", self.name), RESPONSE_TIME_MAX, async || {
+        wait::until(&format!("{} responds", self.name), RESPONSE_TIME_MAX, async || {
             let seen = lock(&self.seen).requests.clone();
             ensure!(seen.requests >= seen.failed + count, "{seen}: {:#?}", seen.failures);
             Ok(())
@@ -203,7 +203,7 @@ impl PortLoad {
         crate::say(&format!("{name}: {when}: {requests}; {closed} streams were closed so far"));
         let allowed = if was_down { requests.refused } else { 0 };
         ensure!(requests.failed == allowed, "{name}: {when}: {requests}: {:#?}", requests.failures);
-        ensure!(requests.requests > 0, "{name}: {when}: nobody asked");
+        ensure!(requests.requests > 0, "{name}: {when}: no requests were sent");
         for (task, at) in &seen.closed {
             // A task that still gets requests is not draining.
             let kept = seen.served.get(task).map(|last| at.saturating_duration_since(*last));
@@ -363,7 +363,7 @@ async fn call(address: SocketAddr) -> anyhow::Result<Response<Incoming>> {
     let request = Request::post(format!("http://{address}/web.Clock/Watch"));
     let request = request.header("content-type", "application/grpc").header("te", "trailers");
     let response = client.send_request(request.body(http::no_body())?);
-    let response = timeout(SILENCE_MAX, response).await.context("the call is not answered")??;
+    let response = timeout(SILENCE_MAX, response).await.context("the call timed out")??;
     let response = with_status(response, 200).await?;
     let ended = header(&response, "grpc-status");
     ensure!(ended.is_empty(), "grpc-status {ended:?}");

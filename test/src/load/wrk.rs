@@ -46,7 +46,7 @@ impl Wrk {
     /// Stops the load, and checks that no request has failed.
     ///
     /// # Errors
-    /// Requests have failed, or got no answer. The message contains what `wrk` says about them.
+    /// Requests have failed, or timed out. The message contains what `wrk` says about them.
     pub async fn end(mut self) -> anyhow::Result<()> {
         let least = self.started.elapsed().as_secs() * RATE_MIN;
         // With any other signal, it prints no results.
@@ -59,7 +59,7 @@ impl Wrk {
         let mut lines = text.lines().filter_map(|line| line.trim().split_once(" requests in "));
         let (requests, _) = lines.next().with_context(|| format!("wrk has no result: {text}"))?;
         let requests: u64 = requests.parse()?;
-        ensure!(requests >= least, "wrk got only {requests} answers instead of {least}: {text}");
+        ensure!(requests >= least, "wrk got only {requests} responses instead of {least}: {text}");
         Ok(())
     }
 }

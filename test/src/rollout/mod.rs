@@ -59,7 +59,7 @@ pub struct Change {
 /// machine, a late heartbeat can cause an election at any time.
 async fn call<T>(rpc: impl AsyncFn() -> Result<Response<T>, Status>) -> anyhow::Result<T> {
     let result =
-        wait::until("a leader answers", ELECTION_TIME_MAX, async || match Box::pin(rpc()).await {
+        wait::until("there is a leader", ELECTION_TIME_MAX, async || match Box::pin(rpc()).await {
             Err(status) if status.code() == Code::Unavailable => {
                 crate::say(&format!("repeating a call: {}", status.message()));
                 Err(status.into())
@@ -262,7 +262,7 @@ impl Web {
     /// # Errors
     /// The same as for [`Self::reach`].
     pub async fn asked(&self, per_mille: u32) -> anyhow::Result<()> {
-        let what = format!("{} asks for a word at {per_mille} per mille", self.name);
+        let what = format!("{} waits for approval at {per_mille} per mille", self.name);
         wait::until(&what, ROLLOUT_TIME_MAX, async || {
             let at = self.rollout().await?;
             let asked = at.phase == "gating" && !at.approval_wanted.is_empty();

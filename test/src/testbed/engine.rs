@@ -105,7 +105,7 @@ impl Engine {
     }
 
     async fn wait_until_ready(&mut self) -> anyhow::Result<()> {
-        let answered = wait::until("the engine answers", START_TIME_MAX, async || {
+        let answered = wait::until("the engine is up", START_TIME_MAX, async || {
             if let Some(status) = self.child.as_mut().context("a child")?.0.try_wait()? {
                 // The engine has exited. Waiting longer would only hide the reason.
                 return Ok(Err(status));

@@ -123,7 +123,7 @@ pub fn say(
 /// Connects from a namespace.
 ///
 /// # Errors
-/// Nothing answers within `patience`.
+/// Nothing responds within `patience`.
 pub fn connect(from: &Namespace, to: SocketAddr, patience: Duration) -> anyhow::Result<TcpStream> {
     let stream = {
         let _inside = from.enter()?;

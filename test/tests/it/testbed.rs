@@ -182,7 +182,7 @@ async fn hangs_and_dies(bed: &Testbed) -> anyhow::Result<()> {
     let silence = tokio::time::timeout(BRIEF, responds()).await;
     ensure!(silence.is_err(), "a node that hangs says nothing: {silence:?}");
     node.hang(false)?;
-    wait::until("it answers again", SOON, async || {
+    wait::until("it responds again", SOON, async || {
         let (status, report) = responds().await?;
         ensure!(status == 200, "{report}");
         Ok(())

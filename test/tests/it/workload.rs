@@ -47,7 +47,7 @@ async fn run_created(docker: &Docker, id: &str) -> anyhow::Result<(String, i64)>
 #[tokio::test]
 async fn the_image_runs_and_versions_differ() {
     let Some(docker) = image::docker().await else {
-        warren_test::skip("the_image_runs_and_versions_differ", "no Docker engine answers");
+        warren_test::skip("the_image_runs_and_versions_differ", "Docker isn't running");
         return;
     };
     let first = image::web(&docker, "v1").await.expect("an image");

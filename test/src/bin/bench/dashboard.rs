@@ -99,7 +99,7 @@ fn sizes(binary: &Path) -> anyhow::Result<()> {
         |bytes: u64| Figure { value: bytes as f64 / f64::from(1 << 20), unit: Unit::Mebibytes };
     let whole = std::fs::metadata(binary)?.len();
     let Some(own) = code_of_the_dashboard(binary)? else {
-        say("the program was built elsewhere, so nobody knows how much of it is the dashboard");
+        say("the program was built elsewhere, so the dashboard's size is unknown");
         return Ok(());
     };
     let without = mib(whole.saturating_sub(own));

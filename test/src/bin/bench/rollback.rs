@@ -46,7 +46,7 @@ pub(crate) async fn run(runtime: Runtime) -> anyhow::Result<()> {
             Figure { value, unit: Unit::Seconds }
         };
         let served = seconds(|times| times.served);
-        row(&format!("{what}: asked → last answer of the new version"), served, None, aim);
+        row(&format!("{what}: command → last response of the new version"), served, None, aim);
         let alone = seconds(|times| times.alone);
         row(&format!("{what}: asked → only the old version runs"), alone, None, "–");
         let clients = load.take(NAME)?;
@@ -73,6 +73,6 @@ async fn roll_back(web: &Web, load: &Load, strategy: DeploymentStrategy) -> anyh
     let rollout = web.end().await?;
     let alone = asked.elapsed().as_secs_f64();
     ensure!(rollout.outcome == "rolled-back", "{rollout:?}");
-    let last = load.seen(NAME)?.last_of("v2").context("v2 has answered")?;
+    let last = load.seen(NAME)?.last_of("v2").context("a response from v2")?;
     Ok(Times { served: last.saturating_duration_since(asked).as_secs_f64(), alone })
 }

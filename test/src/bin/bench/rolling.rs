@@ -21,7 +21,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     let docker = image::docker().await;
     rollback::run(if docker.is_some() { Runtime::Docker } else { Runtime::Process }).await?;
     let Some(docker) = docker else {
-        say("| (no Docker engine answers: rolling updates are not compared) | | | | |");
+        say("| (Docker isn't running: rolling updates are not compared) | | | | |");
         return Ok(());
     };
     let images = [image::checked(&docker, "v1").await?, image::checked(&docker, "v2").await?];

@@ -14,7 +14,7 @@ const RUNS: usize = 3;
 
 pub(crate) async fn run() -> anyhow::Result<()> {
     let Some(docker) = image::docker().await else {
-        say("| (no Docker engine answers: starts are not compared) | | | | |");
+        say("| (Docker isn't running: starts are not compared) | | | | |");
         return Ok(());
     };
     let name = image::web(&docker, "v1").await?;

@@ -135,7 +135,7 @@ async fn last_request(
     version: &'static str,
     asked: Instant,
 ) -> anyhow::Result<Duration> {
-    let last = wait::until("the version that goes serves nobody", TIME_MAX, async || {
+    let last = wait::until("the old version gets no requests", TIME_MAX, async || {
         let last = load.seen(name)?.last_of(version).context("it has served")?;
         ensure!(last.elapsed() > QUIET_REQUESTS, "it served just now");
         Ok(last)

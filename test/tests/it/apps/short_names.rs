@@ -51,7 +51,7 @@ async fn split() -> anyhow::Result<()> {
     node.ok(&["rollout", "approve", "web"]).await?;
     reaches(node, "monitoring", ["standby", "active"]).await?;
     wait::until("a running UDP flow to move", SOON, async || {
-        ensure!(udp_reaches_v2(&flow, web).await?, "v1 still answers");
+        ensure!(udp_reaches_v2(&flow, web).await?, "v1 still responds");
         Ok(())
     })
     .await?;

@@ -225,7 +225,7 @@ async fn takes_nothing_over(node: &Node, eve: &Person, image: &str) -> anyhow::R
 async fn deployer_cannot_escalate_through_containers() {
     if image::docker().await.is_none() {
         let name = "attack::deployers::deployer_cannot_escalate_through_containers";
-        return skip(name, "no Docker engine answers");
+        return skip(name, "Docker isn't running");
     }
     Box::pin(by_containers()).await.unwrap();
 }

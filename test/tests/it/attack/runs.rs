@@ -1,4 +1,4 @@
-//! `warren run` and its output need the same rights as `service exec`.
+//! `warren run` and its output need the same permissions as `service exec`.
 
 use std::time::Duration;
 

@@ -141,7 +141,7 @@ async fn invented(manager: &Node) -> anyhow::Result<()> {
     let (_, secret) = token.rsplit_once('-').context("a token ends with its secret")?;
     client.join(machine(&key, secret.to_owned())?).await?;
     let entries = manager.json(&["audit", "guest"]).await?;
-    ensure!(entries[0]["from"] == "127.0.0.1", "the audit believes what a machine says: {entries}");
+    ensure!(entries[0]["from"] == "127.0.0.1", "the audit log trusts the client: {entries}");
     manager.ok(&["audit", "--verify"]).await?;
     Ok(())
 }

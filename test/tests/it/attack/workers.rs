@@ -153,7 +153,7 @@ async fn floods() -> anyhow::Result<()> {
     let lines = log.lines().filter(|line| line.contains("session closed")).count();
     ensure!(lines == 4, "one line for each session: {log}");
     let response = thief.respond(vec![7; 16]).await?;
-    ensure!(response.code() == Code::NotFound, "an answer to nothing: {response}");
+    ensure!(response.code() == Code::NotFound, "an unsolicited reply: {response}");
     let tasks = manager.json(&["service", "ps", "web"]).await?;
     ensure!(tasks[0]["id"] == task && tasks[0]["phase"] == "running", "{tasks}");
     Ok(())

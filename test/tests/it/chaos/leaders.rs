@@ -35,7 +35,7 @@ async fn each_machine_reaches(fleet: &Fleet, web: &Web) -> anyhow::Result<()> {
         for machine in fleet.bed().machines() {
             let _inside = machine.namespace.enter()?;
             let (status, text) = http::get((address, PORT).into(), "/").await?;
-            ensure!(status == 200, "{address} answers {}: {status} {text}", machine.name);
+            ensure!(status == 200, "{address} responds to {}: {status} {text}", machine.name);
         }
     }
     Ok(())

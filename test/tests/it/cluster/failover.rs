@@ -55,7 +55,7 @@ async fn leader_among(managers: &[Node]) -> anyhow::Result<usize> {
     let ids = ids.collect::<anyhow::Result<Vec<_>>>()?;
     wait::until("one of the managers leads", SOON, async || {
         let cluster = managers[0].json(&["cluster", "info"]).await?;
-        let leader = cluster["leader_id"].as_str().context("nobody leads")?;
+        let leader = cluster["leader_id"].as_str().context("a leader")?;
         ids.iter().position(|id| *id == leader).with_context(|| format!("{leader:?} leads"))
     })
     .await

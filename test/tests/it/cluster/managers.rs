@@ -110,7 +110,7 @@ async fn promote_and_demote() -> anyhow::Result<()> {
     })
     .await?;
     ensure!(ids(&managers[0]).await? == before, "no task was touched");
-    wait::until("the new manager answers", SOON, async || node_named(&worker, "w1").await).await?;
+    wait::until("the new manager responds", SOON, async || node_named(&worker, "w1").await).await?;
     drop(managers.pop());
     voters(&worker, 3).await?;
     Ok(())

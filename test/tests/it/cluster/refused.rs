@@ -216,7 +216,7 @@ async fn pool_overlapping_a_host_route_is_refused() {
     if image::docker().await.is_none() {
         let test = "pool_overlapping_a_host_route_is_refused";
         let test = format!("{}::{test}", module_path!());
-        return warren_test::skip(&test, "no Docker engine answers");
+        return warren_test::skip(&test, "Docker isn't running");
     }
     // The engine's bridge is somewhere in this range.
     let machine = Node::stopped(Runtime::Docker, &[]).unwrap().with_pool("172.16.0.0/12");

@@ -39,7 +39,7 @@ async fn taken_port() -> anyhow::Result<()> {
     let port = option(&worker, "--listen")?;
     // A worker uses its port to prove that it's alive, but still works if the port is taken.
     worker.crash()?;
-    let other = TcpListener::bind(&port).context("nobody has the port")?;
+    let other = TcpListener::bind(&port).context("the port is free")?;
     worker.listen_at(&port);
     worker.resume().await?;
     manager.ok(&["node", "promote", "w1"]).await?;
@@ -74,7 +74,7 @@ async fn demoted_while_away() -> anyhow::Result<()> {
     let mut worker = joined(&manager, "worker", "w1").await?;
     manager.ok(&["node", "promote", "w1"]).await?;
     is(&manager, "w1", "manager", true).await?;
-    wait::until("it is a manager by its own word", SOON, async || {
+    wait::until("it reports itself as a manager", SOON, async || {
         ensure!(worker.run()?["role"] == "manager");
         Ok(())
     })

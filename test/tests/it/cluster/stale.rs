@@ -40,7 +40,7 @@ async fn left_alone() -> anyhow::Result<()> {
     let mut managers = three_managers().await?;
     managers[0].ok(&["node", "label", "m1", "written=before"]).await?;
     let last = managers.pop().context("three managers")?;
-    // It may lag a step, so poll until it catches up. A follower answers from its own state.
+    // It may lag a step, so poll until it catches up. A follower responds from its own state.
     let (asked, fresh) = wait::until("a follower has it", SOON, async || {
         let said = last.command(&["node", "inspect", "m1", "--stale"]).await?;
         ensure!(said.code == Some(0) && said.out.contains("written=before"), "{said:?}");
@@ -91,7 +91,7 @@ async fn left_alone() -> anyhow::Result<()> {
 
 /// An isolated manager refuses whatever it can't know, and serves the rest on request.
 async fn answers_alone(last: &Node) -> anyhow::Result<()> {
-    let refused = wait::until("nobody leads", SOON, async || {
+    let refused = wait::until("there is no leader", SOON, async || {
         let said = last.command(&["node", "ls"]).await?;
         ensure!(said.code != Some(0) && said.talk.contains("m1 ("), "{said:?}");
         Ok(said)

@@ -132,7 +132,7 @@ async fn update(who: &(&str, PathBuf), flags: &[&str], exit: i32) -> anyhow::Res
     let output = warren(who, &[&update[..], flags].concat())?.output().await?;
     let talk = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(exit), "{}: {talk}", output.status);
-    ensure!(talk.contains("retrying"), "it lost nobody: {talk}");
+    ensure!(talk.contains("retrying"), "it never retried: {talk}");
     Ok(())
 }
 

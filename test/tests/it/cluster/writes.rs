@@ -118,7 +118,7 @@ fn told_by(response: Result<(), Status>) -> Told {
 async fn restart_once(managers: [&Api; 2]) -> anyhow::Result<()> {
     let id = RequestId::generate()?.to_string();
     let mut ways = managers.into_iter().cycle();
-    wait::until("the restart is answered", SOON, async || {
+    wait::until("the restart returns", SOON, async || {
         let mut request = Request::new(RestartServiceRequest { service_id: "again".to_owned() });
         request.metadata_mut().insert(REQUEST_ID, id.parse()?);
         request.set_timeout(Duration::from_secs(5));

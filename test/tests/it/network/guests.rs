@@ -74,7 +74,7 @@ async fn they_reach_each_other(test: &str, backend: Backend, links: usize) -> an
     reaches(&machine, &guests[2])?;
     // Packets for unassigned addresses don't leak to the outside.
     let nobody = SocketAddr::new(Ipv4Addr::new(10, 210, 250, 4).into(), 80);
-    let error = pump::connect(&guests[0].0, nobody, PATIENCE).expect_err("nobody is there");
+    let error = pump::connect(&guests[0].0, nobody, PATIENCE).expect_err("nothing listens");
     ensure!(
         format!("{error:#}").contains("unreachable") || format!("{error:#}").contains("No route"),
         "{error:#}"

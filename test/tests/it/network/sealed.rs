@@ -189,7 +189,7 @@ async fn encrypt_once_both_can(fleet: &Fleet) -> anyhow::Result<()> {
     wait::until("they ask each other", SOON, async || ask_each_other(fleet, &web).await).await?;
     ensure!(ask_each_other(fleet, &web).await? > 0, "a tunnel hides nothing");
     let _programs = speak(fleet).await?;
-    wait::until("nobody hears them any more", SOON, async || {
+    wait::until("they can no longer be overheard", SOON, async || {
         let heard = ask_each_other(fleet, &web).await?;
         ensure!(heard == 0, "{heard} packets in the clear");
         Ok(())

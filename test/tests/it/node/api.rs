@@ -26,7 +26,7 @@ async fn connect(node: &Node) -> Channel {
     });
     // The address is not used: the connector knows the socket.
     let channel = Endpoint::from_static("http://warren").connect_with_connector(connector).await;
-    channel.expect("the socket answers")
+    channel.expect("the socket accepts")
 }
 
 fn spec(image: &str, env: BTreeMap<String, String>) -> v1::CreateServiceRequest {

@@ -22,7 +22,7 @@ async fn containers_scale_by_cpu_and_memory_without_a_failed_request() -> anyhow
             module_path!(),
             "::containers_scale_by_cpu_and_memory_without_a_failed_request"
         );
-        warren_test::skip(test, "no Docker engine answers");
+        warren_test::skip(test, "Docker isn't running");
         return Ok(());
     }
     let node = Node::start(Runtime::Docker).await?;

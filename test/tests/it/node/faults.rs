@@ -78,7 +78,7 @@ async fn nothing_wanted_is_nothing_done(runtime: Runtime) -> anyhow::Result<()> 
 async fn engine(test: &str) -> Option<Docker> {
     let docker = image::docker().await;
     if docker.is_none() {
-        warren_test::skip(&format!("{}::{test}", module_path!()), "no Docker engine answers");
+        warren_test::skip(&format!("{}::{test}", module_path!()), "Docker isn't running");
     }
     docker
 }
@@ -149,7 +149,7 @@ async fn down_while_it_starts() -> anyhow::Result<()> {
     let token = node.ok(&["cluster", "token", "worker", "--quiet"]).await?;
     node.stop().await?;
     ensure!(http::get(task, "/").await?.0 == 200, "it outlives the node");
-    // The node waits for this manager, which never answers.
+    // The node waits for this manager, which never responds.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let manager = silent.local_addr()?.to_string();
     let ports = ["--http", "off", "--dns", "127.0.0.1:0", "--listen", "127.0.0.1:0"];

@@ -146,7 +146,7 @@ impl Tour {
             return self.pipe(source, command).await;
         }
         let Some(command) = said.strip_prefix("warren ") else {
-            bail!("nobody knows how to type it")
+            bail!("this test cannot run that command")
         };
         let mut own = command.to_owned();
         for (name, stand) in &self.stands {
@@ -204,7 +204,7 @@ impl Tour {
         let address = self.node.published(port);
         let host = headers.iter().find(|(name, _)| *name == "Host");
         let site = host.map_or_else(|| address.into(), |(_, host)| Site::http(address, host));
-        wait::until(&format!("{address} answers"), NAMED, async || {
+        wait::until(&format!("{address} responds"), NAMED, async || {
             let mut request = Request::get(format!("/{path}"));
             for (name, value) in &headers {
                 request = request.header(*name, *value);

@@ -60,7 +60,7 @@ macro_rules! on_each_runtime {
             async fn $name() {
                 if warren_test::image::docker().await.is_none() {
                     let name = concat!(module_path!(), "::", stringify!($name));
-                    return warren_test::skip(name, "no Docker engine answers");
+                    return warren_test::skip(name, "Docker isn't running");
                 }
                 let runtime = warren_test::cluster::Runtime::Docker;
                 super::$name(runtime).await.unwrap();

@@ -65,7 +65,7 @@ async fn a_secret_is_read_rotated_rolled_back_and_kept_while_used(
     ensure!(said.talk.contains("web still uses version 1"), "{said:#?}");
     ensure!(read(&node, runtime, "/run/secrets/db").await? == "one", "a task keeps what it has");
     node.ok(&["service", "update", "web", "--env", "A=1"]).await?;
-    ensure!(read(&node, runtime, "/run/secrets/db").await? == "one", "nobody asked for another");
+    ensure!(read(&node, runtime, "/run/secrets/db").await? == "one", "it was rotated unasked");
     node.ok(&["service", "update", "web", "--secret-rotate"]).await?;
     ensure!(read(&node, runtime, "/run/secrets/db").await? == "two");
     node.ok(&["service", "rollback", "web", "--reason", "it does not log in"]).await?;
@@ -261,7 +261,7 @@ async fn secret_is_never_exposed(runtime: Runtime) -> anyhow::Result<()> {
 
 /// The engine's description of the node's containers.
 async fn inspected(node: &Node) -> anyhow::Result<String> {
-    let docker = image::docker().await.context("no Docker engine answers")?;
+    let docker = image::docker().await.context("Docker isn't running")?;
     let mut all = String::new();
     let cluster = node.cluster().context("a cluster")?;
     let label = format!("warren.cluster={cluster}");

@@ -21,7 +21,7 @@ fn nothing_is_spawned_detached() {
         }
     }
     refuse(
-        "a task is spawned that nobody owns",
+        "a detached task is spawned",
         "spawn it into a bounded JoinSet of the loop that needs it, or in crates/warren-node/src/lifecycle/background.rs",
         &offences,
     );

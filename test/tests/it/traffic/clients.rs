@@ -344,7 +344,7 @@ async fn start_nginx(dir: &Path) -> anyhow::Result<(Child, SocketAddr)> {
     let mut nginx = Command::new(NGINX.0);
     nginx.args(["-e", "stderr", "-c", "settings", "-p"]).arg(dir);
     let child = nginx.stdin(Stdio::null()).kill_on_drop(true).spawn().context("nginx starts")?;
-    wait::until("nginx answers", SOON, async || http::get(address, "/").await).await?;
+    wait::until("nginx is up", SOON, async || http::get(address, "/").await).await?;
     Ok((child, address))
 }
 
@@ -363,7 +363,7 @@ async fn ask(server: SocketAddr, request: &str) -> anyhow::Result<String> {
             head.push('\n');
         }
     };
-    timeout(SOON, read).await.with_context(|| format!("no answer to {request:?}"))?;
+    timeout(SOON, read).await.with_context(|| format!("no response to {request:?}"))?;
     Ok(head)
 }
 

@@ -90,7 +90,7 @@ async fn roll_out(
     let asking = try_join_all(responses.iter().map(|tokens| ask(&site, *tokens)));
     let ended = tokio::select! {
         ended = update(node, &web, &model) => ended?,
-        Err(cut) = asking => return Err(cut.context(format!("an answer of {name}"))),
+        Err(cut) = asking => return Err(cut.context(format!("a response from {name}"))),
     };
     Ok((web, ended))
 }

@@ -36,7 +36,7 @@ const PORT: u16 = 18_080;
 
 /// Waits until a published port reaches the workload, and returns its response.
 async fn responds(address: SocketAddr) -> anyhow::Result<String> {
-    wait::until(&format!("{address} answers"), SOON, async || {
+    wait::until(&format!("{address} responds"), SOON, async || {
         let (status, text) = http::get(address, "/").await?;
         ensure!(status == 200, "{status}: {text}");
         Ok(text)

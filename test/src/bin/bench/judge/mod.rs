@@ -70,9 +70,9 @@ async fn roll_back_canaries() -> anyhow::Result<()> {
     let responses = responses.lock().unwrap_or_else(PoisonError::into_inner);
     let requests: u32 = responses.values().map(|(_, _, count)| count).sum();
     let rate = f64::from(requests) / begun.elapsed().as_secs_f64();
-    ensure!(rate > RATE_MIN, "only {rate:.0} requests per second were answered");
+    ensure!(rate > RATE_MIN, "only {rate:.0} requests per second got a response");
     let what = format!(
-        "canary with {SHARE} % of {rate:.0} requests/s, half of them fail: first → last answer"
+        "canary with {SHARE} % of {rate:.0} requests/s, half of them fail: first → last response"
     );
     let worst = took.iter().copied().fold(0.0, f64::max);
     let figures = [("median", median(took), "≤ 15 s"), ("worst", worst, "≤ 30 s")];

@@ -54,7 +54,7 @@ pub(super) async fn run(
     let text = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "h2load: {text}{}", String::from_utf8_lossy(&output.stderr));
     let load = read(&text).with_context(|| format!("h2load has another output: {text}"))?;
-    ensure!(load.per_second > 0.0, "no request got an answer: {text}");
+    ensure!(load.per_second > 0.0, "no request got a response: {text}");
     Ok(load)
 }
 

@@ -142,9 +142,8 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     for round in 0..SWITCHES {
         took.push(switch_version(&web, http, round).await?);
     }
-    let what = format!(
-        "published port: entry that moves traffic → last old answer, median of {SWITCHES} switches"
-    );
+    let what =
+        format!("published port: traffic moves → last old response, median of {SWITCHES} switches");
     row(&what, Figure { value: median(took), unit: Unit::Milliseconds }, None, "≤ 250 ms");
     Ok(())
 }
@@ -196,7 +195,7 @@ async fn compare(node: &Node, web: &Web, ours: &Proxy, certificate: &str) -> any
     let alone = wrk::run(first.parse()?, &[]).await?.per_second;
     let load = wrk::DESCRIPTION;
     say(&format!(
-        "| ({load}, medians of {RUNS} runs in turn; {} tasks, each is an nginx that can answer {alone:.0}/s; one thread \
+        "| ({load}, medians of {RUNS} runs in turn; {} tasks, each is an nginx that can serve {alone:.0}/s; one thread \
          per core, no access log) | | | | |",
         servers.len()
     ));

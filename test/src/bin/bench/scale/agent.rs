@@ -154,7 +154,7 @@ impl Agent {
             let channel = connect_by_ca(address, &shared.authority).await?;
             anyhow::Ok(MembershipClient::new(channel).join(request).await?.into_inner())
         });
-        let joined = joined.await.context("no answer to a join")??;
+        let joined = joined.await.context("the join timed out")??;
         hello.cluster_id = joined.cluster_id;
         hello.epoch = joined.epoch;
         let shown = key.credentials(shared.authority.clone(), joined.certificate);

@@ -109,7 +109,7 @@ impl Fleet {
             workers.spawn(async move {
                 while let Some(number) = next(&queue).await {
                     let agent = join_one(&shared, number).await?;
-                    ready.send(agent).await.ok().context("nobody waits for nodes")?;
+                    ready.send(agent).await.ok().context("the receiver is gone")?;
                 }
                 anyhow::Ok(())
             });

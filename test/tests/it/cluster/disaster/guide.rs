@@ -94,14 +94,14 @@ impl Site {
                 }
                 Ok(())
             }
-            _ => bail!("nobody knows how to type it"),
+            _ => bail!("this test cannot run that command"),
         }
     }
 
     /// Runs a command, retrying during an election as the guide tells its reader to.
     async fn typed(&self, name: &str, words: &[&str]) -> anyhow::Result<String> {
         let node = self.machine(name)?;
-        wait::until("a leader answers", SOON, async || {
+        wait::until("there is a leader", SOON, async || {
             let said = node.command(words).await?;
             ensure!(!said.talk.contains("no leader at the moment"), "{said:?}");
             Ok(said)

@@ -167,7 +167,7 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     stage.load.served_by(&web.name, "v1").await?;
     let when = format!("green crashed after the switch, back in {took}ms");
     let seen = stage.load.all_succeeded(&web.name, &when)?;
-    ensure!(seen.of("v2") == 0, "green still answers: {seen}");
+    ensure!(seen.of("v2") == 0, "green still responds: {seen}");
     Ok(())
 }
 
@@ -198,7 +198,7 @@ async fn rollback_starts_all_old_tasks_at_once(runtime: Runtime) -> anyhow::Resu
         .load
         .all_succeeded("web", "a rollback")?
         .last_of("v2")
-        .context("v2 never answered")?;
+        .context("v2 never responded")?;
     warren_test::say(&format!(
         "the last response of v2 came {:?} after the command",
         last.saturating_duration_since(asked)

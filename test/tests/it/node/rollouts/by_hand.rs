@@ -102,7 +102,7 @@ async fn rolled_back(stage: &Stage, web: &Web, case: &Case) -> anyhow::Result<()
     web.runs_only(1).await?;
     stage.load.served_by(&web.name, "v1").await?;
     let seen = stage.load.all_succeeded(&web.name, &format!("rolled back while {}", case.phase))?;
-    ensure!(!exposed || seen.of("v2") > 0, "nobody met the new version: {seen}");
+    ensure!(!exposed || seen.of("v2") > 0, "no request reached v2: {seen}");
     stage.load.served_by(&web.name, "v1").await?;
     let after = stage.load.take(&web.name)?;
     ensure!(after.failed == 0 && after.of("v2") == 0, "afterwards: {after}");
