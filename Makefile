@@ -11,7 +11,7 @@ STEPS ?= 1000000
 TIME ?= 600
 
 help: ## show this list
-	@printf 'Warren. Needs the Rust toolchain; Docker is used if it's running.\n\n'
+	@printf 'Warren. Needs the Rust toolchain; Docker is used if it is running.\n\n'
 	@sed -n 's|^\([a-z0-9-]*\):.*## \(.*\)|  make \1\t\2|p' $(MAKEFILE_LIST) | expand -t 23
 
 demo: ## see Warren run, heal, scale and update a service, then clean up (four minutes); STAY=1 keeps it until Ctrl-C

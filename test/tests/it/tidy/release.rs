@@ -1,4 +1,4 @@
-//! What the release procedure in `CONTRIBUTING.md` leaves in the tree.
+//! What a release needs in the tree: its notes, its frozen formats and a working `make`.
 
 use warren_test::tree;
 
@@ -10,4 +10,17 @@ fn version_has_release_notes_and_frozen_formats() {
     assert!(changelog.contains(&format!("\n## {version} (")), "CHANGELOG.md lacks {version}");
     let frozen = tree::root().join("test/tests/it/formats/released").join(version);
     assert!(frozen.is_dir(), "copy the golden log, snapshot and state to {}", frozen.display());
+}
+
+/// A bare `make` is the first thing that a new user types.
+#[test]
+fn make_help_lists_every_target() {
+    let make = std::process::Command::new("make").current_dir(tree::root()).output().unwrap();
+    assert!(make.status.success(), "{make:?}");
+    let help = String::from_utf8(make.stdout).unwrap();
+    let makefile = std::fs::read_to_string(tree::root().join("Makefile")).unwrap();
+    let targets = makefile.lines().find_map(|line| line.strip_prefix(".PHONY: ")).unwrap();
+    for target in targets.split(' ') {
+        assert!(help.contains(&format!("  make {target} ")), "{target} is missing from:\n{help}");
+    }
 }
