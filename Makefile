@@ -3,7 +3,7 @@
 .PHONY: help demo build example check lint fix reference test nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench kernel torture dist testbed-up testbed-shell testbed-down
 
 CARGO ?= cargo
-# Which random history `make sim` lives through, and where `make sim-long` begins and ends.
+# The seed that `make sim` replays, and the first seed and number of steps of `make sim-long`.
 SEED ?= 1
 FIRST ?= 1000000
 STEPS ?= 1000000
@@ -79,7 +79,7 @@ kernel: ## run the WireGuard and slow-network tests in a VM with Debian's kernel
 torture: ## kill a writing store 200 times and look for every acknowledged write
 	@./test/run torture
 
-# How many machines a testbed has, whether each has a Docker engine (1) or none (0), and which one a shell is in.
+# How many machines a testbed has, whether each has a Docker engine (1) or none (0), and which one to open a shell in.
 N ?= 3
 DOCKER ?= 0
 M ?= m1

@@ -1,5 +1,5 @@
-# An A/B test. Employees try the new version for 15 minutes, then a tenth of the users get it. Each user stays at one
-# version. The test ends when somebody runs `warren rollout approve` or `warren rollout abort`.
+# An A/B test. Employees try the new version for 15m, then 10% of users get it. Each user sticks to one version.
+# The test ends when somebody runs `warren rollout approve` or `warren rollout abort`.
 name: landing-page
 image: registry.example/team/landing-page:v1
 replicas: 4

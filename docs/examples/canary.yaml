@@ -1,4 +1,4 @@
-# The new version gets 5, 25, 50 and then 100 % of the traffic, for ten minutes each.
+# The new version gets 5%, 25%, 50% and then 100% of the traffic, for 10m each.
 name: search
 image: registry.example/team/search:v1
 replicas: 4

@@ -1,4 +1,4 @@
-# The default settings by their name: a rolling update, one task at a time. The profile also has a limit for errors.
+# The default settings by name: a rolling update, one task at a time. The profile also sets an error rate threshold.
 name: web
 image: registry.example/team/web:v1
 replicas: 3

@@ -1,6 +1,6 @@
-# A language model on nodes with a GPU. It may load for half an hour, and has ten minutes to finish its answers. An update
-# needs a second node. The profile compares how fast both versions answer, and the trigger adds a limit of its own. An
-# update fails if the KV cache is full. If yours always is, remove that limit: the guide on language models says how.
+# A language model on nodes with a GPU. It has 30m to load, and 10m to finish its responses. An update needs a second
+# node. The profile compares the latency of both versions, and the trigger adds a threshold of its own. An update fails
+# if the KV cache is full. If yours always is, remove that threshold: the guide on language models says how.
 name: model
 image: registry.example/team/model:v1
 replicas: 1

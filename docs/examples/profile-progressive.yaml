@@ -1,4 +1,4 @@
-# A canary that starts without traffic, then gets 5 %, 20 %, and 20 percentage points more every five minutes.
+# A canary that starts without traffic, then gets 5%, 20%, and 20 percentage points more every 5m.
 name: feed
 image: registry.example/team/feed:v1
 replicas: 5

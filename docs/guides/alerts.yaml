@@ -9,7 +9,7 @@ groups:
         for: 1m
         labels: {severity: critical, sev: sev1}
         annotations:
-          summary: No manager leads
+          summary: The cluster has no leader
           description: Rollouts stop, and lost tasks are not replaced. Running tasks and DNS continue.
           runbook: operational-runbooks.md#warrennoleader
       - alert: WarrenNodesSilent
@@ -17,7 +17,7 @@ groups:
         for: 1m
         labels: {severity: critical, sev: sev1}
         annotations:
-          summary: Many nodes have fallen silent at once
+          summary: Many nodes have stopped responding at once
           description: Warren does not replace their tasks, because they may still run.
           runbook: operational-runbooks.md#warrennodessilent
       - alert: WarrenTasksMissing
@@ -25,7 +25,7 @@ groups:
         for: 10m
         labels: {severity: warning, sev: sev2}
         annotations:
-          summary: Tasks of {{ $labels.service }} have been missing for 10 minutes
+          summary: Tasks of {{ $labels.service }} have been missing for 10m
           description: To see why, run `warren why {{ $labels.service }}`.
           runbook: operational-runbooks.md#warrentasksmissing
       - alert: WarrenJobFailing
@@ -64,7 +64,7 @@ groups:
         expr: sum by (instance) (increase(warren_agent_restarts_total[15m])) > 5
         labels: {severity: warning, sev: sev3}
         annotations:
-          summary: Tasks on {{ $labels.instance }} end again and again
+          summary: Tasks on {{ $labels.instance }} keep exiting
           description: To see which ones, run `warren why`.
           runbook: operational-runbooks.md#warrentaskscrash
   - name: warren-rollouts
@@ -75,7 +75,7 @@ groups:
         labels: {severity: critical, sev: sev2}
         annotations:
           summary: The rollback of {{ $labels.service }} has stalled
-          description: The tasks of the stable version do not become ready. Somebody must help.
+          description: The tasks of the stable version do not become ready. This needs manual intervention.
           runbook: operational-runbooks.md#warrenrollbackstalled
       - alert: WarrenDeploymentsFailing
         expr: |
@@ -91,15 +91,15 @@ groups:
         expr: sum(increase(warren_canary_analysis_failed[15m])) > 0
         labels: {severity: warning, sev: sev3}
         annotations:
-          summary: A new version answers requests worse than the stable one
+          summary: A new version performs worse than the stable one
           description: Warren rolls it back, unless the service has other settings.
           runbook: operational-runbooks.md#warrencanaryanalysisfailed
       - alert: WarrenMetricBeyondLimit
         expr: sum(increase(warren_canary_measurements_total{result=~"warn|fail"}[5m])) > 0
         labels: {severity: warning, sev: sev3}
         annotations:
-          summary: A metric of a new version is beyond its limit
-          description: If it stays there, Warren rolls back. Limits for warnings are only reported.
+          summary: A metric of a new version has breached its threshold
+          description: If it stays there, Warren rolls back. Warning thresholds are only reported.
           runbook: operational-runbooks.md#warrenmetricbeyondlimit
       - alert: WarrenMetricNotMeasured
         expr: sum(increase(warren_canary_measurements_total{result="error"}[5m])) > 4
@@ -112,7 +112,7 @@ groups:
         expr: max by (service, version) (warren_release_alert) == 1
         labels: {severity: warning, sev: sev3}
         annotations:
-          summary: '{{ $labels.service }} has got worse since the release of {{ $labels.version }}'
+          summary: '{{ $labels.service }} has degraded since the release of {{ $labels.version }}'
           description: Its tasks exit or its requests fail. Go back with `warren service rollback {{ $labels.service }}`.
           runbook: operational-runbooks.md#warrenreleasedegraded
       - alert: WarrenCanaryRolledBack
@@ -135,7 +135,7 @@ groups:
             - sum(increase(warren_bluegreen_switch_duration_seconds_bucket{le="30"}[15m])) > 0
         labels: {severity: warning, sev: sev3}
         annotations:
-          summary: A traffic switch took longer than 30 s to reach every DNS server
+          summary: A traffic switch took longer than 30s to reach every DNS server
           description: Until then, some clients were sent to the old version.
           runbook: operational-runbooks.md#warrenbluegreenswitchslow
       - alert: WarrenRolloutWaits
@@ -143,7 +143,7 @@ groups:
         for: 4h
         labels: {severity: info, sev: sev4}
         annotations:
-          summary: The rollout of {{ $labels.service }} has waited for four hours
+          summary: The rollout of {{ $labels.service }} has been waiting for 4h
           description: It waits for an approval, a hook or the end of a freeze.
           runbook: operational-runbooks.md#warrenrolloutwaits
       - alert: WarrenHooksFail
