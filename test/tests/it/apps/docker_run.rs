@@ -86,7 +86,8 @@ async fn compare() -> anyhow::Result<()> {
 
 /// Each container option, as Warren's `--set` and as a flag of `docker run`. GPUs need hardware.
 const OPTIONS: [(&str, &str); 18] = [
-    ("hostname=front", "--hostname=front"),
+    // The same as the service's name, which Warren would otherwise add to `/etc/hosts` too.
+    ("hostname=plain", "--hostname=plain"),
     ("domainname=shop.test", "--domainname=shop.test"),
     ("extra_hosts=['legacy:192.0.2.1']", "--add-host=legacy:192.0.2.1"),
     ("dns=[192.0.2.53]", "--dns=192.0.2.53"),
@@ -114,7 +115,7 @@ cat /proc/sys/kernel/hostname /proc/sys/kernel/domainname /proc/sys/net/core/som
 id; ulimit -Sn; ulimit -Hn; [ -t 0 ] && echo tty
 [ $$ = 1 ] && echo first; touch /x 2>&1; head -c1 /dev/blank 2>&1 | od; ls /dev/kmsg 2>&1
 for word in $(cat /etc/hosts /etc/resolv.conf); do
-    case $word in 192.0.2.1|legacy|corp.test|rotate) echo $word ;; esac
+    case $word in 192.0.2.1|legacy|corp.test|rotate|plain|plain.*) echo $word ;; esac
 done
 while read -r line; do case $line in Cap*|NoNew*|Seccomp:*) echo "$line" ;; esac; done </proc/self/status
 "#;

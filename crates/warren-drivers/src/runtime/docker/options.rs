@@ -29,6 +29,8 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
         runtime,
         pid,
     } = spec.template.container.clone();
+    // Docker lists the hostname itself, after the FQDN. An earlier line with the same name would hide that.
+    let listed = hostname.as_ref().map(|name| format!("{name}:{}", spec.address));
     (body.hostname, body.tty, body.open_stdin) = (hostname, Some(tty), Some(stdin_open));
     body.domainname = domainname;
     // Like `docker run -i`, so that a command sees the end of its client's input.
@@ -45,7 +47,8 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
     // run, on the other hand, calls the service.
     let own = format!("{}:{}", spec.labels.service, spec.address);
     let own = (!spec.labels.slot.is_run()).then_some(own);
-    host.extra_hosts = Some(texts(&extra_hosts).into_iter().chain(own).collect());
+    let hosts = texts(&extra_hosts).into_iter().chain(own);
+    host.extra_hosts = Some(hosts.filter(|line| Some(line) != listed.as_ref()).collect());
     // With raw sockets, a container can read its neighbours' traffic by ARP spoofing.
     let is_named =
         cap_add.iter().chain(&cap_drop).any(|one| ["ALL", "NET_RAW"].contains(&one.as_str()));
