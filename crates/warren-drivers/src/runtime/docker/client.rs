@@ -98,6 +98,8 @@ impl Client {
                 "error during container init",
                 "error gathering device",
                 "unable to apply caps",
+                "invalid --security-opt",
+                "seccomp profile",
                 "could not select device driver",
             ]
             .iter()

@@ -52,6 +52,21 @@ async fn a_bind_mount_must_exist_and_can_be_read_only() {
 }
 
 #[tokio::test]
+async fn bad_security_options_are_not_an_engine_outage() {
+    with_engine("bad_security_options_are_not_an_engine_outage", async |engine| {
+        let bench = Bench::new(engine).await.unwrap();
+        for (task, option) in [(1, "no-new-privileges:maybe"), (2, "seccomp=profile.json")] {
+            let mut spec = bench.spec(task, &["sleep"]);
+            spec.template.container.security_opt = vec![option.to_owned()];
+            let started = async { bench.runtime.start(&bench.runtime.create(&spec).await?).await };
+            let result = started.await;
+            assert!(matches!(result, Err(RuntimeError::Refused { .. })), "{option}: {result:?}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn volume_outlives_its_task_and_tmpfs_does_not() {
     with_engine("volume_outlives_its_task_and_tmpfs_does_not", async |engine| {
         let bench = Bench::new(engine).await.unwrap();
