@@ -229,11 +229,6 @@ const SERVICE_KEYS: &[Key] = &[
     key("working_dir", Text),
 ];
 
-/// The keys that a service may have.
-pub fn service_keys() -> impl Iterator<Item = &'static str> {
-    SERVICE_KEYS.iter().map(|key| key.0)
-}
-
 /// `docker build` gets all of these.
 const BUILD: Kind = Record(&[
     key("additional_contexts", Short(Form::Context, &Mapping)),

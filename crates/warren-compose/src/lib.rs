@@ -16,6 +16,5 @@ mod node;
 mod yaml;
 
 pub use convert::{Build, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert};
-pub use keys::service_keys;
 pub use load::{Options, Project, load};
 pub use node::{Position, Problem};

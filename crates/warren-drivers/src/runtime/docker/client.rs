@@ -89,24 +89,9 @@ impl Client {
         match status_code {
             404 => RuntimeError::NotFound { what },
             409 => RuntimeError::Conflict { what, why },
-            _ if is_taken(&why) => RuntimeError::Conflict { what, why },
+            _ if mentions(&why, TAKEN) => RuntimeError::Conflict { what, why },
             400..=499 => RuntimeError::Refused { what, why },
-            // The engine reports these faults of the container's own settings as internal errors.
-            _ if [
-                "unable to find user",
-                "unable to find group",
-                "error during container init",
-                "error gathering device",
-                "unable to apply caps",
-                "invalid --security-opt",
-                "seccomp profile",
-                "could not select device driver",
-            ]
-            .iter()
-            .any(|it| why.contains(it)) =>
-            {
-                RuntimeError::Refused { what, why }
-            }
+            _ if mentions(&why, BAD_SETTINGS) => RuntimeError::Refused { what, why },
             _ => self.unavailable(why),
         }
     }
@@ -161,11 +146,15 @@ pub(super) fn timeout(what: &str, after: Duration) -> RuntimeError {
     RuntimeError::Timeout { what: what.to_owned(), after }
 }
 
-/// Whether the message means that something else uses the requested resource. The status code does not tell: it is 403
-/// for an address in use, 500 for a host port in use, and 400 for a name that two networks have.
-fn is_taken(message: &str) -> bool {
+/// Messages that mean that something else uses the requested resource. The status code does not tell: it is 403 for an
+/// address in use, 500 for a host port in use, and 400 for a name that two networks have.
+const TAKEN: &str = "address already in use|port is already allocated|is ambiguous";
+/// Faults of the container's own settings, which the engine reports as internal errors.
+const BAD_SETTINGS: &str = "unable to find user|unable to find group|error during container init|unable to apply caps|\
+    error gathering device|could not select device driver|invalid --security-opt|seccomp profile";
+
+/// Whether the message contains one of the `|`-separated phrases, in any case.
+fn mentions(message: &str, phrases: &str) -> bool {
     let message = message.to_ascii_lowercase();
-    ["address already in use", "port is already allocated", "is ambiguous"]
-        .iter()
-        .any(|words| message.contains(words))
+    phrases.split('|').any(|phrase| message.contains(phrase))
 }
