@@ -38,9 +38,8 @@ pub struct FileChangeFlags {
 impl FileFlags {
     /// Adds the given files. A new file replaces an existing one with the same path.
     pub fn apply_to(&self, template: &mut Template) {
-        let given = || self.secret.iter().chain(&self.config);
-        template.files.retain(|old| !given().any(|file| file.target == old.target));
-        template.files.extend(given().cloned());
+        let given = [&self.secret[..], &self.config].concat();
+        super::upsert(&mut template.files, &given, |file| &file.target);
     }
 }
 

@@ -242,6 +242,18 @@ fn set<T>(field: &mut T, given: Option<T>) {
     }
 }
 
+/// Adds the given items, or replaces those with the same key in place: a template in another order is another revision,
+/// and would replace every task. A new key that's given twice is added twice, for admission to refuse.
+fn upsert<T: Clone, K: PartialEq>(list: &mut Vec<T>, given: &[T], key: impl Fn(&T) -> &K) {
+    let known = list.len();
+    for new in given {
+        match list[..known].iter_mut().find(|old| key(old) == key(new)) {
+            Some(old) => old.clone_from(new),
+            None => list.push(new.clone()),
+        }
+    }
+}
+
 impl SpecFlags {
     /// Applies the given flags to `spec`. All other settings stay.
     ///
@@ -314,10 +326,7 @@ impl TaskFlags {
         for port in &self.port {
             add_port(&mut template.ports, port);
         }
-        for mount in &self.mount {
-            template.mounts.retain(|other| other.target != mount.target);
-            template.mounts.push(mount.clone());
-        }
+        upsert(&mut template.mounts, &self.mount, |mount| &mount.target);
         template.user = self.user.clone().or_else(|| template.user.take());
         template.working_dir = self.workdir.clone().or_else(|| template.working_dir.take());
         set(&mut template.pull, self.pull);

@@ -349,3 +349,21 @@ fn port_is_unpublished_with_or_without_its_task_port() {
     assert_eq!(without(&["--port-rm", "80"]), [53, 54]);
     assert_eq!(without(&["--port-rm", "53/udp"]), [8080, 81, 54, 82]);
 }
+
+#[test]
+fn repeating_a_flag_changes_nothing() {
+    let flags = [
+        "--mount=type=tmpfs,target=/z",
+        "--mount=type=tmpfs,target=/a",
+        "--secret=key@1",
+        "--config=nginx@1:/etc/nginx.conf",
+        "--port=9090",
+        "--port=8080",
+    ];
+    let spec = made(&flags).unwrap();
+    for flag in flags {
+        let mut again = spec.clone();
+        apply_flags(&[flag], &mut again).unwrap();
+        assert_eq!(again, spec, "{flag}");
+    }
+}
