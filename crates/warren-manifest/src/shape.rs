@@ -103,13 +103,14 @@ impl Shape {
         let key: String = key.chars().take(80).collect();
         let names = fields.iter().map(|field| field.name.as_str());
         let closest = names.clone().min_by_key(|name| strsim::damerau_levenshtein(name, &key));
-        let advice = match (misplaced(&key), closest) {
-            (Some(advice), _) => advice.to_owned(),
-            (None, Some(name)) if strsim::damerau_levenshtein(name, &key) <= 2 => {
-                format!("did you mean {name}?")
-            }
-            (None, Some(_)) => format!("write one of {}", names.collect::<Vec<_>>().join(", ")),
-            (None, None) => "this value has no keys".to_owned(),
+        let closest = closest.filter(|name| strsim::damerau_levenshtein(name, &key) <= 2);
+        let parent = fields.iter().find(|it| it.shape.fields().iter().any(|it| it.name == key));
+        let advice = match (misplaced(&key), closest, parent) {
+            (Some(advice), ..) => advice.to_owned(),
+            (_, Some(name), _) => format!("did you mean {name}?"),
+            (.., Some(parent)) => format!("did you mean {}.{key}?", parent.name),
+            _ if fields.is_empty() => "this value has no keys".to_owned(),
+            _ => format!("write one of {}", names.collect::<Vec<_>>().join(", ")),
         };
         Err(FieldError::new("", format!("unknown key {key:?}: {advice}")))
     }

@@ -121,6 +121,7 @@ fn set_reads_each_value_by_the_type_of_its_key() {
     assert_eq!(with(&whole(), &["mode=global", "placement="]).unwrap().mode, Mode::Global);
     for (value, says) in [
         ("resources.memroy=1Gi", "resources: unknown key \"memroy\": did you mean memory?"),
+        ("shm_size=1Gi", "unknown key \"shm_size\": did you mean resources.shm_size?"),
         ("resources.memory=lots", "resources.memory: \"lots\" is not a size"),
         ("init=yes", "init: neither true nor false"),
         ("routes.tls=off", "routes: is a list: pick an item, as in routes[0]"),
