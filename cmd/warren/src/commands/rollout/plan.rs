@@ -1,6 +1,6 @@
 //! `warren rollout plan`
 
-use crate::client::{ClientArgs, of_service, request};
+use crate::client::{ClientArgs, of_service, read_spec, request};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::flags::ChangeFlags;
@@ -46,12 +46,17 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
         0 => "a new version".to_owned(),
         number => format!("v{number}"),
     };
+    // These strategies only hold to watch requests, so they don't wait if there are none.
+    let may_skip = matches!(&*plan.strategy, "rolling" | "recreate")
+        && read_spec(plan.spec.clone())
+            .is_ok_and(|it| it.is_analysed() && it.update.monitor.is_none());
+    let unless = if may_skip { ", unless it gets no requests" } else { "" };
     let mut text = output::pairs(&[
         ("versions", if plan.from_revision == 0 { to } else { format!("{from} → {to}") }),
         ("image", images(image, plan.spec.as_ref().map_or(image, |spec| &spec.image))),
         ("strategy", plan.strategy.clone()),
         ("tasks", format!("{}, up to {} during the rollout", plan.replicas, plan.tasks_max)),
-        ("takes", format!("at least {}", span(plan.at_least_ms))),
+        ("takes", format!("at least {}{unless}", span(plan.at_least_ms))),
     ]);
     text.push_str("\nsteps:\n");
     for (i, step) in plan.steps.iter().enumerate() {
