@@ -61,7 +61,7 @@ pub const KEYS: &[Key] = &[
         "Runtime for tasks: auto, docker or process. With `auto`, Warren uses Docker if it answers at the first \
          start, and plain processes otherwise. After that, the node keeps its runtime."),
     key("docker_socket", "PATH", "/var/run/docker.sock",
-        "Socket of Docker."),
+        "Docker's socket. Warren doesn't read `DOCKER_HOST`."),
     key("http", "ADDRESS", "127.0.0.1:7401",
         "Address to serve metrics and health on over HTTP, or `off`. The paths are `/metrics`, `/healthz`, `/readyz` \
          and, for load balancers, `/readyz/traffic`. Managers also have `/prometheus/targets`, where Prometheus finds \
