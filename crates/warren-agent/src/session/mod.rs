@@ -411,7 +411,7 @@ impl LeaderSession {
         publish(&self.publish.scoped, scoped.map(|task| task.address).collect());
         let own_dns = live.filter(|task| !task.template.container.dns.is_empty());
         publish(&self.publish.own_dns, own_dns.map(|task| task.address).collect());
-        publish(&self.publish.runtime_problem, worker.silent().to_owned());
+        publish(&self.publish.runtime_problem, worker.runtime_problem().to_owned());
         self.reporter.update(statuses, now);
         let held = held.unwrap_or_default();
         if self.held_containers != held {

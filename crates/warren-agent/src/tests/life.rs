@@ -232,14 +232,14 @@ async fn runtime_outage_is_reported_and_loses_no_tasks() {
     let named = |status: &internal::TaskStatus| status.detail.contains("sim is not available");
     let waiting = session.until_status(2, "the reason is reported", named).await;
     assert!(waiting.end.is_none());
-    let silent =
+    let problem =
         agent.published.runtime_problem.wait_for(|why| why.contains("sim is not available"));
-    within("the node knows why", silent).await.unwrap();
+    within("the node knows why", problem).await.unwrap();
     let networks = machine.sim.world().networks;
     machine.sim.change(|world| world.down = false);
     session.until_ready(2).await;
-    let silent = agent.published.runtime_problem.wait_for(String::is_empty);
-    within("the node knows that it is back", silent).await.unwrap();
+    let problem = agent.published.runtime_problem.wait_for(String::is_empty);
+    within("the node knows that it is back", problem).await.unwrap();
     assert_eq!(machine.sim.world().starts[&TaskId(1)], 1, "the running task wasn't restarted");
     assert!(machine.sim.world().networks > networks, "the network is prepared again");
 }

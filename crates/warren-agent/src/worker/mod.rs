@@ -85,7 +85,7 @@ pub(super) struct Worker {
     /// Whether the network was prepared since the last turn.
     prepared: bool,
     /// Why the state of the containers is unknown. `None` while the runtime is responding.
-    silent: Option<String>,
+    runtime_problem: Option<String>,
     listing: Option<Listing>,
     /// When to list containers again, and whether a list was requested.
     list_at: Tick,
@@ -131,7 +131,7 @@ impl Worker {
             link: Link::Closed(Tick::default()),
             network: None,
             prepared: false,
-            silent: Some("the container runtime has not been asked yet".to_owned()),
+            runtime_problem: Some("the container runtime has not been asked yet".to_owned()),
             listing: None,
             list_at: Tick::default(),
             listing_now: false,
@@ -275,14 +275,14 @@ impl Worker {
             }
             Work::Opened(Err(error)) => {
                 self.link = Link::Closed(now.after(REOPEN_AFTER));
-                self.runtime_is_silent(&error);
+                self.runtime_failed(&error);
             }
             Work::Listed(Ok(containers)) => self.listed(&containers, now),
             Work::Listed(Err(error)) => {
                 self.listing_now = false;
                 // The runtime is opened again, because its network may be gone.
                 self.link = Link::Closed(now.after(REOPEN_AFTER));
-                self.runtime_is_silent(&error);
+                self.runtime_failed(&error);
             }
             Work::Events(Ok(stream)) => {
                 self.list_soon(now);
@@ -331,7 +331,7 @@ impl Worker {
     fn listed(&mut self, containers: &[Container], now: Tick) {
         self.listing_now = false;
         self.list_at = now.after(LIST_EVERY);
-        if self.silent.take().is_some() {
+        if self.runtime_problem.take().is_some() {
             tracing::info!(containers = containers.len(), "container runtime responds");
         }
         let done = std::mem::take(&mut self.fresh_soon);
@@ -366,7 +366,7 @@ impl Worker {
     /// Brings the runtime in line with the assignments. It may be called at any time.
     pub(super) fn turn(&mut self, desired: DesiredState<'_>, now: Tick) -> WorkerState {
         self.reach_runtime(desired, now);
-        metrics::warren_agent_runtime_up().set(f64::from(self.silent.is_none()));
+        metrics::warren_agent_runtime_up().set(f64::from(self.runtime_problem.is_none()));
         let prepared = std::mem::take(&mut self.prepared);
         let network = prepared.then(|| self.network.clone()).flatten();
         let assignments = self.disconnect.assignments(desired, now);
@@ -375,7 +375,7 @@ impl Worker {
         self.clean(desired, now);
         let (Some(membership), Some(listing)) = (desired.membership, &self.listing) else {
             self.wake_at = None;
-            let why = self.silent.clone().unwrap_or_default();
+            let why = self.runtime_problem.clone().unwrap_or_default();
             let statuses = converge::unknown(&assignments, &mut self.memories, &why, now);
             return WorkerState { statuses, held: None, network };
         };

@@ -28,13 +28,13 @@ pub(super) enum Link {
 }
 
 impl Worker {
-    pub(super) fn runtime_is_silent(&mut self, error: &RuntimeError) {
+    pub(super) fn runtime_failed(&mut self, error: &RuntimeError) {
         let why = format!("the container runtime does not respond: {error}");
         // The error message may differ on each attempt, but only the first is logged.
-        if self.silent.is_none() {
+        if self.runtime_problem.is_none() {
             tracing::warn!(%error, "container runtime does not respond");
         }
-        self.silent = Some(why);
+        self.runtime_problem = Some(why);
         self.listing = None;
         // Exec probes would fail now, which says nothing about the tasks.
         self.prober.pause_commands();
@@ -77,8 +77,8 @@ impl Worker {
     }
 
     /// Why the state of the containers is unknown. Empty while the runtime is responding.
-    pub(crate) fn silent(&self) -> &str {
-        self.silent.as_deref().unwrap_or_default()
+    pub(crate) fn runtime_problem(&self) -> &str {
+        self.runtime_problem.as_deref().unwrap_or_default()
     }
 
     fn subscribe_to_events(&mut self) {
