@@ -144,7 +144,7 @@ fn of_node(node: &v1::Node) -> Option<AttentionItem> {
     let text = match node.status.as_str() {
         // For example, its disk is nearly full.
         "up" => format!(
-            "The node works, but {}.",
+            "The node is up, but {}.",
             node.problems.iter().find(|one| of_traffic(one).is_none())?
         ),
         "down" => "The node is down. Warren has moved its tasks if they fit elsewhere.".to_owned(),
@@ -213,7 +213,7 @@ mod tests {
             "paused by ann: lunch",
             "slower",
             "is down",
-            "works, but the disk is nearly full.",
+            "is up, but the disk is nearly full.",
             "3 days",
         ];
         assert_eq!(texts.len(), expected.len(), "{texts:?}");

@@ -1,7 +1,7 @@
 //! The agent's messages to the leader.
 
 use super::LeaderSession;
-use crate::worker::Worker;
+use crate::worker::{NOT_ASKED, Worker};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -48,8 +48,10 @@ impl LeaderSession {
         }
         if link.next_beat <= now {
             let samples = Arc::clone(&self.publish.usage.borrow());
+            let runtime = self.publish.runtime_problem.borrow().clone();
+            let runtime = Some(&runtime).filter(|why| !["", NOT_ASKED].contains(&why.as_str()));
             // There could be a problem for each of thousands of ports, which wouldn't fit in a message.
-            let problems = sentences(self.options.problems.borrow().iter());
+            let problems = sentences(runtime.into_iter().chain(&*self.options.problems.borrow()));
             // It's safe to drop a heartbeat when the queue is full: the queued messages prove that the node is alive.
             let sent = send(ToManager::Heartbeat(internal::Heartbeat {
                 digest: self.assigned.digest().to_vec(),

@@ -235,9 +235,13 @@ async fn runtime_outage_is_reported_and_loses_no_tasks() {
     let problem =
         agent.published.runtime_problem.wait_for(|why| why.contains("sim is not available"));
     within("the node knows why", problem).await.unwrap();
+    let reported = |beat: &Option<internal::Heartbeat>| Some(beat.as_ref()?.problems.concat());
+    let is_named = |problems: String| problems.contains("sim is not available");
+    session.until("the leader knows why", |s| reported(&s.beat).is_some_and(is_named)).await;
     let networks = machine.sim.world().networks;
     machine.sim.change(|world| world.down = false);
     session.until_ready(2).await;
+    session.until("the problem is gone", |s| reported(&s.beat) == Some(String::new())).await;
     let problem = agent.published.runtime_problem.wait_for(String::is_empty);
     within("the node knows that it is back", problem).await.unwrap();
     assert_eq!(machine.sim.world().starts[&TaskId(1)], 1, "the running task wasn't restarted");

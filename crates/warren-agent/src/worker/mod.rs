@@ -11,6 +11,7 @@ mod runtime_link;
 use self::checks::checks;
 pub(super) use self::desired::DesiredState;
 use self::jobs::JobKind;
+pub(super) use self::runtime_link::NOT_ASKED;
 use self::runtime_link::{Link, REOPEN_AFTER, RESUBSCRIBE_AFTER, limited, wait_for_event};
 use crate::cache::Cached;
 use crate::image_gc;
@@ -131,7 +132,7 @@ impl Worker {
             link: Link::Closed(Tick::default()),
             network: None,
             prepared: false,
-            runtime_problem: Some("the container runtime has not been asked yet".to_owned()),
+            runtime_problem: Some(NOT_ASKED.to_owned()),
             listing: None,
             list_at: Tick::default(),
             listing_now: false,

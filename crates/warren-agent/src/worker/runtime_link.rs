@@ -18,6 +18,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before retrying an unresponsive runtime.
 pub(super) const REOPEN_AFTER: Duration = Duration::from_secs(1);
+/// Why the state of the containers is unknown at startup. It isn't a fault.
+pub(crate) const NOT_ASKED: &str = "the container runtime has not been asked yet";
 
 /// The state of the connection to the runtime.
 pub(super) enum Link {
@@ -29,12 +31,11 @@ pub(super) enum Link {
 
 impl Worker {
     pub(super) fn runtime_failed(&mut self, error: &RuntimeError) {
-        let why = format!("the container runtime does not respond: {error}");
         // The error message may differ on each attempt, but only the first is logged.
-        if self.runtime_problem.is_none() {
-            tracing::warn!(%error, "container runtime does not respond");
+        if self.runtime_problem.as_ref().is_none_or(|known| known == NOT_ASKED) {
+            tracing::warn!(%error, "cannot use the container runtime");
         }
-        self.runtime_problem = Some(why);
+        self.runtime_problem = Some(format!("cannot use the container runtime: {error}"));
         self.listing = None;
         // Exec probes would fail now, which says nothing about the tasks.
         self.prober.pause_commands();

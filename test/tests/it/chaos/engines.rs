@@ -23,7 +23,7 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     fleet.bed_mut().engine(HUNG).hang(true)?;
     wait::until("status says that the engine does not respond", SOON, async || {
         let status = fleet.node(0).ok(&["status"]).await?;
-        ensure!(status.contains("does not respond"), "{status}");
+        ensure!(status.contains("m2: cannot use the container runtime"), "{status}");
         Ok(())
     })
     .await?;

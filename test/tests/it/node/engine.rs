@@ -15,6 +15,8 @@ use warren_test::{http, wait};
 
 use super::{SOON, create_of, resolve, tasks, text};
 
+const UNUSABLE: &str = "cannot use the container runtime";
+
 /// How the engine is terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
@@ -103,8 +105,11 @@ impl Stage {
 /// While the engine is down, the status says so, names still resolve, and surviving containers respond.
 async fn away(node: &Node, alive: &[SocketAddr]) -> anyhow::Result<()> {
     wait::until("status says that the engine is away", SOON, async || {
-        let status = node.ok(&["status"]).await?;
-        ensure!(status.contains("does not respond"), "{status}");
+        // `node ls` only shows what the leader knows.
+        for command in [&["status"][..], &["node", "ls"]] {
+            let shown = node.ok(command).await?;
+            ensure!(shown.contains(UNUSABLE), "{shown}");
+        }
         Ok(())
     })
     .await?;
@@ -126,7 +131,7 @@ async fn ready_again(node: &Node, count: usize) -> anyhow::Result<Vec<Value>> {
         let (status, report) = http::get(node.http_address()?, "/readyz").await?;
         ensure!(status == 200, "{report}");
         let status = node.ok(&["status"]).await?;
-        ensure!(!status.contains("does not respond"), "{status}");
+        ensure!(!status.contains(UNUSABLE), "{status}");
         Ok(shown)
     })
     .await

@@ -225,7 +225,7 @@ async fn engine_outage_stops_nothing() {
     gate.shut();
     wait::until("the tasks say that the engine is away", SOON, async || {
         let shown = tasks(&node, "web").await?;
-        let said = shown.iter().filter(|task| text(task, "detail").contains("does not respond"));
+        let said = shown.iter().filter(|task| text(task, "detail").contains("container runtime"));
         ensure!(said.count() == 2, "{shown:?}");
         Ok(())
     })

@@ -52,16 +52,15 @@ impl Run for Ls {
                 "WARREN",
                 "LEVEL",
             ];
-            output::brief_table(&header, &["ID", "LEVEL"], rows) + &suspect_notes(nodes)
+            output::brief_table(&header, &["ID", "LEVEL"], rows) + &problems(nodes)
         })
     }
 }
 
-/// A note about suspect nodes: unresponsive, but not yet considered down.
-fn suspect_notes(nodes: &[v1::Node]) -> String {
-    let suspects = nodes.iter().filter(|node| node.status == "suspect");
-    let told = suspects.filter_map(|node| Some((&node.hostname, node.problems.first()?)));
-    told.map(|(hostname, known)| format!("{hostname}: {known}\n")).collect()
+/// The first problem of each node. For a suspect node, that's how long it has been unresponsive.
+fn problems(nodes: &[v1::Node]) -> String {
+    let first = nodes.iter().filter_map(|node| Some((&node.hostname, node.problems.first()?)));
+    first.map(|(hostname, problem)| format!("{hostname}: {problem}\n")).collect()
 }
 
 /// Whether the node accepts tasks, and how long a drain has left.
@@ -75,15 +74,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suspect_node_details_are_shown() {
-        let node = |hostname: &str, status: &str| v1::Node {
+    fn first_problem_of_each_node_is_shown() {
+        let node = |hostname: &str, problems: &[&str]| v1::Node {
             hostname: hostname.into(),
-            status: status.into(),
-            problems: vec!["silent for 12s".into()],
+            problems: problems.iter().map(ToString::to_string).collect(),
             ..v1::Node::default()
         };
-        let nodes = [node("one", "up"), node("two", "suspect"), node("three", "down")];
-        assert_eq!(suspect_notes(&nodes), "two: silent for 12s\n");
+        let nodes = [node("one", &[]), node("two", &["silent for 12s", "the disk is nearly full"])];
+        assert_eq!(problems(&nodes), "two: silent for 12s\n");
     }
 
     #[test]
