@@ -35,23 +35,27 @@ impl Run for Why {
             }
         };
         let is_service = !name.is_empty() && !name.contains('.');
-        let notes = if is_service && self.output.output == Format::Table {
+        let service = if is_service && self.output.output == Format::Table {
             // It may be an app, or a service that its release hasn't created yet.
-            let service = client.service(name).await.ok().and_then(|seen| seen.service);
-            service
-                .map(|it| {
-                    without_tasks(name, &it) + &alert(&it) + &autoscaling(name, &it) + &requests(it)
-                })
-                .unwrap_or_default()
+            client.service(name).await.ok().and_then(|seen| seen.service)
         } else {
-            String::new()
+            None
         };
-        output::print(self.output.output, &waits, |waits| match (waits.as_slice(), name) {
-            ([], "") => "nothing is waiting\n".into(),
-            ([], name) => format!("{name} is not waiting for anything\n{notes}"),
-            (waits, _) => lines(waits) + &notes,
-        })
+        output::print(self.output.output, &waits, |waits| explanation(name, waits, service))
     }
+}
+
+fn explanation(name: &str, waits: &[v1::Wait], service: Option<v1::Service>) -> String {
+    let status = service.as_ref().map_or("", |it| &it.status);
+    let summary = match (waits, name, status) {
+        ([], "", _) => "nothing is waiting\n".into(),
+        // The leader hasn't planned the latest change yet, or is between two steps.
+        ([], _, "updating" | "pending") => format!("{name} is {status}; ask again in a moment\n"),
+        ([], ..) => format!("{name} is not waiting for anything\n"),
+        _ => lines(waits),
+    };
+    let Some(it) = service else { return summary };
+    summary + &without_tasks(name, &it) + &alert(&it) + &autoscaling(name, &it) + &requests(it)
 }
 
 /// Explains why clients get no response from a service that waits for nothing.
@@ -142,6 +146,16 @@ mod tests {
         let service = v1::Service { rollout: Some(rollout), ..seen(2, &[]).service.unwrap() };
         assert_eq!(requests(service), "  web: requests: 3 of 9 to the new version failed\n");
         assert_eq!(requests(seen(2, &[]).service.unwrap()), "");
+    }
+
+    #[test]
+    fn unsettled_service_is_not_reported_as_idle() {
+        let of = |status: &str| {
+            let service = v1::Service { status: status.into(), ..seen(2, &[]).service.unwrap() };
+            explanation("web", &[], Some(service))
+        };
+        assert_eq!(of("updating"), "web is updating; ask again in a moment\n");
+        assert_eq!(of("running"), "web is not waiting for anything\n");
     }
 
     #[test]
