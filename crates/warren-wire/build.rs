@@ -27,7 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     files.sort();
-    println!("cargo:rerun-if-changed={}", root.display());
+    println!("cargo:rerun-if-changed={}", root.join("warren").display());
     let descriptors = protox::compile(&files, [&root])?;
     std::fs::write(out.join("warren.fds"), prost::Message::encode_to_vec(&descriptors))?;
     let mut config = tonic_prost_build::configure()
