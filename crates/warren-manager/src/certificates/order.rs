@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use tower::BoxError;
 use warren_core::State;
 use warren_core::command::Command;
 use warren_core::objects::certificate::{
@@ -80,7 +81,12 @@ impl Order {
         if !was_requested {
             self.check().await.map_err(too_early)?;
         }
-        let written = match self.place().await {
+        let placed = match self.place().await {
+            // This says nothing about the hostname (RFC 8555, section 6.5), so it isn't worth an hour's backoff.
+            Err(error) if error.downcast_ref() == Some(&AcmeError::BadNonce) => self.place().await,
+            placed => placed,
+        };
+        let written = match placed.map_err(|error| error.to_string()) {
             Ok(certificate) => {
                 metrics::warren_certificate_orders_total("issued").increment(1);
                 tracing::info!(%host, "certificate issued");
@@ -117,16 +123,14 @@ impl Order {
         }
     }
 
-    async fn place(&self) -> Result<SiteCertificate, String> {
+    async fn place(&self) -> Result<SiteCertificate, BoxError> {
         let host = self.host.as_str();
         let order = match self.acme.order(&self.account().await?, host).await {
-            Err(AcmeError::NoAccount) => self.acme.order(&self.register().await?, host).await,
-            placed => placed,
+            Err(AcmeError::NoAccount) => self.acme.order(&self.register().await?, host).await?,
+            placed => placed?,
         };
-        let order = order.map_err(|error| error.to_string())?;
         let _answered = self.publish(order.challenges()).await?;
-        let text = order.finish().await.map_err(|error| error.to_string())?;
-        fitting(text.as_bytes(), &self.host)
+        Ok(fitting(order.finish().await?.as_bytes(), &self.host)?)
     }
 
     fn issued(&self, certificate: &SiteCertificate) -> Result<CertificateChange, String> {
@@ -141,19 +145,18 @@ impl Order {
     }
 
     /// The account of the cluster at this ACME server.
-    async fn account(&self) -> Result<Zeroizing<String>, String> {
+    async fn account(&self) -> Result<Zeroizing<String>, BoxError> {
         let known = self.state().acme_account().cloned();
         let Some(known) = known.filter(|known| known.directory == self.acme.directory()) else {
             return self.register().await;
         };
-        let keys = self.secrets.keys().map_err(|error| error.to_string())?;
-        let account = keys.open(AcmeAccount::PURPOSE, &known.credentials.0);
+        let account = self.secrets.keys()?.open(AcmeAccount::PURPOSE, &known.credentials.0);
         let account = account.map_err(|error| format!("the ACME account: {error}"))?;
         Ok(Zeroizing::new(String::from_utf8_lossy(&account).into_owned()))
     }
 
-    async fn register(&self) -> Result<Zeroizing<String>, String> {
-        let account = self.acme.register().await.map_err(|error| error.to_string())?;
+    async fn register(&self) -> Result<Zeroizing<String>, BoxError> {
+        let account = self.acme.register().await?;
         let written = write(&self.raft, || {
             let credentials = self.seal(AcmeAccount::PURPOSE, account.as_bytes())?;
             let directory = self.acme.directory().to_owned();

@@ -52,6 +52,9 @@ pub enum AcmeError {
     /// The server does not know the account.
     #[error("the ACME server does not know the account")]
     NoAccount,
+    /// The server rejected the nonce of one request three times in a row, which is as often as `instant-acme` tries.
+    #[error("the ACME server keeps rejecting its own nonces")]
+    BadNonce,
     /// The server is unreachable, or its response is invalid.
     #[error("the ACME server cannot be used: {0}")]
     Failed(String),
@@ -200,11 +203,13 @@ fn explained(error: instant_acme::Error) -> AcmeError {
 }
 
 fn refused(problem: &Problem) -> AcmeError {
-    if problem.r#type.as_deref().is_some_and(|kind| kind.ends_with(":accountDoesNotExist")) {
-        return AcmeError::NoAccount;
+    let kind = problem.r#type.as_deref();
+    let why = problem.detail.as_deref().or(kind).unwrap_or("it does not say why");
+    match kind {
+        Some("urn:ietf:params:acme:error:accountDoesNotExist") => AcmeError::NoAccount,
+        Some("urn:ietf:params:acme:error:badNonce") => AcmeError::BadNonce,
+        _ => AcmeError::Refused(first_words(why.as_bytes())),
     }
-    let why = problem.detail.as_ref().or(problem.r#type.as_ref());
-    AcmeError::Refused(first_words(why.map_or("it does not say why", String::as_str).as_bytes()))
 }
 
 #[cfg(test)]
@@ -219,5 +224,15 @@ mod tests {
         assert_eq!(told, "the ACME server refuses: too many certificates");
         let told = explained(instant_acme::Error::Str("no nonce")).to_string();
         assert_eq!(told, "the ACME server cannot be used: missing data: no nonce");
+    }
+
+    #[test]
+    fn errors_that_another_attempt_can_fix_are_recognized() {
+        for (kind, expected) in
+            [("badNonce", AcmeError::BadNonce), ("accountDoesNotExist", AcmeError::NoAccount)]
+        {
+            let problem = format!(r#"{{"type":"urn:ietf:params:acme:error:{kind}","detail":"x"}}"#);
+            assert_eq!(refused(&serde_json::from_str(&problem).unwrap()), expected);
+        }
     }
 }
