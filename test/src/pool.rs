@@ -28,8 +28,16 @@ pub fn own() -> String {
 /// exits, Warren kills every process of that user. The tests of `warren-drivers` use 127.64.0.0/11.
 #[must_use]
 pub fn process_subnet() -> String {
-    let [b, c] = (0x6000 + reserve("process-subnet", 0..1 << 11, |_| true) * 4).to_be_bytes();
+    let octets = |index: u16| (0x6000 + index * 4).to_be_bytes();
+    let [b, c] = octets(reserve("process-subnet", 0..1 << 11, |index| !has_sockets(octets(index))));
     format!("127.{b}.{c}.0/22")
+}
+
+/// Whether 127.B.C.0/22 has a TCP socket. Those of a previous owner stay in TIME_WAIT for a minute, and a server
+/// without `SO_REUSEADDR` can't bind their port.
+fn has_sockets([b, c]: [u8; 2]) -> bool {
+    let sockets = std::fs::read_to_string("/proc/thread-self/net/tcp").unwrap_or_default();
+    (c..=c + 3).any(|c| sockets.contains(&format!("{c:02X}{b:02X}7F:")))
 }
 
 /// An address in 127.1.0.0/16 for the published ports of a node, so that several nodes can publish the same port.
@@ -57,7 +65,7 @@ fn reserve(kind: &str, range: Range<u16>, is_usable: impl Fn(u16) -> bool) -> u1
     let user = nix::unistd::geteuid();
     let directory = std::env::temp_dir().join(format!("warren-reservations-{user}"));
     std::fs::create_dir_all(&directory).expect("the temporary directory is writable");
-    // Starting at random avoids what the previous owner has just left, such as sockets in TIME_WAIT.
+    // Starting at random makes it unlikely that the previous owner has only just left.
     let skipped = usize::try_from(RandomState::new().hash_one(kind) % 1024).unwrap_or_default();
     let reserved = range.skip(skipped).find(|number| {
         let file = File::create(directory.join(format!("{kind}-{number}")));
@@ -70,11 +78,23 @@ fn reserve(kind: &str, range: Range<u16>, is_usable: impl Fn(u16) -> bool) -> u1
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
     // Among 200 random subnets, two would almost certainly be the same.
     #[test]
     fn subnets_are_never_handed_out_twice() {
         let subnets: BTreeSet<_> = (0..200).map(|_| super::process_subnet()).collect();
         assert_eq!(subnets.len(), 200);
+    }
+
+    #[test]
+    fn closed_connections_of_a_previous_owner_are_noticed() {
+        let subnet: Ipv4Addr = super::process_subnet().replace("/22", "").parse().unwrap();
+        let [_, b, c, _] = subnet.octets();
+        assert!(!super::has_sockets([b, c]));
+        let server = TcpListener::bind((Ipv4Addr::new(127, b, c + 3, 2), 0)).unwrap();
+        let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+        drop((server.accept().unwrap(), client, server));
+        assert!(super::has_sockets([b, c]));
     }
 }

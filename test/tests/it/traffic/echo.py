@@ -31,4 +31,5 @@ class Handler(socketserver.StreamRequestHandler):
             self.wfile.write(UNUSUAL.get(head.split()[1], echo))
 
 
+socketserver.ThreadingTCPServer.allow_reuse_address = True
 socketserver.ThreadingTCPServer((os.environ["WARREN_ADDRESS"], 8080), Handler).serve_forever()
