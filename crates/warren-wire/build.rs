@@ -35,8 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Makes handlers native async functions. Under `async_trait`, each has its own lifetime bounds, so rustc proves
         // again for every one that the whole cluster state is `Send` (rust-lang/rust#87012).
         .trait_attribute(".", "#[trait_variant::make(Send)]")
-        .btree_map(".");
-    config = config
+        .btree_map(".")
         .skip_debug(SILENT)
         .field_attribute("FileInfo.kind", "#[serde(serialize_with = \"crate::json::file_kind\")]");
     // The JSON form of the spec's messages is the manifest, which is how they convert to core's types and back.

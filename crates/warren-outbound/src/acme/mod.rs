@@ -87,11 +87,10 @@ impl Acme {
     /// Creates a client without connecting yet.
     #[must_use]
     pub fn new(options: AcmeOptions) -> Self {
-        let tls = options.authorities.as_ref().map(|text| {
+        let tls = options.authorities.as_ref().map_or_else(https::trusting_machine, |text| {
             let authorities = CertificateDer::pem_slice_iter(text).filter_map(Result::ok);
             https::trusting(authorities.collect())
         });
-        let tls = tls.unwrap_or_else(https::trusting_machine);
         Self { options, tls }
     }
 
@@ -166,10 +165,9 @@ impl Order {
         let mut authorizations = self.order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(explained)?;
-            if authorization.status == AuthorizationStatus::Valid {
-                continue;
-            }
-            if let Some(mut challenge) = authorization.challenge(ChallengeType::Http01) {
+            if authorization.status != AuthorizationStatus::Valid
+                && let Some(mut challenge) = authorization.challenge(ChallengeType::Http01)
+            {
                 challenge.set_ready().await.map_err(explained)?;
             }
         }
