@@ -165,7 +165,13 @@ impl Shop {
             let page: Value =
                 serde_json::from_str(&page).with_context(|| format!("{status}: {page}"))?;
             let (status, _) = site.get(page["script"].as_str().context("a script")?).await?;
-            ensure!(status == 200, "{status} for the script of {page}");
+            if status != 200 {
+                // The old files go with the last old task, which may have been between the page and its script.
+                let tasks = tasks(self.node(), "web").await?;
+                let serves = |task: &Value| task["revision"] == 1 && task["desired"] == "run";
+                let is_gone = page["version"] == "v1" && !tasks.iter().any(serves);
+                ensure!(is_gone, "{status} for the script of {page}: {tasks:#?}");
+            }
         }
     }
 
