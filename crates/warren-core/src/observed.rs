@@ -66,6 +66,8 @@ pub struct NodeObserved {
     pub drained: OrdSet<TaskId>,
     /// The problems that it reports, for display only.
     pub problems: Vec<String>,
+    /// Whether it can't use its container runtime. It gets no new tasks, but keeps its own, which may still be running.
+    pub runtime_down: bool,
     /// What the whole machine uses.
     pub usage: Usage,
     /// What each of its running tasks uses.
@@ -251,6 +253,7 @@ impl Observed {
                     && had.acks == node.acks
                     && had.drained == node.drained
                     && had.problems == node.problems
+                    && had.runtime_down == node.runtime_down
             })
         };
         !self.tasks.ptr_eq(&before.tasks)

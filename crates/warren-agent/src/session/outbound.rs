@@ -60,6 +60,7 @@ impl LeaderSession {
                 usage: Some(self.load.read().into()),
                 task_usage: samples.iter().map(|(task, one)| (task.0, one.usage.into())).collect(),
                 problems,
+                runtime_down: runtime.is_some(),
                 signer: self.options.dialer.signer().unwrap_or_default(),
             }));
             link.beats.extend(sent.then_some(now));

@@ -249,15 +249,13 @@ impl Observer {
         self.changed |= !self.observed.scaling().eq(before);
     }
 
-    /// Records the problems that a node reports. They are only for display, so long messages are truncated.
-    pub fn reported_problems(&mut self, node: NodeId, problems: Vec<String>) {
+    /// Records the problems that a node reports. The messages are only for display, so long ones are truncated.
+    pub fn reported_problems(&mut self, node: NodeId, problems: Vec<String>, runtime_down: bool) {
         let problems = problems.into_iter().take(PROBLEMS_MAX);
         let problems: Vec<String> = problems.map(cut).collect();
         let node = self.observed.nodes.entry(node).or_default();
-        if node.problems != problems {
-            node.problems = problems;
-            self.changed = true;
-        }
+        self.changed |= node.problems != problems || node.runtime_down != runtime_down;
+        (node.problems, node.runtime_down) = (problems, runtime_down);
     }
 
     /// Records what a node and its tasks use. No decision depends on it, so it doesn't count as news.
@@ -432,14 +430,14 @@ mod tests {
     fn node_problems_are_bounded_and_signalled_once() {
         let mut observer = Observer::new(ClusterTime::START, ClusterTime::START);
         let said = vec!["ü".repeat(PROBLEM_BYTES_MAX); PROBLEMS_MAX + 1];
-        observer.reported_problems(NodeId(1), said.clone());
+        observer.reported_problems(NodeId(1), said.clone(), false);
         assert!(observer.news());
         let kept = &observer.observed().nodes[&NodeId(1)].problems;
         assert_eq!(kept.len(), PROBLEMS_MAX);
         assert!(kept.iter().all(|problem| problem.len() == PROBLEM_BYTES_MAX));
-        observer.reported_problems(NodeId(1), said);
+        observer.reported_problems(NodeId(1), said, false);
         assert!(!observer.news());
-        observer.reported_problems(NodeId(1), Vec::new());
+        observer.reported_problems(NodeId(1), Vec::new(), false);
         assert!(observer.news() && observer.observed().nodes[&NodeId(1)].problems.is_empty());
     }
 }

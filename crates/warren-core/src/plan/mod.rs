@@ -172,11 +172,7 @@ impl<'a> Planner<'a> {
     /// The free resources of the nodes. They are counted when the first task needs placing.
     fn nodes(&mut self) -> &mut NodeSet<'a> {
         let (state, observed, tasks) = (self.state, self.observed, &self.tasks);
-        self.nodes.get_or_insert_with(|| {
-            let mut nodes = occupied(state, tasks);
-            observed.vouched().for_each(|node| nodes.unheard(node));
-            nodes
-        })
+        self.nodes.get_or_insert_with(|| occupied(state, tasks).with_outages(observed))
     }
 }
 

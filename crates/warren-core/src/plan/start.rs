@@ -290,6 +290,32 @@ mod tests {
     use crate::spec::Strategy;
 
     #[test]
+    fn node_without_a_runtime_keeps_its_tasks_and_gets_no_new_ones() {
+        let mut world = World::with_nodes(&["a", "b"]);
+        let (a, b) = (world.nodes[0], world.nodes[1]);
+        let counts = |world: &World| [a, b].map(|node| world.feed.state.tasks_on(node).count());
+        world.feed.create("web", 2);
+        world.settle();
+
+        world.observed.nodes[&a].runtime_down = true;
+        world.feed.create("api", 4);
+        world.settle();
+        assert_eq!(counts(&world), [1, 5]);
+        world.rebalance();
+        assert!(world.feed.state.services().all(|service| service.moves.is_empty()));
+
+        world.observed.nodes[&b].runtime_down = true;
+        let db = world.feed.create("db", 1);
+        let next = plan(&world.feed.state, &world.observed, world.now);
+        let waits = format!("{:?}", next.report.services[&db].waits);
+        assert!(waits.contains("(RuntimeDown, 2)"), "{waits}");
+
+        world.observed.nodes[&a].runtime_down = false;
+        world.settle();
+        assert_eq!(counts(&world), [2, 5]);
+    }
+
+    #[test]
     fn a_canary_waits_for_a_node_with_room_beside_the_old_task() {
         let mut world = World::with_nodes(&["a"]);
         let web = world.feed.create("web", 1);

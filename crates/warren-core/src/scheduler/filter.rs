@@ -42,6 +42,8 @@ pub enum Obstacle {
     Addresses,
     /// Other nodes reach this node, but the leader does not, so it could not send the task.
     Unheard,
+    /// The node can't use its container runtime.
+    RuntimeDown,
     /// A volume of the task is on another node.
     Volume(VolumeName),
     /// The node was removed from the cluster.
@@ -66,6 +68,7 @@ impl fmt::Display for Obstacle {
             Self::MaxPerNode => f.write_str("full (max_per_node)"),
             Self::Addresses => f.write_str("subnet full"),
             Self::Unheard => f.write_str("silent (see `warren node inspect`)"),
+            Self::RuntimeDown => f.write_str("unable to start containers (see `warren node ls`)"),
             Self::Volume(name) => write!(f, "without volume {name}"),
             Self::Removed => f.write_str("removed from the cluster"),
         }
@@ -151,6 +154,9 @@ pub(super) fn obstacle(
     }
     if info.unheard {
         return Some(Obstacle::Unheard);
+    }
+    if info.runtime_down {
+        return Some(Obstacle::RuntimeDown);
     }
     if let Some(broken) = group.placement.constraints.iter().find(|c| !is_met(c, node)) {
         return Some(Obstacle::Constraint(describe_unmet(broken, node)));

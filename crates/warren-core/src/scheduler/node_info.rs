@@ -2,6 +2,7 @@
 
 use crate::id::NodeId;
 use crate::objects::node::Node;
+use crate::observed::Observed;
 use crate::spec::{Protocol, Resources, Template};
 use crate::units::{Bytes, MilliCpu};
 use std::collections::BTreeSet;
@@ -16,6 +17,8 @@ pub(crate) struct NodeInfo<'a> {
     pub(crate) host_ports: BTreeSet<(u16, Protocol)>,
     /// Whether the leader currently cannot send new tasks to the node.
     pub(crate) unheard: bool,
+    /// Whether the node can't use its container runtime.
+    pub(crate) runtime_down: bool,
 }
 
 impl NodeInfo<'_> {
@@ -59,6 +62,7 @@ impl<'a> NodeSet<'a> {
             addresses: node.address_capacity(),
             host_ports: BTreeSet::new(),
             unheard: false,
+            runtime_down: false,
         };
         Self { nodes: nodes.map(info).collect() }
     }
@@ -75,11 +79,13 @@ impl<'a> NodeSet<'a> {
         self.nodes.binary_search_by_key(&node, |info| info.node.id).ok()
     }
 
-    /// Marks a node that gets no new tasks for now, because the leader cannot reach it.
-    pub(crate) fn unheard(&mut self, node: NodeId) {
-        if let Some(index) = self.index_of(node) {
-            self.nodes[index].unheard = true;
+    /// Marks the nodes that are up, but can't start a task for now.
+    pub(crate) fn with_outages(mut self, observed: &Observed) -> Self {
+        for info in &mut self.nodes {
+            info.unheard = observed.probes.get(&info.node.id).is_some_and(|it| it.is_vouched());
+            info.runtime_down = observed.nodes.get(&info.node.id).is_some_and(|it| it.runtime_down);
         }
+        self
     }
 
     /// Reserves the resources of one task of `template` on a node.

@@ -20,6 +20,7 @@ use crate::id::{NodeId, RolloutId, ServiceId, Slot, TaskId};
 use crate::objects::node::Node;
 use crate::objects::service::Service;
 use crate::objects::task::Task;
+use crate::observed::Observed;
 use crate::spec::{LabelKey, Mode};
 use crate::state::State;
 use crate::units::counted;
@@ -129,9 +130,9 @@ impl fmt::Display for SkipReason {
 
 /// Finds the moves for the service `only`, or for all services. Tasks that are already moving count on their new node.
 #[must_use]
-pub fn rebalance(state: &State, only: Option<ServiceId>) -> Rebalance {
+pub fn rebalance(state: &State, observed: &Observed, only: Option<ServiceId>) -> Rebalance {
     let mut found = Rebalance::default();
-    let mut balance = Balance::of(state);
+    let mut balance = Balance::of(state, observed);
     for service in state.services().filter(|service| only.is_none_or(|only| only == service.id)) {
         match left(state, service) {
             // For all services, those that can never move are not listed.
@@ -254,8 +255,8 @@ impl<'a> Movable<'a> {
 }
 
 impl<'a> Balance<'a> {
-    fn of(state: &'a State) -> Self {
-        let mut nodes = NodeSet::empty(state.nodes().map(AsRef::as_ref));
+    fn of(state: &'a State, observed: &Observed) -> Self {
+        let mut nodes = NodeSet::empty(state.nodes().map(AsRef::as_ref)).with_outages(observed);
         let open = state.nodes().filter(|node| node.is_open());
         let mut loads: BTreeMap<_, _> = open.map(|node| (node.id, 0)).collect();
         for task in state.tasks().filter(|task| task.is_live()) {

@@ -50,14 +50,14 @@ impl Api {
 
     /// Finds the moves, on a blocking thread because it's slow in a large cluster.
     async fn find_moves(&self, service: &str) -> Result<(Arc<State>, Rebalance), ApiError> {
-        let state = self.look().await?.state;
+        let look = self.look().await?;
+        let (state, observed) = (Arc::clone(&look.state), look.sources().observed.clone());
         let only = match service {
             "" => None,
             name => Some(lookup::service(&state, name)?.id),
         };
-        let looked = Arc::clone(&state);
-        let found = tokio::task::spawn_blocking(move || rebalance(&looked, only)).await;
-        let found = found.map_err(|error| {
+        let found = tokio::task::spawn_blocking(move || rebalance(&look.state, &observed, only));
+        let found = found.await.map_err(|error| {
             ApiError::new(Code::Internal, format!("looking for moves failed: {error}"))
         })?;
         Ok((state, found))

@@ -31,13 +31,14 @@ impl Dispatcher {
                 digest,
                 traffic_epoch,
                 problems,
+                runtime_down,
                 signer,
                 usage,
                 task_usage,
             } => {
                 self.observer.used(node, usage, task_usage);
                 self.take_applied(node, traffic_epoch, &[]);
-                self.observer.reported_problems(node, problems);
+                self.observer.reported_problems(node, problems, runtime_down);
                 self.observer.signed_by(node, signer);
                 // A heartbeat acknowledged without an `AssignmentSnapshot` tells the node that its assignments are
                 // correct.

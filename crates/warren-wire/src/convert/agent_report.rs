@@ -67,6 +67,8 @@ pub enum AgentReport {
         traffic_epoch: u64,
         /// The problems of the node, as readable texts.
         problems: Vec<String>,
+        /// Whether the node can't use its container runtime.
+        runtime_down: bool,
         /// The key identifier of the CA that signed the node's certificate.
         signer: Vec<u8>,
         /// What the machine uses.
@@ -147,6 +149,7 @@ pub fn parse(message: Message) -> Result<AgentReport, FieldError> {
             digest: known_digest(beat.digest)?,
             traffic_epoch: beat.traffic_epoch,
             problems: sentences(&beat.problems),
+            runtime_down: beat.runtime_down,
             signer: known_digest(beat.signer)?,
             usage: beat.usage.unwrap_or_default().into(),
             task_usage: (beat.task_usage.into_iter().take(USAGES_MAX))

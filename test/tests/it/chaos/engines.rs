@@ -19,7 +19,7 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     ensure!(runs(fleet).await? == before, "all were adopted");
     load.all_succeeded("web", "with a node killed and started")?;
 
-    // The engine hangs. Running tasks keep serving, the node reports the problem, and new tasks wait or go elsewhere.
+    // The engine hangs. Running tasks keep serving, the node reports the problem, and new tasks go elsewhere.
     fleet.bed_mut().engine(HUNG).hang(true)?;
     wait::until("status says that the engine does not respond", SOON, async || {
         let status = fleet.node(0).ok(&["status"]).await?;
@@ -28,6 +28,12 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     })
     .await?;
     web.scale(8).await?;
+    wait::until("the new tasks run on the other node", SOON, async || {
+        let running = fleet.runs(0).await?.len();
+        ensure!(running == before[0].len() + 4, "{running} run there");
+        Ok(())
+    })
+    .await?;
     // Then the node dies while the engine can't tell it what's running.
     fleet.node_mut(HUNG).crash()?;
     load.all_succeeded("web", "with an engine that hangs")?;

@@ -144,7 +144,7 @@ impl World {
 
     /// An operator rebalances the tasks.
     pub(super) fn rebalance(&mut self) {
-        let found = rebalance(&self.feed.state, None);
+        let found = rebalance(&self.feed.state, &self.observed, None);
         let mut services: BTreeMap<ServiceId, BTreeMap<TaskId, NodeId>> = BTreeMap::new();
         for one in found.moves {
             services.entry(one.service).or_default().insert(one.task, one.to);

@@ -52,7 +52,7 @@ fn wanted_on(state: &State, service: ServiceId) -> BTreeMap<NodeId, u32> {
 }
 
 fn moves(world: &World) -> Vec<Relocation> {
-    rebalance(&world.feed.state, None).moves
+    rebalance(&world.feed.state, &world.observed, None).moves
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn rollout_or_departing_node_cancels_moves() {
     world.update(web, "web:v2");
     let service = world.feed.state.service(web).unwrap().clone();
     assert!(service.moves.is_empty(), "the rollout replaces them anyway");
-    let found = rebalance(&world.feed.state, None);
+    let found = rebalance(&world.feed.state, &world.observed, None);
     let rollout = service.rollout.as_ref().unwrap().id;
     assert_eq!((found.moves, found.left), (vec![], vec![(web, SkipReason::Rollout(rollout))]));
     let moves = BTreeMap::new();
@@ -212,7 +212,7 @@ proptest! {
     ) {
         let mut world = lived_through(&services, &away);
         let state = world.feed.state.clone();
-        let found = rebalance(&state, None);
+        let found = rebalance(&state, &world.observed, None);
         let to: BTreeMap<_, _> = found.moves.iter().map(|one| (one.task, one.to)).collect();
         let after = |task: &Task| to.get(&task.id).copied().unwrap_or(task.node);
         for service in state.services() {
