@@ -1,6 +1,6 @@
 //! Chooses the target of a leadership transfer, which openraft then carries out.
 //!
-//! openraft can't cancel a transfer: from its start, the leader rejects writes until another one is elected. So the
+//! openraft can't cancel a transfer: from its start, the leader rejects writes until the next election. So the
 //! leader first probes the voters, and only transfers to one that responds, has caught up and has free disk space.
 
 use crate::error::TransferError;

@@ -17,8 +17,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{NetworkError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse,
+    SnapshotResponse, StreamAppendError, TransferLeaderRequest, TransferLeaderResponse,
 };
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
@@ -38,6 +37,9 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMIT_LINGER: Duration = Duration::from_millis(2);
 
 type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
+type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+/// An [`AppendResult`] without its conflict hint, which can't be serialized.
+type AppendResponse = openraft::raft::StreamAppendResult<TypeConfig>;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 type RpcError = openraft::errors::RPCError<TypeConfig>;
@@ -97,13 +99,10 @@ pub(crate) async fn receive(
     }
 }
 
-async fn append(
-    shared: &Shared,
-    append: Append,
-) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+async fn append(shared: &Shared, append: Append) -> Result<AppendResponse, RaftError<TypeConfig>> {
     let arrived = Instant::now();
-    let response = shared.core.append_entries(append.request).await?;
-    if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+    let response = shared.core.append_entries(append.request).await?.map_err(Into::into);
+    if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
         let applied = shared.applied();
         shared.peers.freshness().heard(arrived, append.freshness, append.committed, applied);
         shared.peers.contacts().led(arrived, shared.node, append.silent);
@@ -153,7 +152,7 @@ impl RaftNetworkFactory<TypeConfig> for Links {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Link {
-        // The link has to time out before openraft cancels the heartbeat, or the failure would go unrecorded.
+        // openraft sends no further heartbeat until this one returns, and ignores a response that's any later.
         let append_timeout = self.timers.response_timeout() * 9 / 10;
         Link { append_timeout, ..self.new_client(target, node).await }
     }
@@ -228,11 +227,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         request: AppendRequest,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult, RpcError> {
         let (peers, node, term) = (&self.links.peers, self.node.0, request.vote.leader_id.term);
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let prev = index(request.prev_log_id);
-        let last = index(request.entries.last().map(|entry| entry.log_id)).or(prev);
         // This is read before the request. What the follower acknowledges in the meantime may be newer than its
         // response to this request.
         let before = peers.incarnations().acknowledged(node, term);
@@ -240,29 +238,23 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let committed = self.metrics(|raft| index(raft.local_committed)).unwrap_or(0);
         let silent = peers.contacts().silent(Instant::now());
         let append = Append { request, freshness, committed, silent };
-        let response = self.call(Rpc::Append, &append, self.append_timeout).await?;
-        match (&response, before, last) {
-            (AppendEntriesResponse::Success, _, Some(last)) => {
-                peers.incarnations().acknowledges(node, term, last);
-            }
-            (AppendEntriesResponse::Conflict, Some(entry), _) if prev <= before => {
+        let response: AppendResponse = self.call(Rpc::Append, &append, self.append_timeout).await?;
+        match (&response, before) {
+            (Ok(Some(last)), _) => peers.incarnations().acknowledges(node, term, last.index),
+            (Err(StreamAppendError::Conflict(_)), Some(entry)) if prev <= before => {
                 return Err(self.has_lost(entry));
             }
             _ => {}
         }
-        Ok(response)
+        Ok(response.map_err(Into::into))
     }
 
-    /// Sends one request at a time, each with all the entries that have accumulated. Don't pipeline them: openraft
-    /// would credit a response to later requests without entries too, and confirm a read with one that predates it.
+    /// Sends one request at a time, each with all the entries that have accumulated.
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {

@@ -144,8 +144,6 @@ impl Proposer {
 
     fn update_leadership(&self, raft: &Metrics, progress: &mut Progress) {
         let (now, leads) = (Instant::now(), raft.state == ServerState::Leader);
-        // A leader needs no election timer, and an idle one shouldn't wake up for it.
-        self.shared.core.runtime_config().tick(!leads);
         let acked = match raft.last_quorum_acked {
             _ if leads && is_only_voter(raft) => Some(now),
             Some(at) => now.checked_sub(at.elapsed()),

@@ -90,9 +90,7 @@ impl Raft {
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 Err(MembershipError::AlreadyInitialised)
             }
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(MembershipError::Refused(error.to_string()))
-            }
+            Err(RaftError::APIError(error)) => Err(MembershipError::Refused(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(self.shared.fatal(&fatal).into()),
         }
     }

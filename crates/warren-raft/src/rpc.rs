@@ -19,7 +19,7 @@ use warren_core::id::NodeId;
 
 /// The format of messages between managers. Both ends must use the same one. A newer build supports the older ones for
 /// one version.
-pub(crate) const VERSION: u8 = 3;
+pub(crate) const VERSION: u8 = 4;
 
 /// How much each byte of a request adds to its timeout. A large entry or a snapshot chunk then gets through on any link
 /// that carries 32 kB/s, instead of timing out and being sent again forever.

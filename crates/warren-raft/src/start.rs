@@ -123,10 +123,9 @@ fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Confi
         election_timeout_max: lease,
         // The leader replicates an entry while it's still writing it to its own disk.
         broadcast_submitted_on_append: Some(true),
-        // So a leader that crashes can lose entries that its followers have. If it resumed its term after the restart,
-        // it would write different entries with the same log IDs.
+        // A restarted leader would otherwise campaign at once, without a pre-vote or the watchdog's consent.
         enable_leader_restore: Some(false),
-        backoff: BACKOFF.to_owned(),
+        backoff: Some(BACKOFF.to_owned()),
         // If a batch's response is lost and the leader then purges its start, the follower gets a snapshot. That must
         // not end inside the batch: openraft would move its I/O cursor backwards, and stall until the next entry.
         max_payload_entries: APPEND_ENTRIES_MAX.min(snapshots.keep.max(1)),
