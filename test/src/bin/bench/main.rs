@@ -73,32 +73,42 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
+/// A part that fails doesn't stop the others, whose results take a long time to get.
 async fn measure(parts: &[String]) -> anyhow::Result<()> {
+    let mut failed = Vec::new();
     for part in parts {
-        match part.as_str() {
-            "idle" => idle::run().await?,
-            "writes" => writes::run().await?,
-            "start" => start::run().await?,
-            "switch" => switch::run().await?,
-            "rolling" => rolling::run().await?,
-            "orchestrators" => orchestrators::run().await?,
-            "writes-3" => writes::replicated().await?,
-            "failover" => failover::run().await?,
-            "nodes" => nodes::run().await?,
-            "switch-3" => switch::everywhere().await?,
-            "wire" => wire::run().await?,
-            "proxy" => proxy::run().await?,
-            "judge" => judge::run().await?,
-            "metrics" => scale::rollouts::measured().await?,
-            "dashboard" => dashboard::run().await?,
-            "scrape" => scrape::run().await?,
-            other => match scale_of(other) {
-                Some(nodes) => scale::run(nodes).await?,
-                None => anyhow::bail!("`{other}` is no part"),
-            },
+        if let Err(error) = measure_part(part).await {
+            say(&format!("FAILED: {part}: {error:#}"));
+            failed.push(part.as_str());
         }
     }
+    anyhow::ensure!(failed.is_empty(), "these parts failed: {}", failed.join(", "));
     Ok(())
+}
+
+async fn measure_part(part: &str) -> anyhow::Result<()> {
+    match part {
+        "idle" => idle::run().await,
+        "writes" => writes::run().await,
+        "start" => start::run().await,
+        "switch" => switch::run().await,
+        "rolling" => rolling::run().await,
+        "orchestrators" => orchestrators::run().await,
+        "writes-3" => writes::replicated().await,
+        "failover" => failover::run().await,
+        "nodes" => nodes::run().await,
+        "switch-3" => switch::everywhere().await,
+        "wire" => wire::run().await,
+        "proxy" => proxy::run().await,
+        "judge" => judge::run().await,
+        "metrics" => scale::rollouts::measured().await,
+        "dashboard" => dashboard::run().await,
+        "scrape" => scrape::run().await,
+        other => match scale_of(other) {
+            Some(nodes) => scale::run(nodes).await,
+            None => anyhow::bail!("`{other}` is no part"),
+        },
+    }
 }
 
 fn is_part(word: &str) -> bool {

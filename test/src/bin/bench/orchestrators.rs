@@ -10,9 +10,16 @@ use warren_test::program::Program;
 use warren_test::testbed::{Engines, Machine, Plan, Testbed, or_skip};
 use warren_test::{binary, wait};
 
-use crate::{Figure, Unit, row, say};
+use crate::{Figure, Unit, median, row, say};
 
 const STEPS: [&str; 3] = ["create 12 tasks", "update them, 4 at a time", "roll them back"];
+/// Warren's time for each step before 0.1.0, as a multiple of the peer's.
+const SWARM_BASELINE: [f64; 3] = [1.06, 0.92, 0.6];
+const NOMAD_BASELINE: [f64; 3] = [0.7, 0.46, 0.3];
+/// The factor by which a step may exceed its baseline.
+const TOLERANCE: f64 = 1.15;
+/// Single runs vary by as much as the tolerance, so medians are compared.
+const RUNS: usize = 3;
 
 /// Builds `web:v1` and `web:v2`, and variants with a `HEALTHCHECK`, which is Swarm's only kind of health check.
 const IMAGES: &str = r#"for v in v1 v2; do
@@ -98,18 +105,38 @@ struct Measured {
     mib: f64,
 }
 
-pub(crate) async fn run() -> anyhow::Result<()> {
-    let Some(bed) = or_skip("bench orchestrators", fresh().await) else { return Ok(()) };
-    sh(bed.machine(0), "$WARREN up --detach")?;
-    let ours = measure(bed.machine(0), WARREN, "warren", 0.0)?;
-    drop(bed);
-    // The aims are Warren's time as a multiple of the peer's before 0.1.0. It may take 15% longer.
-    report(&ours, "Swarm", &swarm(fresh().await?.machine(0))?, [1.06, 0.92, 0.6]);
-    if Command::new("nomad").arg("version").output().is_err() {
-        say("| (nomad is not installed: conda-forge has it) | | | | |");
-        return Ok(());
+impl Measured {
+    fn median(runs: &[Self]) -> Self {
+        let step = |index: usize| median(runs.iter().map(|run| run.seconds[index]).collect());
+        let mib = median(runs.iter().map(|run| run.mib).collect());
+        Self { seconds: std::array::from_fn(step), mib }
     }
-    report(&ours, "Nomad", &nomad(fresh().await?.machine(0)).await?, [0.7, 0.46, 0.3]);
+}
+
+/// Fails if a step has regressed against either peer. Ratios from one run carry over between machines far better than
+/// times do.
+pub(crate) async fn run() -> anyhow::Result<()> {
+    let has_nomad = Command::new("nomad").arg("version").output().is_ok();
+    let (mut warrens, mut swarms, mut nomads) = (Vec::new(), Vec::new(), Vec::new());
+    // The tools take turns, so that a slow minute of the machine doesn't hit only one of them.
+    for _ in 0..RUNS {
+        let Some(bed) = or_skip("bench orchestrators", fresh().await) else { return Ok(()) };
+        sh(bed.machine(0), "$WARREN up --detach")?;
+        warrens.push(measure(bed.machine(0), WARREN, "warren", 0.0)?);
+        drop(bed);
+        swarms.push(swarm(fresh().await?.machine(0))?);
+        if has_nomad {
+            nomads.push(nomad(fresh().await?.machine(0)).await?);
+        }
+    }
+    let ours = Measured::median(&warrens);
+    let mut regressions = compare(&ours, "Swarm", &Measured::median(&swarms), SWARM_BASELINE);
+    if has_nomad {
+        regressions.extend(compare(&ours, "Nomad", &Measured::median(&nomads), NOMAD_BASELINE));
+    } else {
+        say("| (nomad is not installed: conda-forge has it) | | | | |");
+    }
+    ensure!(regressions.is_empty(), "Warren has become slower: {}", regressions.join("; "));
     Ok(())
 }
 
@@ -161,14 +188,21 @@ fn measure(
     Ok(Measured { seconds: [created, timed(steps[1])?, timed(steps[2])?], mib })
 }
 
-fn report(ours: &Measured, peer: &str, theirs: &Measured, aims: [f64; 3]) {
+/// Prints the rows for one peer, and describes each step that exceeds its baseline by more than [`TOLERANCE`].
+fn compare(ours: &Measured, peer: &str, theirs: &Measured, baseline: [f64; 3]) -> Vec<String> {
+    let mut regressions = Vec::new();
     for (index, step) in STEPS.iter().enumerate() {
         let time = |of: &Measured| Figure { value: of.seconds[index], unit: Unit::Seconds };
-        let aim = format!("≥ {:.2}×", 1.0 / (aims[index] * 1.15));
-        row(step, time(ours), Some((peer, time(theirs))), &aim);
+        let ratio = ours.seconds[index] / theirs.seconds[index];
+        let limit = baseline[index] * TOLERANCE;
+        row(step, time(ours), Some((peer, time(theirs))), &format!("≥ {:.2}×", 1.0 / limit));
+        if ratio > limit {
+            regressions.push(format!("{step}: {ratio:.2}× {peer}'s time, limit {limit:.2}×"));
+        }
     }
     let memory = |of: &Measured| Figure { value: of.mib, unit: Unit::Mebibytes };
     row("memory with 12 tasks (PSS)", memory(ours), Some((peer, memory(theirs))), "–");
+    regressions
 }
 
 /// The proportional set size of the machine's processes whose name starts with `name`.
@@ -202,4 +236,21 @@ fn sh(machine: &Machine, line: &str) -> anyhow::Result<()> {
     let output = shell(machine, "timeout 300 sh -ec \"$LINE\"")?.env("LINE", line).output()?;
     ensure!(output.status.success(), "{line}: {output:?}");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // req: B38
+    #[test]
+    fn benchmark_fails_on_a_slower_median_but_not_on_one_slow_run() {
+        let run = |update| Measured { seconds: [10.0, update, 10.0], mib: 1.0 };
+        let regressions = |updates: [f64; 3]| {
+            compare(&Measured::median(&updates.map(run)), "Swarm", &run(10.0), [1.0; 3])
+        };
+        assert_eq!(regressions([30.0, 11.4, 9.0]), [""; 0]);
+        let slower = "update them, 4 at a time: 1.16× Swarm's time, limit 1.15×";
+        assert_eq!(regressions([30.0, 11.6, 9.0]), [slower]);
+    }
 }
