@@ -23,8 +23,8 @@ use warren_core::id::{LogIndex, NodeId};
 use warren_core::time::ClusterTime;
 
 /// A manager that lags by at most this many entries counts as caught up. Under load, a follower is always a few entries
-/// behind, and these take it only milliseconds.
-const CAUGHT_UP_MAX: u64 = 64;
+/// behind, and one message carries this many.
+const CAUGHT_UP_MAX: u64 = 256;
 
 /// A manager's handle to the replicated state. It is cheap to clone, and all clones are the same manager.
 #[derive(Clone)]
@@ -72,8 +72,10 @@ impl Status {
     /// The managers that have caught up, voters included. Empty unless this manager leads.
     #[must_use]
     pub fn caught_up(&self) -> BTreeSet<NodeId> {
-        let near = |matched: &LogIndex| matched.0 + CAUGHT_UP_MAX >= self.last.0;
-        self.followers.iter().filter(|(_, matched)| near(matched)).map(|(node, _)| *node).collect()
+        // In a young cluster, even an empty log is near the end, so the follower must also be accepting entries.
+        let almost = self.last.0.saturating_sub(CAUGHT_UP_MAX).max(1);
+        let near = self.followers.iter().filter(|(_, matched)| matched.0 >= almost);
+        near.map(|(node, _)| *node).filter(|node| !self.silent.contains_key(node)).collect()
     }
 }
 
@@ -220,6 +222,13 @@ impl Raft {
     pub fn age(&self) -> Option<Duration> {
         let applied = self.shared.applied();
         self.shared.peers.freshness().age(Instant::now(), applied)
+    }
+
+    /// Whether [`Self::state`] may be more than a few seconds old: this manager has just started, is replaying the log,
+    /// or has lost the leader. The state may then predate the join or promotion of the current leader.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.age().is_none_or(|age| age > self.shared.timers.election_max() * 4)
     }
 
     /// The Raft status of this manager.

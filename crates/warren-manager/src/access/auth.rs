@@ -173,8 +173,10 @@ impl AuthLayer {
         need: Permission,
     ) -> Result<Authenticated, Status> {
         let (headers, now) = (request.headers(), Instant::now());
-        let mut principal =
-            Principal::of(request.extensions(), state, |key| self.forward.knows(key));
+        // A pinned key is enough to replicate, but not to vouch for users: it may be that of a demoted manager.
+        let uses_pins = need == Permission::Manager && self.raft.is_stale();
+        let knows = |key: &_| uses_pins && self.forward.knows(key);
+        let mut principal = Principal::of(request.extensions(), state, knows);
         if principal.may(Permission::Manager)
             && let Principal::Node { node, .. } = &principal
             && let Some(vouched) = forward::vouched(headers, node)

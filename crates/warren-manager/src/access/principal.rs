@@ -90,23 +90,23 @@ pub(crate) fn roles_with(need: Permission) -> impl Iterator<Item = &'static str>
     ROLES.iter().filter(move |(_, needs)| needs.contains(&need)).map(|(role, _)| *role)
 }
 
-/// Whether the node with `key` is a manager; `None` if no node has that key. A manager that has just joined has no
-/// state yet, so it falls back on `knows` to recognize the managers that replicate the log to it.
+/// Whether the node with `key` is a manager; `None` if no node has that key. `knows` takes precedence, because a
+/// stale state may have the leader as a worker, or not at all.
 fn is_manager(
     key: &Fingerprint,
     state: &State,
     knows: impl Fn(&Fingerprint) -> bool,
 ) -> Option<bool> {
     match state.node_with_key(&key.to_string()) {
-        Some(node) => Some(node.role == Role::Manager),
-        None if state.cluster().is_none() => Some(knows(key)),
-        None => None,
+        Some(node) => Some(node.role == Role::Manager || knows(key)),
+        None if knows(key) => Some(true),
+        None => state.cluster().is_none().then_some(false),
     }
 }
 
 impl Principal {
     /// Identifies the sender of a request from its extensions. `state` has the keys of the nodes. `knows` has the keys
-    /// of managers, for a manager that has just joined and has no state yet.
+    /// of managers that `state` may be too old to know, and must reject all keys while it's current.
     #[must_use]
     pub fn of(
         extensions: &Extensions,
@@ -273,7 +273,7 @@ mod tests {
         let connection = Connection::new(([127, 0, 0, 1], 7400).into(), Instant::now());
         let mut extensions = Extensions::new();
         extensions.insert(Remote { connection, peer });
-        let known = Principal::of(&extensions, &state, |_| true);
+        let known = Principal::of(&extensions, &state, |_| false);
         let (node, key) = ("n2".to_owned(), worker.fingerprint());
         assert_eq!(known, Principal::Node { node, manager: false, key });
         assert!(!known.may(Permission::Manager));

@@ -2,7 +2,6 @@
 //! loop applies it. Runs on the leader.
 
 use crate::{managers, metrics};
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -18,10 +17,6 @@ use warren_wire::status::ApiError;
 
 /// How often the leader checks the members. Changes follow when a node joins or dies, which is rare and not urgent.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How many log entries a learner may lag and still count as caught up. One message carries this many, so it can vote a
-/// round trip later.
-const BEHIND_MAX: u64 = 256;
 
 /// How long a manager may be unresponsive before a learner can replace it. A silent node is marked down after the same
 /// time.
@@ -155,9 +150,6 @@ fn is_in_doubt(state: &State, status: &Status, node: NodeId) -> bool {
 }
 
 fn seen(state: &State, status: &Status) -> RaftMembers {
-    let almost = status.last.0.saturating_sub(BEHIND_MAX);
-    let caught_up = status.followers.iter().filter(|(_, matched)| matched.0 >= almost);
-    let caught_up: BTreeSet<NodeId> = caught_up.map(|(node, _)| *node).collect();
     let mut voters = status.voters.clone();
     for (node, address) in &mut voters {
         // Core would delete a lost voter's address. Hide it from core, so that Raft keeps it in case the node comes
@@ -171,7 +163,7 @@ fn seen(state: &State, status: &Status) -> RaftMembers {
         learners: status.learners.clone(),
         changing: status.changing.clone(),
         leader: status.node,
-        caught_up,
+        caught_up: status.caught_up(),
     }
 }
 
@@ -212,6 +204,13 @@ mod tests {
             fault: None,
             full: None,
         }
+    }
+
+    #[test]
+    fn follower_that_accepts_no_entries_has_not_caught_up_with_a_short_log() {
+        let followers = [(2, 3), (3, 3), (4, 0)].map(|(id, index)| (NodeId(id), LogIndex(index)));
+        let status = Status { followers: followers.into(), ..status(Duration::ZERO) };
+        assert_eq!(seen(&three_managers(), &status).caught_up, [NodeId(2)].into());
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! The managers that this node trusts. A manager reads the list in its own state. A worker gets it from the leader.
-//! After a while without a leader, it asks all managers that it remembers.
+//! After a while without a leader, either asks all managers that it remembers.
 
 use crate::error::{Result, failed};
 use crate::identity::Identity;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use warren_agent::Published;
 use warren_core::State;
-use warren_core::cluster::known_managers::Conclusion;
+use warren_core::cluster::known_managers::{Conclusion, KnownManager};
 use warren_manager::{NodeCa, raft_peers};
 use warren_raft::Raft;
 use warren_wire::convert::managers::parse;
@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// how long a stolen manager that has since been removed could deceive the worker.
 const TRUSTED_ALONE: Duration = Duration::from_secs(60);
 
-/// The wait before a worker asks the managers again.
+/// The wait before a node asks the managers again.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Follows the state of this manager until `stop`: the managers, the CA and the seal key.
@@ -37,17 +37,24 @@ pub(crate) async fn follow_state(
     stop: CancellationToken,
 ) {
     let CertificateHolder { identity, dir, .. } = &holder;
-    let mut states = raft.state();
+    let (mut states, mut ask_at) = (raft.state(), Instant::now() + RETRY);
     loop {
+        // A replay passes through every former list of managers and every former CA. Adopting one would lock out
+        // the leader that is sending the rest of the log.
+        let is_stale = raft.is_stale();
         let state = Arc::clone(&states.borrow_and_update());
-        let peers = raft_peers(&state, &raft.status());
-        // A manager that has just joined has no state yet, and knows the others from its join.
-        if !peers.is_empty() {
-            log_failure(identity.trust(dir, peers));
-        }
-        follow_keys(&node_ca, &holder).await;
-        if let Some(trust) = state.trust() {
-            log_failure(identity.trust_ca(dir, &to_pem(&trust.authority)));
+        if !is_stale {
+            let peers = raft_peers(&state, &raft.status());
+            if !peers.is_empty() {
+                log_failure(identity.trust(dir, peers));
+            }
+            follow_keys(&node_ca, &holder).await;
+            if let Some(trust) = state.trust() {
+                log_failure(identity.trust_ca(dir, &to_pem(&trust.authority)));
+            }
+        } else if ask_at <= Instant::now() {
+            stop.run_until_cancelled(async { log_failure(trust_newer(identity, dir).await) }).await;
+            ask_at = Instant::now() + RETRY;
         }
         let look = Instant::now() + CHECK_INTERVAL;
         loop {
@@ -62,6 +69,30 @@ pub(crate) async fn follow_state(
             }
         }
     }
+}
+
+/// Trusts the managers that were added while this one was away, since one of them may lead by now. It drops nobody: an
+/// election may need the vote of a demoted manager, which the others no longer list.
+async fn trust_newer(identity: &Identity, dir: &DataDir) -> Result {
+    let (mut known, discovery) = ask_known(identity, dir, &[]).await?;
+    if let Conclusion::Changed { mut managers, .. } = discovery.conclusion {
+        managers.retain(|new| known.iter().all(|old| old.node != new.node));
+        known.extend(managers);
+    }
+    identity.trust(dir, known)
+}
+
+/// Asks the remembered managers for the current list. Returns them with their responses.
+async fn ask_known(
+    identity: &Identity,
+    dir: &DataDir,
+    elsewhere: &[String],
+) -> Result<(Vec<KnownManager>, Discovery)> {
+    let known = identity.member(dir)?.map(|member| member.managers).unwrap_or_default();
+    let shown = identity.credentials();
+    let ca = shown.borrow().as_ref().and_then(|shown| shown.authority_der().ok());
+    let discovery = ask_managers(&known, &ca.unwrap_or_default(), &shown, elsewhere).await;
+    Ok((known, discovery))
 }
 
 /// Whether the nodes and the CA are the same in both.
@@ -132,13 +163,8 @@ impl TrustedManagers {
 
     /// Asks the remembered managers once. If the worker can trust none of them, returns the reason.
     async fn ask(&self) -> Result<Option<String>> {
-        let member = self.identity.member(&self.dir)?;
-        let known = member.map(|member| member.managers).unwrap_or_default();
-        let shown = self.identity.credentials();
-        let ca = shown.borrow().as_ref().and_then(|shown| shown.authority_der().ok());
-        let ca = ca.unwrap_or_default();
-        let Discovery { conclusion, ca, failures, .. } =
-            ask_managers(&known, &ca, &shown, &self.elsewhere).await;
+        let (known, Discovery { conclusion, ca, failures, .. }) =
+            ask_known(&self.identity, &self.dir, &self.elsewhere).await?;
         match conclusion {
             Conclusion::Unchanged => {
                 if !failures.is_empty() {

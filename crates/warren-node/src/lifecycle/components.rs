@@ -73,7 +73,7 @@ impl Components {
             enroll(config, dir, identity, &runtime).await?;
         let role = member.as_ref().map_or(Role::Manager, |member| member.role);
         if let Some(member) = member.as_ref().filter(|_| role == Role::Manager) {
-            // Until its own log is open, a manager trusts the managers it last stored.
+            // Until its own state is current, a manager trusts the managers it last stored.
             identity.trust(dir, member.managers.clone())?;
         }
         let (problems, problems_seen) = watch::channel(Problems::new());

@@ -24,7 +24,7 @@ async fn kept() -> anyhow::Result<()> {
     leader.ok(&["service", "scale", "web", "2"]).await?;
     leader.ok(&["service", "exec", "web", "--", &image, "env"]).await?;
     let other = joined(&leader, "manager", "m2").await?;
-    joined(&leader, "manager", "m3").await?;
+    let _third = joined(&leader, "manager", "m3").await?;
     voters(&leader, 3).await?;
     other.ok(&["freeze", "on", "--reason", "an incident"]).await?;
     let entries = wait::until("the audit tells of it", SOON, async || {

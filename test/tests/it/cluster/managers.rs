@@ -1,7 +1,7 @@
 //! Multiple managers: who votes, what happens when one is lost, and that all of them serve requests.
 
 use anyhow::{Context as _, ensure};
-use warren_test::cluster::Node;
+use warren_test::cluster::{Node, Runtime};
 use warren_test::wait;
 
 use super::{SOON, joined, leader, node_named, three_managers, voters};
@@ -65,6 +65,61 @@ async fn demote_the_leader() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The start of the log knows the founder, but not the leader that sends it.
+#[tokio::test]
+async fn manager_joins_after_the_founder_is_gone() -> anyhow::Result<()> {
+    let mut managers = vec![Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?];
+    // openraft's first message to a new follower has eight entries.
+    for entry in 0..10 {
+        managers[0].ok(&["node", "label", "m1", &format!("entry={entry}")]).await?;
+    }
+    for name in ["m2", "m3"] {
+        managers.push(joined(&managers[0], "manager", name).await?);
+    }
+    for manager in &managers {
+        voters(manager, 3).await?;
+    }
+    managers.remove(0).stop().await?;
+    leader(&managers, 0).await?;
+    let new = joined(&managers[0], "manager", "m4").await?;
+    replicates(&managers[0], &new).await
+}
+
+#[tokio::test]
+async fn returning_manager_follows_a_leader_that_joined_while_it_was_away() -> anyhow::Result<()> {
+    let mut managers = three_managers().await?;
+    let mut away = managers.remove(2);
+    away.crash()?;
+    managers.push(joined(&managers[0], "manager", "m4").await?);
+    votes(&managers[0], "3, 3 up").await?;
+    // A leader that stops hands over to a voter that responds, which leaves only the new one.
+    wait::until("the new manager leads", SOON, async || {
+        let old = leader(&managers, 2).await?;
+        if old != 2 {
+            managers[1 - old].hang(true)?;
+            managers[old].stop().await?;
+            managers[1 - old].hang(false)?;
+            managers[old].resume().await?;
+        }
+        ensure!(leader(&managers, 2).await? == 2);
+        Ok(())
+    })
+    .await?;
+    away.resume().await?;
+    replicates(&managers[2], &away).await
+}
+
+/// Waits until a write through `writer` is in the local state of `reader`.
+async fn replicates(writer: &Node, reader: &Node) -> anyhow::Result<()> {
+    wait::until("a write is replicated", SOON, async || {
+        writer.ok(&["node", "label", "m2", "written=last"]).await?;
+        let nodes = reader.json(&["node", "ls", "--stale"]).await?;
+        ensure!(nodes.to_string().contains(r#""written":"last""#), "{nodes}");
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn voter_count_stays_odd_and_roles_change_while_tasks_run() {
     promote_and_demote().await.unwrap();
@@ -73,7 +128,7 @@ async fn voter_count_stays_odd_and_roles_change_while_tasks_run() {
 async fn promote_and_demote() -> anyhow::Result<()> {
     let mut managers = three_managers().await?;
     let worker = joined(&managers[1], "worker", "w1").await?;
-    let image = warren_test::cluster::Runtime::Process.web_image("v1").await?;
+    let image = Runtime::Process.web_image("v1").await?;
     let create = ["service", "create", "web", "--image", &image, "--replicas", "4"];
     let port = ["--port", "http=8080", "--health-http", "8080/health", "--min-ready", "0s"];
     managers[0].ok(&[&create[..], &port].concat()).await?;
