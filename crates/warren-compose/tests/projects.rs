@@ -161,3 +161,25 @@ fn fuzz_compose() {
         str::from_utf8(input).is_ok_and(|yaml| plan(yaml, "").is_ok())
     });
 }
+
+#[test]
+fn ports_that_are_known_to_carry_http_are_published_as_http() {
+    let published = |yaml: &str| {
+        let ports = &plan(yaml, "").unwrap().members[0].spec.publish;
+        ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+    };
+    let readme = include_str!("../../../README.md").split("```yaml\n").nth(1).unwrap();
+    assert_eq!(published(readme.split("```").next().unwrap()), "8000:8080/http");
+    for (ports, extension, expected) in [
+        ("'81:81'", "", "81:81/tcp"),
+        ("'81:81'", "routes: [a.example]", "81:81/http"),
+        ("'81:81'", "ports: [{name: grpc, container: 81}]", "81:81/http2"),
+        ("'81:81'", "ports: [{name: https, container: 81}]", "81:81/tcp"),
+        ("'81:81'", "ports: [{name: dns, container: 81, protocol: udp}]", "81:81/tcp"),
+        ("'81:81', '82:82'", "ports: [{name: http, container: 81}]", "81:81/http 82:82/tcp"),
+        ("'81:81'", "routes: [a.io], publish: [{port: 81, to: 81, protocol: tcp}]", "81:81/tcp"),
+    ] {
+        let web = format!("{{image: web, ports: [{ports}], x-warren: {{{extension}}}}}");
+        assert_eq!(published(&format!("services: {{web: {web}}}")), expected, "{web}");
+    }
+}

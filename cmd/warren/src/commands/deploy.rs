@@ -274,10 +274,12 @@ fn how(old: &warren_core::spec::ServiceSpec, new: &warren_core::spec::ServiceSpe
     }
     let is_exclusive = new.template.exclusive_volume(new.mode.replicas().unwrap_or(1)).is_some();
     let order = if is_exclusive { Order::StopFirst } else { new.update.order };
-    let judge = match (new.is_analysed(), order) {
-        (true, _) => "judged by its requests",
-        (false, _) if new.is_proxied() => "health checks only",
-        (false, Order::StopFirst) => "health checks only",
+    let has_http = new.publish.iter().any(|port| port.app_in(&new.template).has_requests());
+    let has_requests =
+        has_http || !new.routes.is_empty() || (new.publish.is_empty() && new.is_proxied());
+    let judge = match (has_requests, order) {
+        (true, _) if new.is_analysed() => "judged by its requests",
+        (true, _) | (false, Order::StopFirst) => "health checks only",
         (false, Order::StartFirst) => {
             "health checks only; to judge requests, add `x-warren: {ports: [{name: http, container: PORT}]}`"
         }

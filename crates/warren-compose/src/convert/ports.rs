@@ -2,12 +2,13 @@
 
 use super::Converter;
 use super::service::push;
-use crate::node::{Node, child};
+use crate::node::{Node, Position, child};
 use serde_json::{Value as Json, json};
 
-/// Consecutive ports that are published alike.
+/// Consecutive ports that are published alike, from one entry of the file.
 #[derive(Clone, Copy, PartialEq)]
 struct Range<'n> {
+    at: &'n Position,
     address: Option<&'n str>,
     protocol: &'n str,
     published: i64,
@@ -48,21 +49,21 @@ impl Converter<'_> {
             declared.extend(is_http.then_some(target));
             let address =
                 port.str_at("host_ip").filter(|address| !["", "0.0.0.0", "::"].contains(address));
-            let protocol = if is_http { "http" } else { protocol };
+            let (at, protocol) = (&port.at, if is_http { "http" } else { protocol });
             let next = |last: &Range<'_>| (last.published + last.count, last.target + last.count);
             match ranges.last_mut() {
                 Some(last)
-                    if (last.address, last.protocol, next(last))
-                        == (address, protocol, (published, target)) =>
+                    if (last.at, last.protocol, next(last))
+                        == (at, protocol, (published, target)) =>
                 {
                     last.count += 1
                 }
                 Some(_) | None => {
-                    ranges.push(Range { address, protocol, published, target, count: 1 })
+                    ranges.push(Range { at, address, protocol, published, target, count: 1 })
                 }
             }
         }
-        for Range { address, protocol, published, target, count } in ranges {
+        for Range { address, protocol, published, target, count, .. } in ranges {
             let range = |first: i64| {
                 if count == 1 {
                     first.to_string()

@@ -4,6 +4,7 @@ use super::{Condition, Converter, Member, Source, Upload};
 use crate::node::{Node, Value, child};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
+use warren_core::spec::{AppProtocol, ServiceSpec};
 
 /// Compose keys, and the manifest keys that take their values unchanged. A later one wins.
 const COPIED: &[(&str, &str)] = &[
@@ -153,7 +154,7 @@ impl Converter<'_> {
             (self.service_name(other), condition)
         });
         Some(Member {
-            spec: spec.ok()?,
+            spec: with_named_protocols(service, spec.ok()?),
             key: path.to_owned(),
             has_replicas,
             runs,
@@ -410,4 +411,16 @@ fn copy(service: &Node, manifest: &mut Json) {
             .filter(|text| text != "0" && !text.starts_with('-'));
         amount.inspect(|amount| set(manifest, ours, format!("{amount}{unit}")));
     }
+}
+
+/// Publishes a TCP port as HTTP if the service's final list of ports names it so, whether by `x-warren` or because of a
+/// route. As TCP, its requests would bypass the analysis. An explicit `x-warren.publish` is left alone.
+fn with_named_protocols(service: &Node, mut spec: ServiceSpec) -> ServiceSpec {
+    for port in spec.publish.iter_mut().filter(|_| service.find("x-warren.publish").is_none()) {
+        if port.count == 1 && port.app.take_if(|app| *app == AppProtocol::Tcp).is_some() {
+            let named = port.app_in(&spec.template);
+            port.app = Some(if named.has_requests() { named } else { AppProtocol::Tcp });
+        }
+    }
+    spec
 }
