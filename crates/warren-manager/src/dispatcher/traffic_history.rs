@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use warren_core::analysis::live_traffic::{LiveTraffic, Rate};
+use warren_core::analysis::live_traffic::Rate;
 use warren_core::analysis::request_counts::ServiceCounts;
-use warren_core::id::{NodeId, RevisionNumber};
+use warren_core::id::RevisionNumber;
 use warren_core::spec::ServiceName;
 use warren_core::time::{ClusterTime, millis};
 use warren_wire::v1::{RevisionTraffic, TrafficSample};
@@ -22,17 +22,19 @@ pub(crate) struct TrafficHistory(BTreeMap<ServiceName, Past>);
 
 #[derive(Debug, Default)]
 struct Past {
-    /// What the nodes last reported.
-    traffic: LiveTraffic,
+    /// All reports since the last sample. Requests and errors are totals, and `in_flight` is in request-milliseconds.
+    sums: BTreeMap<RevisionNumber, Rate>,
     /// When the last sample was taken.
     sampled: ClusterTime,
+    /// When the next report is due. If nodes stop counting, the open sample ends there.
+    due: ClusterTime,
     samples: VecDeque<(ClusterTime, Vec<RevisionTraffic>)>,
 }
 
 impl TrafficHistory {
-    /// Adds the counts from `node`'s proxy, unless too many other services have a history. Counts without tasks don't
+    /// Adds the counts from a node's proxy, unless too many other services have a history. Counts without tasks don't
     /// start one, because a node could make up services.
-    pub(crate) fn add(&mut self, node: NodeId, counts: &ServiceCounts, now: ClusterTime) {
+    pub(crate) fn add(&mut self, counts: &ServiceCounts, now: ClusterTime) {
         if !self.0.contains_key(&counts.service) {
             self.0.retain(|_, past| now.since(past.sampled) < KEPT);
             if counts.tasks.is_empty() || self.0.len() >= SERVICES_MAX {
@@ -43,7 +45,14 @@ impl TrafficHistory {
         if now.since(past.sampled) >= EVERY {
             past.sample(now);
         }
-        past.traffic.add(node, counts, now);
+        past.due = now.after(counts.span);
+        for task in &counts.tasks {
+            let sum = past.sums.entry(task.revision).or_default();
+            sum.requests += task.counts.total() as f64;
+            sum.errors += task.counts.errors() as f64;
+            sum.in_flight += u64::from(task.in_flight) * millis(counts.span.min(EVERY));
+            sum.latency.merge(&task.counts.latency);
+        }
     }
 
     /// The samples of a service, oldest first.
@@ -60,14 +69,15 @@ impl TrafficHistory {
 
 impl Past {
     fn sample(&mut self, now: ClusterTime) {
-        self.sampled = now;
+        let end = self.due.min(now);
+        let span = end.since(std::mem::replace(&mut self.sampled, now));
         self.samples.retain(|(at, _)| now.since(*at) < KEPT);
-        let rates = self.traffic.rates(now);
-        if rates.nodes > 0 {
-            let revisions = rates.revisions.iter();
-            let revisions = revisions.map(|(revision, rate)| revision_traffic(*revision, rate));
-            self.samples.push_back((now, revisions.collect()));
-        }
+        let revisions = std::mem::take(&mut self.sums).into_iter().map(|(revision, sum)| {
+            let [requests, errors] = [sum.requests, sum.errors].map(|it| it / span.as_secs_f64());
+            let in_flight = sum.in_flight / millis(span);
+            revision_traffic(revision, &Rate { requests, errors, in_flight, ..sum })
+        });
+        self.samples.extend((!span.is_zero()).then(|| (end, revisions.collect())));
     }
 }
 
@@ -113,26 +123,48 @@ mod tests {
     fn there_is_a_sample_every_ten_seconds_for_half_an_hour() {
         let mut history = TrafficHistory::default();
         for second in (0..7_200).step_by(2) {
-            history.add(NodeId(1), &report("web", second), at(second));
+            history.add(&report("web", second), at(second));
         }
         let samples = history.of(&ServiceName::parse("web").unwrap(), at(7_200));
         assert_eq!(samples.len(), 179, "the last one is 10s old");
         let ago: Vec<u64> = samples.iter().map(|sample| sample.ago_ms / 1_000).collect();
         assert!(ago.windows(2).all(|pair| pair[0] == pair[1] + 10), "{ago:?}");
         let last = samples.last().unwrap();
-        // The report from 12 s ago had 7188 requests in 2 s.
-        assert_eq!((last.ago_ms, last.revisions[0].requests_per_second), (10_000, 3_594.0));
+        // Its five reports had 7,180 to 7,188 requests in 2s each.
+        assert_eq!((last.ago_ms, last.revisions[0].requests_per_second), (10_000, 3_592.0));
+    }
+
+    #[test]
+    fn every_error_is_in_a_sample_whenever_it_happens() {
+        for failing in (0..24).step_by(2) {
+            let mut history = TrafficHistory::default();
+            // Two nodes count for 24s, and again much later.
+            for second in (0..24).step_by(2).chain([600]) {
+                let mut counts = report("web", 10);
+                history.add(&counts, at(second));
+                counts.tasks[0]
+                    .counts
+                    .add(RequestOutcome::ServerError, u64::from(second == failing));
+                history.add(&counts, at(second));
+            }
+            let samples = history.of(&ServiceName::parse("web").unwrap(), at(600));
+            let ago: Vec<u64> = samples.iter().map(|sample| sample.ago_ms / 1_000).collect();
+            assert_eq!(ago, [590, 580, 576]);
+            let rates = || samples.iter().map(|sample| &sample.revisions[0]);
+            assert_eq!(rates().filter(|it| it.error_share > 0.0).count(), 1, "at {failing}s");
+            assert!(rates().all(|it| (10.0..10.3).contains(&it.requests_per_second)));
+        }
     }
 
     #[test]
     fn old_histories_make_room_for_new_ones() {
         let mut history = TrafficHistory::default();
         for number in 0..=SERVICES_MAX {
-            history.add(NodeId(1), &report(&format!("s{number}"), 1), at(0));
+            history.add(&report(&format!("s{number}"), 1), at(0));
         }
         let last = ServiceName::parse(&format!("s{SERVICES_MAX}")).unwrap();
         assert!(history.0.len() == SERVICES_MAX && !history.0.contains_key(&last));
-        history.add(NodeId(1), &report(last.as_str(), 1), at(1_800));
+        history.add(&report(last.as_str(), 1), at(1_800));
         assert_eq!(history.0.into_keys().collect::<Vec<_>>(), [last]);
     }
 }

@@ -78,7 +78,7 @@ impl Watched {
 
     /// Adds what the proxy of `node` has counted. If nobody watches the service, only its history grows.
     pub(crate) fn add(&self, node: NodeId, counts: &ServiceCounts, now: ClusterTime) {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).add(node, counts, now);
+        self.history.lock().unwrap_or_else(PoisonError::into_inner).add(counts, now);
         self.services.send_if_modified(|services| {
             if let Some(known) = services.get_mut(&counts.service) {
                 known.traffic.add(node, counts, now);
