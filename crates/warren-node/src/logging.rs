@@ -8,7 +8,7 @@ use warren_proxy::logging::Logging;
 /// itself logs just once that the manager is unresponsive.
 const QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core::raft_core=off,\
     openraft::core::heartbeat=off,openraft::engine::handler::replication_handler=off,\
-    openraft::raft::raft_inner=off";
+    openraft::raft::raft_inner=off,openraft::raft::responder=off";
 
 /// Starts logging. Call this once per process, before anything else runs.
 ///

@@ -32,6 +32,8 @@ use warren_wire::status::{ApiError, Code, EPOCH, READ_ONLY, STALE};
 /// Limits on draining the body of a rejected request, in bytes and in time.
 const REFUSED_BYTES_MAX: usize = 64 * 1024;
 const REFUSED_WAIT: Duration = Duration::from_millis(250);
+/// How long a leader that has handed over may still take to respond to a forwarded call.
+const DEPOSED_GRACE: Duration = Duration::from_secs(2);
 
 /// Wraps a service in an [`Auth`].
 #[derive(Clone)]
@@ -243,6 +245,15 @@ impl AuthLayer {
         leaderless(&missing, &error).into()
     }
 
+    /// Resolves soon after another manager has replaced `leader`. A partitioned leader never responds, and the HTTP/2
+    /// keepalive takes 25s to notice.
+    async fn deposed(&self, leader: NodeId) -> ApiError {
+        let unchanged = [Leadership::None, Leadership::Follower { leader }];
+        let _ = self.raft.leadership().wait_for(|now| !unchanged.contains(now)).await;
+        tokio::time::sleep(DEPOSED_GRACE).await;
+        ApiError::unsure("the leader was replaced before it responded")
+    }
+
     fn rate_limit(&self) -> MutexGuard<'_, RateLimit> {
         self.rate_limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -345,7 +356,10 @@ where
                         scope::within(scope, async move { inner.call(request).await }).await
                     }
                     Destination::Leader { node, address, principal, need, place } => {
-                        let sent = layer.forward.send(node, &address, &principal, request).await;
+                        let sent = tokio::select! {
+                            sent = layer.forward.send(node, &address, &principal, request) => sent,
+                            error = layer.deposed(node) => Err(error.into()),
+                        };
                         let explained = |status| layer.unanswered(status, need, place).into_http();
                         Ok(sent.unwrap_or_else(explained))
                     }
