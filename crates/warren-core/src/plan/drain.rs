@@ -36,8 +36,7 @@ impl Planner<'_> {
                 Desired::Stop { reason } => {
                     let node = self.state.host(task.node);
                     let reason = WaitReason::Stopping { task: task.id, node, reason };
-                    let (slot, since) = (Some(task.slot), Some(task.changed));
-                    report.wait(Wait { slot, reason, since, until: None });
+                    report.wait(Wait { slot: Some(task.slot), reason, since: None, until: None });
                 }
                 Desired::Drain { reason, .. } => match self.stops_at(task) {
                     Some(at) if at > self.now => {

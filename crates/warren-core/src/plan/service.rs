@@ -161,7 +161,9 @@ fn status(
     let done = report.completed + report.failed;
     let short = report.ready + done < report.desired;
     let nowhere = report.desired == 0 && service.spec.mode == Mode::Global;
-    let is_failing = short && (tasks.iter().any(crashing) || !service.failures.is_empty());
+    // A slot keeps its failures after it has recovered, and they don't explain why another one is empty.
+    let is_down = |(_, slot): &(_, _)| !tasks.iter().any(|it| it.slot == *slot && it.is_serving());
+    let is_failing = short && (tasks.iter().any(crashing) || service.failures.keys().any(is_down));
     if service.deleting {
         ServiceStatus::Deleting
     } else if is_failing || is_recovering {
@@ -182,8 +184,29 @@ fn status(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::TaskEdge;
+    use crate::objects::task::{TaskEnd, TaskPhase};
     use crate::observed::TaskObserved;
     use crate::plan::tests::World;
+
+    #[test]
+    fn scaling_out_after_an_old_failure_is_no_crash_loop() {
+        let mut world = World::with_nodes(&["a"]);
+        let web = world.feed.create("web", 1);
+        let status = |world: &World| {
+            let plan = crate::plan::plan(&world.feed.state, &world.observed, world.now);
+            plan.report.services[&web].status
+        };
+        world.settle();
+        let task = world.feed.state.tasks_of(web).next().unwrap().id;
+        let edge = TaskEdge { task, phase: TaskPhase::Failed, end: Some(TaskEnd::default()) };
+        world.apply(Command::ReportTasks { node: world.nodes[0], edges: vec![edge] });
+        assert_eq!(status(&world), ServiceStatus::CrashLooping);
+        world.settle();
+        let by = Actor::warren();
+        world.apply(Command::ScaleService { service: web, expect: None, replicas: 2, by });
+        assert_eq!(status(&world), ServiceStatus::Pending);
+    }
 
     #[test]
     fn crash_loop_lasts_until_the_task_has_stayed_ready() {
