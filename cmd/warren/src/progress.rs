@@ -185,6 +185,16 @@ fn reached(name: &str, seen: &v1::WatchServiceResponse, goal: Goal) -> String {
     }
 }
 
+/// Checks a service that a command leaves unchanged, so that repeating a failed CI job doesn't make it pass.
+///
+/// # Errors
+/// Its tasks keep failing, and the command isn't detached.
+pub fn check_unchanged(name: &str, service: &v1::Service, wait: &WaitArgs) -> Result {
+    let error = Error::new(Exit::Failed, format!("{name} is unchanged, and keeps crashing"))
+        .hint(format!("see `warren service logs {name}`"));
+    if service.status == "crash-looping" && !wait.detach { Err(error) } else { Ok(()) }
+}
+
 /// Whether a new service has failed in its `pre_start` steps.
 pub fn is_unprepared(service: &v1::Service) -> bool {
     let has_steps = service.spec.as_ref().is_some_and(|spec| !spec.pre_start.is_empty());

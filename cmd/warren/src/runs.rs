@@ -153,9 +153,12 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
             since_unix_ms: after / 1_000_000,
             ..Default::default()
         };
+        let mut is_lost = false;
         let fresh = |log: &v1::LogsResponse| {
             seen_ns = seen_ns.max(log.at_unix_ns);
-            if log.at_unix_ns > after { print(log) } else { Ok(()) }
+            let printed = if log.at_unix_ns > after { print(log) } else { Ok(()) };
+            // A closed pipe has another code: its reader has seen enough, and the run's result still matters.
+            printed.inspect_err(|error| is_lost = error.exit == Exit::Failed as u8)
         };
         match logs(client, asked, fresh).await {
             // Docker ends the stream when the container exits, even if its reader is behind, so read once more.
@@ -168,6 +171,7 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
                 }
                 return Ok(run);
             }
+            Err(error) if is_lost => return Err(error),
             Err(error) if has_ended(&run) => {
                 output::say(format_args!("warning: {}", error.message));
                 return Ok(run);

@@ -209,6 +209,9 @@ impl Apply {
                 "{name}: a rollout is in progress; follow it with `warren rollout watch {name}`"
             ));
         }
+        if !response.changed {
+            progress::check_unchanged(&name, there, &self.wait)?;
+        }
         let word = match (response.changed, response.queued) {
             (false, _) => "unchanged",
             (true, false) => "updated",

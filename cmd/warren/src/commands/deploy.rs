@@ -5,7 +5,7 @@ use crate::commands::Run;
 use crate::commands::service::diff;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
-use crate::progress::WaitArgs;
+use crate::progress::{WaitArgs, check_unchanged};
 use crate::{manifest, project, release};
 use clap::Args;
 use serde_json::Value;
@@ -104,20 +104,18 @@ impl Run for Deploy {
         if self.dry_run {
             return if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) };
         }
-        let number = match plan.changed {
-            true => client.apps().apply_release(change(request)?).await?.into_inner().number,
-            // A client that has died may have left it running.
-            false
-                if release::get(&client, &app)
-                    .await?
-                    .releases
-                    .iter()
-                    .any(|it| it.ended_unix_ms == 0) =>
-            {
-                plan.number
+        let mut number = plan.number;
+        // Without a change, a client that has died may still have left the release running.
+        if plan.changed {
+            number = client.apps().apply_release(change(request)?).await?.into_inner().number;
+        } else if release::get(&client, &app).await?.releases.iter().all(|it| it.ended_unix_ms > 0)
+        {
+            for kept in request.members.iter().filter_map(|it| it.spec.as_ref()) {
+                let service = client.service(&kept.name).await?.service.unwrap_or_default();
+                check_unchanged(&kept.name, &service, &self.wait)?;
             }
-            false => return Ok(()),
-        };
+            return Ok(());
+        }
         output::say(format_args!("Deploying {app}, release {number}"));
         release::follow(&client, &app, number, &self.wait).await
     }

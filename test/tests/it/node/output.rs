@@ -5,8 +5,9 @@ use anyhow::{Context as _, ensure};
 use expect_test::expect_file;
 use std::collections::BTreeMap;
 use tokio::process::Command;
+use warren_test::cluster::{Node, Runtime};
 use warren_test::testbed::{self, Engines, Machine, Plan, Testbed};
-use warren_test::{binary, tree};
+use warren_test::{binary, tree, wait};
 
 /// The maximum number of lines that a command prints while it waits for a plain update.
 const PROGRESS_LINES_MAX: usize = 12;
@@ -151,7 +152,46 @@ async fn first_day() -> anyhow::Result<()> {
     std::fs::write(machine.directory().join("compose.yaml"), BROKEN_COMPOSE)?;
     let said = session.expect(UNFINISHED, "deploy").await?;
     ensure!(said.contains("hello-api is paused"), "{said}");
+    failures(machine).await?;
     session.show("down --yes").await?;
     expect_file!["output.txt"].assert_eq(&session.transcript);
     session.check_samples("docs/guides/getting-started.md")
+}
+
+/// Commands that would otherwise exit with 0 although something is wrong. They aren't part of the golden file.
+async fn failures(machine: &Machine) -> anyhow::Result<()> {
+    let mut session = Session { machine, transcript: String::new(), samples: BTreeMap::new() };
+    let crash = "name: crash\nimage: web:v1\nargs: [exit, '3']";
+    std::fs::write(machine.directory().join("crash.yaml"), crash)?;
+    session.expect(1, "apply -f crash.yaml").await?;
+    wait::until("the same manifest fails again", super::SOON, async || {
+        let said = session.expect(1, "apply -f crash.yaml").await?;
+        ensure!(said.contains("is unchanged, and keeps crashing"), "{said}");
+        Ok(())
+    })
+    .await?;
+    session.run("service create dump --image web:v1 --mode job -- env").await?;
+    session.run("job run dump").await?;
+    session.expect(1, "job run dump >/dev/full").await.map(drop)
+}
+
+#[tokio::test]
+async fn unchanged_deploy_fails_while_the_app_keeps_crashing() -> anyhow::Result<()> {
+    let node = Node::start(Runtime::Process).await?;
+    let app = node.scratch("late");
+    let alive = tempfile::NamedTempFile::new()?;
+    let script = format!("while [ -e {} ]; do sleep 0.2; done; exit 3", alive.path().display());
+    let manifest = format!("name: late-web\nimage: /bin/sh\nargs: [-c, '{script}']\n");
+    std::fs::create_dir(&app)?;
+    std::fs::write(app.join("web.yaml"), manifest + "update: {min_ready: 1s}")?;
+    let deploy = ["deploy", "-f", app.to_str().context("a UTF-8 path")?];
+    node.ok(&deploy).await?;
+    ensure!(node.ok(&deploy).await?.contains("up to date"));
+    drop(alive);
+    wait::until("the same deploy fails", super::SOON, async || {
+        let said = node.command(&deploy).await?;
+        ensure!(said.code == Some(1) && said.talk.contains("keeps crashing"), "{said:?}");
+        Ok(())
+    })
+    .await
 }
