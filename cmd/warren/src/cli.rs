@@ -262,11 +262,15 @@ fn parsed() -> Result<Cli> {
 /// The error for a misplaced subcommand, such as `logs` instead of `service logs`.
 fn misplaced(wrong: &str, words: &[OsString]) -> Option<Error> {
     let tree = tree();
-    // Most verbs of `app` are also those of `service`, which people mean more often.
-    let mut nouns = tree
-        .get_subcommands()
-        .filter(|noun| !noun.is_hide_set() && !["app", "image"].contains(&noun.get_name()));
-    let (noun, verb) = nouns.find_map(|noun| Some((noun, noun.find_subcommand(wrong)?)))?;
+    let nouns = tree.get_subcommands().filter(|noun| !noun.is_hide_set());
+    let verbs = nouns.filter_map(|noun| Some((noun, noun.find_subcommand(wrong)?)));
+    // Many nouns share their verbs with `service`, which people mean most often.
+    let (noun, verb) = verbs.min_by_key(|(noun, _)| noun.get_name() != "service")?;
+    // Whoever types `route rm web` doesn't want to delete the service.
+    let before = words.iter().take_while(|word| *word != wrong).last()?;
+    if verb.get_name() == "rm" && before != "job" && tree.find_subcommand(before).is_some() {
+        return None;
+    }
     let rest = words.iter().skip_while(|word| *word != wrong).skip(1);
     let rest: String = rest.map(|word| format!(" {}", word.to_string_lossy())).collect();
     let right = format!("warren {} {}{rest}", noun.get_name(), verb.get_name());
@@ -408,12 +412,16 @@ mod tests {
             ("warren ps", "use `warren service ps`"),
             ("warren exec web -- env", "use `warren service exec web -- env`"),
             ("warren scale web 5", "use `warren service scale web 5`"),
+            ("warren rm web", "use `warren service rm web`"),
+            ("warren job rm dump", "use `warren service rm dump`"),
+            ("warren ls", "use `warren service ls`"),
             ("warren remove web", "use `warren service rm web`"),
             ("warren service drain n1", "use `warren node drain n1`"),
         ] {
             assert_eq!(right(line).as_deref(), Some(hint), "{line}");
         }
         assert_eq!(right("warren web"), None);
+        assert_eq!(right("warren route rm web"), None);
     }
 
     #[test]
