@@ -61,7 +61,12 @@ impl Run for Exec {
             env: self.env.into_iter().collect(),
             ..Default::default()
         };
-        ended(relay(&client.connect().await?, start).await?)
+        // Dying of the signal would leave the terminal in raw mode.
+        let (client, mut terminated) = (client.connect().await?, signal(SignalKind::terminate())?);
+        tokio::select! {
+            code = relay(&client, start) => ended(code?),
+            _ = terminated.recv() => Err(Error::code(143)),
+        }
     }
 }
 
