@@ -5,16 +5,19 @@ use crate::client::{Client, patient, request};
 use crate::error::{Error, Exit, Result};
 use crate::progress::{ProgressLines, WaitArgs};
 use crate::{output, rollout, runs};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use warren_core::rollout::Pause;
 use warren_view::format::images;
 use warren_wire::v1;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a step may be in progress before the reason is shown, and how often it's repeated if it changes.
-const QUIET: Duration = Duration::from_secs(15);
+const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a step may be in progress without any output before the reason is shown.
+const QUIET: Duration = Duration::from_secs(60);
+const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(15);
+/// Longer service names aren't aligned, or one of them would push every status off the screen.
+const NAME_WIDTH_MAX: usize = 24;
 /// How many lines of a failed task's output are shown.
 const LAST_LINES: u32 = 20;
 
@@ -50,7 +53,7 @@ async fn watch(
     number: u32,
     mut live: Option<&mut ProgressLines>,
 ) -> Result {
-    let (mut shown, mut has_failed) = (BTreeMap::new(), false);
+    let (mut shown, mut stages, mut has_failed) = (BTreeMap::new(), BTreeSet::new(), false);
     let (mut quiet, mut checked) = ((Instant::now(), String::new()), Instant::now());
     loop {
         let app = get(client, name).await?;
@@ -63,7 +66,8 @@ async fn watch(
         if let Some(old) = release.restores.filter(|_| shown.is_empty()) {
             output::say(format_args!("  returning to release {old}, so no migration runs"));
         }
-        let width = release.steps.iter().map(|step| step.service.len()).max().unwrap_or(0);
+        let widths = release.steps.iter().map(|step| step.service.len());
+        let width = widths.filter(|width| *width <= NAME_WIDTH_MAX).max().unwrap_or(0);
         let is_new_failure =
             !release.failure.is_empty() && !std::mem::replace(&mut has_failed, true);
         for step in &release.steps {
@@ -87,8 +91,13 @@ async fn watch(
         if release.ended_unix_ms != 0 || release.status == "waiting" {
             return ending(&app, release);
         }
-        if checked.elapsed() > PAUSE_CHECK_INTERVAL {
-            check_pauses(client, release).await?;
+        if checked.elapsed() > ROLLOUT_POLL_INTERVAL {
+            for (service, stage) in traffic_stages(client, release).await? {
+                if live.is_none() && stages.insert((service.clone(), stage.clone())) {
+                    output::say(format_args!("  → {service:width$}  {stage}"));
+                    quiet.0 = Instant::now();
+                }
+            }
             checked = Instant::now();
         }
         if let Some(live) = &mut live {
@@ -100,8 +109,12 @@ async fn watch(
     }
 }
 
-/// Fails if a rollout has paused because of `failure_action: pause`. Nobody may be there to resume it.
-async fn check_pauses(client: &Client, release: &v1::Release) -> Result {
+/// The services whose new version is being tried with traffic, each with its stage.
+///
+/// # Errors
+/// A rollout has paused because of `failure_action: pause`. Nobody may be there to resume it.
+async fn traffic_stages(client: &Client, release: &v1::Release) -> Result<Vec<(String, String)>> {
+    let mut stages = Vec::new();
     for step in release.steps.iter().filter(|step| step.progress == "updating") {
         let Ok(rollout) = rollout::one(client, &step.service).await else { continue };
         let failure = Pause::FailureAction.to_string();
@@ -112,8 +125,11 @@ async fn check_pauses(client: &Client, release: &v1::Release) -> Result {
                 "deploy a fix, or run `warren rollout resume {name}` or `warren service rollback {name}`"
             )));
         }
+        let is_trial = matches!(rollout.phase.as_str(), "holding" | "gating" | "monitoring");
+        stages
+            .extend(rollout::stage(&rollout).filter(|_| is_trial).map(|it| (rollout.service, it)));
     }
-    Ok(())
+    Ok(stages)
 }
 
 /// One line for each service that the release is working on or hasn't reached yet.
@@ -125,8 +141,7 @@ async fn in_progress(client: &Client, release: &v1::Release, width: usize) -> Ve
             "updating" | "reverting" => rollout::one(client, &step.service).await.ok(),
             _ => None,
         };
-        let is_running = |it: &v1::Rollout| it.outcome.is_empty() && it.from_revision != 0;
-        let rollout = rollout.filter(is_running);
+        let rollout = rollout.filter(|it| it.outcome.is_empty());
         let text = match &rollout {
             Some(rollout) => rollout::status(rollout),
             None if step.detail.is_empty() => step.progress.clone(),
@@ -145,11 +160,13 @@ async fn describe(client: &Client, step: &v1::ReleaseStep) -> Option<(char, Stri
         "stopped" => ('→', "stopped until its migration has run".to_owned()),
         "updating" if step.rollout_id.is_empty() => return None,
         "updating" => ('→', way),
-        "done" if step.run != 0 => ('✓', "completed".to_owned()),
-        "done" => (
-            '✓',
-            result(client, step).await.map_or_else(|| way.clone(), |it| format!("{way}  {it}")),
-        ),
+        "done" if step.run != 0 => {
+            let run = runs::get(client, &step.service, step.run).await;
+            let took =
+                run.map(|it| rollout::span(it.ended_unix_ms.saturating_sub(it.created_unix_ms)));
+            ('✓', took.map_or_else(|_| "completed".to_owned(), |it| format!("completed in {it}")))
+        }
+        "done" => ('✓', result(client, step).await.map(|it| format!("{way}  {it}")).unwrap_or(way)),
         "reverted" if step.old_image.is_empty() && step.run == 0 => ('↩', "removed".to_owned()),
         "reverted" if step.run == 0 => ('↩', "rolled back".to_owned()),
         "kept" => ('!', format!("keeps {}: {}", step.image, step.detail)),
@@ -171,7 +188,8 @@ async fn result(client: &Client, step: &v1::ReleaseStep) -> Option<String> {
         return Some(ready);
     }
     let latest = rollout::one(client, &step.service).await.ok()?;
-    Some(ready + &rollout::explain::acceptance(&latest))
+    // The plan has already said how to have requests compared, if that makes sense for this service.
+    Some(ready + rollout::explain::acceptance(&latest).split("; to compare").next()?)
 }
 
 fn print_line(log: &v1::LogsResponse) -> Result {
@@ -211,8 +229,8 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
         return;
     };
     let asked = v1::LogsRequest { task_id: task.id, tail: Some(LAST_LINES), ..Default::default() };
-    if let Ok(Err(error)) = tokio::time::timeout(QUIET, runs::logs(client, asked, print_line)).await
-    {
+    let printed = tokio::time::timeout(LAST_LINES_TIMEOUT, runs::logs(client, asked, print_line));
+    if let Ok(Err(error)) = printed.await {
         output::say(format_args!("warning: {}", error.message));
     }
 }

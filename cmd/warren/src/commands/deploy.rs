@@ -142,10 +142,10 @@ impl Deploy {
             .map_err(project::invalid)?;
         let files =
             loaded.files.iter().map(|file| file.strip_prefix(&options.directory).unwrap_or(file));
-        output::say(format_args!(
-            "Read {}",
-            files.map(|file| file.to_string_lossy()).collect::<Vec<_>>().join(", ")
-        ));
+        let files: Vec<_> = files.map(|file| file.to_string_lossy()).collect();
+        if files.len() > 1 || output::is_verbose() {
+            output::say(format_args!("Read {}", files.join(", ")));
+        }
         let convert = |images: &BTreeMap<String, Value>| {
             let image = &|name: &str| images.get(name).cloned().unwrap_or_default();
             let facts = Facts {
@@ -265,7 +265,7 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
 /// How an update affects clients, and how it's judged.
 fn how(old: &warren_core::spec::ServiceSpec, new: &warren_core::spec::ServiceSpec) -> String {
     if old.template == new.template {
-        return "new settings, same tasks".to_owned();
+        return if old == new { "tries again" } else { "new settings, same tasks" }.to_owned();
     }
     if new.mode == Mode::Job {
         return "new version of the job".to_owned();

@@ -43,7 +43,7 @@ pub fn status(rollout: &v1::Rollout) -> String {
 }
 
 /// What the rollout is doing. `None` in the brief phases between two stages, and after the end.
-fn stage(rollout: &v1::Rollout) -> Option<String> {
+pub fn stage(rollout: &v1::Rollout) -> Option<String> {
     let new = rollout.to_revision;
     let is_starting =
         |tasks: &v1::RevisionTasks| tasks.revision == new && tasks.ready() < tasks.live;
@@ -53,6 +53,7 @@ fn stage(rollout: &v1::Rollout) -> Option<String> {
         "scaling" | "promoting" if rollout.tasks.iter().any(is_starting) => {
             format!("starting tasks of v{new}")
         }
+        "updating" if rollout.from_revision == 0 => "waiting for stable tasks".to_owned(),
         "updating" => "replacing tasks".to_owned(),
         "holding" | "gating" => {
             let (weight, step, steps) = (rollout.weight_per_mille(), rollout.step, rollout.steps);

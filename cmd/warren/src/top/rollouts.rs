@@ -43,7 +43,7 @@ pub fn in_progress(sheet: &mut Sheet, rollouts: &[&v1::Rollout]) {
 fn idle(service: &v1::Service) -> Option<Entry> {
     let name = service.spec.as_ref()?.name.clone();
     let version = format!("v{}", service.revision);
-    let tasks = format!("{} of {} ready", service.ready(), service.desired);
+    let tasks = format!("{} of {} ready", service.ready().min(service.desired), service.desired);
     Some(Entry {
         cells: vec![name.clone(), version, tasks, service.status.clone()],
         opens: Some(Page::Rollout(name)),
