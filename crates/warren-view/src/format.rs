@@ -84,6 +84,13 @@ pub fn image(reference: &str) -> String {
     pinned.map_or_else(|| name.to_owned(), |(name, digest)| format!("{name}@{digest:.7}"))
 }
 
+/// A service's image reference. All builds of a project are pushed under one name, so those include their digest.
+#[must_use]
+pub fn image_of(spec: &v1::ServiceSpec) -> String {
+    let is_pushed = spec.image.starts_with(warren_wire::PUSHED);
+    if is_pushed { image(&format!("{}@{}", spec.image, spec.pinned)) } else { spec.image.clone() }
+}
+
 /// Formats a change of image as `shop:41 → shop:42`. Without a change, or if `old` is empty, it's only the new one.
 #[must_use]
 pub fn images(old: &str, new: &str) -> String {

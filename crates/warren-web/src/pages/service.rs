@@ -15,7 +15,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
 use std::time::Duration;
-use warren_view::format::{counted, duration, task_state, usage, way};
+use warren_view::format::{counted, duration, image_of, task_state, usage, way};
 use warren_view::summary::Summary;
 use warren_wire::v1;
 
@@ -75,7 +75,7 @@ fn now(visit: &Visit, service: &v1::Service) -> Markup {
                 dd { "v" (service.revision) ", changed by " (service.changed_by) }
             }
             @if let Some(template) = template {
-                div { dt { "Image" } dd { code { (template.image) } } }
+                div { dt { "Image" } dd { code { (image_of(template)) } } }
             }
             (traffic_facts(service.traffic))
             div { dt { "CPU, in cores" } dd { (cpu) } }

@@ -10,7 +10,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
-use warren_view::format::{counted, images, way};
+use warren_view::format::{counted, image_of, images, way};
 use warren_wire::v1;
 
 /// The field with a part of the name.
@@ -81,9 +81,8 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
 pub(super) fn table(services: &[v1::Service]) -> Markup {
     let version = |service: &v1::Service| match (&service.rollout, &service.spec) {
         (Some(rollout), _) => (way(rollout), images(&rollout.from_image, &rollout.to_image)),
-        (None, spec) => {
-            (format!("v{}", service.revision), images("", spec.as_ref().map_or("", |it| &it.image)))
-        }
+        (None, Some(spec)) => (format!("v{}", service.revision), images("", &image_of(spec))),
+        (None, None) => Default::default(),
     };
     if services.is_empty() {
         return html! { p { "There are no services here." } };

@@ -171,7 +171,9 @@ impl Sources<'_> {
             exit_code: task.end.as_ref().and_then(|end| end.code),
             phase_age_ms: millis(self.now.since(run.map_or(task.changed, |run| run.since))),
             restarting: run.is_some_and(|run| run.waiting),
-            image: revision.map(|r| r.template.image.to_string()).unwrap_or_default(),
+            image: revision
+                .map(|r| image_name(&r.template.image, r.template.pinned.as_ref()))
+                .unwrap_or_default(),
             host_ports: revision.map(|r| host_ports(&r.template)).unwrap_or_default(),
             crashed: crash.is_some(),
             usage: Some(self.observed.usage(task).into()),

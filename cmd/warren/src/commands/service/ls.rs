@@ -40,7 +40,7 @@ fn name(service: &v1::Service) -> String {
 pub fn table(services: &[v1::Service]) -> String {
     let rows = services.iter().map(|service| {
         let spec = service.spec.clone().unwrap_or_default();
-        let ports = ports(&spec);
+        let (ports, image) = (ports(&spec), warren_view::format::image_of(&spec));
         let [cpu, memory] = output::usage(service.usage);
         vec![
             service.id.clone(),
@@ -48,7 +48,7 @@ pub fn table(services: &[v1::Service]) -> String {
             spec.mode,
             ready(service),
             format!("v{}", service.revision),
-            spec.image,
+            image,
             state(service),
             cpu,
             memory,
