@@ -1,6 +1,7 @@
 //! Line charts with one series per version, plus the threshold. Series never differ by colour alone.
 
 use maud::{Markup, html};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_view::comparison::{CURRENT_MS, ComparedMetric, METRICS, has_requests, of};
 use warren_view::format::{duration, now_unix_ms};
@@ -58,10 +59,13 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> M
         Some((age.checked_sub(moment.after_ms + end)?, weight))
     });
     let steps: Vec<_> = steps.collect();
-    let versions = [(rollout.from_revision, "old"), (rollout.to_revision, "new")];
+    // Outside a rollout, leaving out earlier versions would hide their incidents, and show steady traffic as growth.
+    let all = samples.iter().flat_map(|it| &it.revisions).filter(|_| rollout.from_revision == 0);
+    let old = all.map(|it| it.revision).chain([rollout.from_revision]).map(|it| (it, "old"));
+    let versions: BTreeMap<_, _> = old.chain([(rollout.to_revision, "new")]).collect();
     let chart = |metric: &ComparedMetric| {
         let limit = metric.limit(rollout);
-        let lines = versions.iter().filter(|it| it.0 != 0).map(|&(revision, class)| {
+        let lines = versions.iter().filter(|it| *it.0 != 0).map(|(&revision, &class)| {
             let values = samples.iter().map(|sample| of(sample, revision).and_then(metric.of));
             Line { name: format!("v{revision}"), class, values: values.collect() }
         });
@@ -108,7 +112,7 @@ impl Chart<'_> {
                     @for (ago, label) in steps {
                         @let x = x(*ago).round();
                         line.step x1=(x) x2=(x) y2=(HEIGHT) {}
-                        text x=(x) y="-5" text-anchor="end" { (label) }
+                        text x=(x) y="-5" text-anchor="middle" { (label) }
                     }
                     @if let Some(limit) = self.limit {
                         line.limit x2=(WIDTH) y1=(point(y(limit))) y2=(point(y(limit))) {}
@@ -210,6 +214,12 @@ mod tests {
         assert!(!drawn.contains(">10%<") && !drawn.contains(">5%<"), "no room: {drawn}");
         chart.ago_ms = &[240_000, 230_000, 220_000, 210_000, 200_000];
         assert!(chart.draw().into_string().contains(" v1 – "), "stale values aren't current");
+    }
+
+    #[test]
+    fn service_chart_includes_earlier_versions() {
+        let steady = v1::Rollout { to_revision: 1, ..Default::default() };
+        assert!(traffic(&samples(), &steady).into_string().contains("v2 12.5%"));
     }
 
     #[test]

@@ -48,7 +48,9 @@ impl Page for Apps {
         let mut members = members.into_inner().services;
         members.retain(|service| service.app == *name);
         sources.retain(|source| source.name == *name);
-        let urls = html! { @for url in &app.urls { p { code { (url) } } } };
+        let urls = html! {
+            @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
+        };
         let parts = vec![
             Part::new("services", html! { (urls) (services::table(&members)) }),
             Part::new("sources", table(visit, &sources)),
@@ -91,6 +93,9 @@ pub(super) fn releases(title: &str, apps: &[v1::App], limit: usize) -> Markup {
                             (status(&release.status))
                             @if !release.failure.is_empty() {
                                 small { (release.failed_service) ": " (release.failure) }
+                                @for job in release.steps.iter().filter(|step| step.run != 0) {
+                                    small { "What " (job.service) " did to the data was not undone." }
+                                }
                             }
                         }
                         td { (changes(release)) }

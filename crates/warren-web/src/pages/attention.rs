@@ -60,7 +60,10 @@ fn parts(data: &ClusterData) -> Vec<Part> {
         @if !rollouts.is_empty() { h2 { "Rollouts in progress" } (table(&rollouts)) }
     };
     let wanted = if items.is_empty() { fine(data) } else { list(&items) };
-    let (shown, hidden) = data.services.split_at(data.services.len().min(SERVICES_SHOWN));
+    // Jobs have their own page, and a failed one is listed above.
+    let mut all: Vec<_> = data.services.iter().filter(|it| it.status != "idle").cloned().collect();
+    all.sort_by(|one, other| one.app.cmp(&other.app));
+    let (shown, hidden) = all.split_at(all.len().min(SERVICES_SHOWN));
     let services = html! {
         (services::table(shown))
         @if !hidden.is_empty() { p { a href="services" { (counted(hidden.len(), "more service")) } } }
@@ -98,7 +101,7 @@ fn stats(data: &ClusterData) -> Markup {
     let [requests, errors, _] = traffic(sum);
     html! {
         dl.stats {
-            div { dt { "Requests, all services" } dd { (requests) } }
+            div { dt { "Proxied requests" } dd { (requests) } }
             div { dt { "Errors" } dd { (errors) } }
             @if !data.nodes.is_empty() { div { dt { "Nodes up" } dd { (up) "/" (data.nodes.len()) } } }
             div { dt { "Tasks ready" } dd { (ready) "/" (desired) } }

@@ -37,10 +37,10 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 impl Page for Services {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let asked = read(v1::ListServicesRequest {});
-        let services = visit.api().services().list_services(asked).await?.into_inner().services;
+        let mut shown = visit.api().services().list_services(asked).await?.into_inner().services;
         let part = visit.fields.get(NAME).to_lowercase();
-        let shown: Vec<v1::Service> =
-            services.into_iter().filter(|service| name_of(service).contains(&part)).collect();
+        shown.retain(|service| name_of(service).contains(&part));
+        shown.sort_by(|one, other| one.app.cmp(&other.app));
         Ok(View {
             title: "Services".to_owned(),
             fixed: search::field(visit, NAME, "Name"),
@@ -77,7 +77,7 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     ServiceState { word: word.to_owned(), class, tasks }
 }
 
-/// Services with their state, traffic and resource use, one row each.
+/// Services with their state, traffic and resource use, one row each. Sort them by app first: each gets a heading.
 pub(super) fn table(services: &[v1::Service]) -> Markup {
     let version = |service: &v1::Service| match (&service.rollout, &service.spec) {
         (Some(rollout), _) => (way(rollout), images(&rollout.from_image, &rollout.to_image)),
@@ -96,8 +96,11 @@ pub(super) fn table(services: &[v1::Service]) -> Markup {
                     (usage_head())
                 }
             }
-            tbody {
-                @for service in services {
+            @for group in services.chunk_by(|one, next| one.app == next.app) { tbody {
+                @if group.len() < services.len() && !group[0].app.is_empty() {
+                    tr.group { th colspan="9" scope="rowgroup" { a href={ "apps/" (group[0].app) } { (group[0].app) } } }
+                }
+                @for service in group {
                     @let (name, state) = (name_of(service), state(service));
                     @let (version, image) = version(service);
                     tr {
@@ -112,7 +115,7 @@ pub(super) fn table(services: &[v1::Service]) -> Markup {
                         (usage_cells(service.usage))
                     }
                 }
-            }
+            } }
         }
     }
 }

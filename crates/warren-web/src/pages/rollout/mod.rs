@@ -29,8 +29,8 @@ use warren_wire::v1;
 
 /// How many of the last events the page shows.
 const MOMENTS_SHOWN: usize = 6;
-/// The phases that every step goes through. They're only on the page with all events.
-const ROUTINE: [&str; 5] = ["scaling", "promoting", "shifting", "holding", "gating"];
+/// The phases that every step goes through, and what the headline repeats. They're only on the page with all events.
+const ROUTINE: [&str; 6] = ["scaling", "promoting", "shifting", "holding", "gating", "rolled-back"];
 
 struct RolloutPage {
     service: String,
@@ -88,6 +88,8 @@ impl Page for RolloutPage {
 
 fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
     let rollout = &data.rollout;
+    let is_flagged = rollout.analysis.as_ref().is_some_and(|seen| !seen.flags.is_empty());
+    let has_details = is_flagged || !rollout.metrics.is_empty();
     vec![
         Part::new("now", now(visit, data)),
         Part::new("steps", steps(rollout)),
@@ -96,7 +98,8 @@ fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
         Part::new("compare", compare::table(data)),
         Part::new("about", about(rollout, &data.changes)),
         Part::new("endpoints", endpoints::table(rollout)),
-        Part::new("verdicts", verdicts::table(rollout)),
+        // Without thresholds or flags, it would only repeat the headline.
+        Part::new("verdicts", html! { @if has_details { (verdicts::table(rollout)) } }),
     ]
 }
 
@@ -118,7 +121,8 @@ fn now(visit: &Visit, data: &Data) -> Markup {
                 div {
                     dt { "Next" }
                     dd {
-                        (summary.next)
+                        // The page has a button for that.
+                        (summary.next.split("; skip this").next().unwrap_or_default())
                         @if let Some(left) = summary.next_in_ms { " in " (countdown(left)) }
                     }
                 }
@@ -225,7 +229,7 @@ fn about(rollout: &v1::Rollout, changes: &[DiffLine]) -> Markup {
             " · "
             a href={ (history) "/" (rollout.id) } data-row { "All events" }
             " · "
-            a href=(history) data-row { "Earlier rollouts and versions" }
+            a href=(history) data-row { "History" }
         }
     }
 }
