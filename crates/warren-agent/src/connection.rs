@@ -84,10 +84,7 @@ enum ConnectionError {
 }
 
 fn cause(error: &dyn std::error::Error) -> String {
-    let mut deepest = error.source();
-    while let Some(next) = deepest.and_then(std::error::Error::source) {
-        deepest = Some(next);
-    }
+    let deepest = std::iter::successors(error.source(), |cause| cause.source()).last();
     deepest.map(ToString::to_string).unwrap_or_default()
 }
 

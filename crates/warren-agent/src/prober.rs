@@ -3,7 +3,6 @@
 
 use crate::runtime::unix_nanos;
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::sync::Arc;

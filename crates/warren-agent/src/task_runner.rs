@@ -4,7 +4,6 @@ use crate::blobs::TaskImage;
 use crate::metrics;
 use crate::runtime::{failure, logged_in};
 use crate::task_files::TaskFiles;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};

@@ -87,9 +87,5 @@ impl From<tonic::Status> for Error {
 
 /// Wraps `error` and its chain of causes.
 pub(crate) fn failed(error: impl std::error::Error) -> Error {
-    let causes: Vec<String> =
-        std::iter::successors(Some(&error as &dyn std::error::Error), |error| (*error).source())
-            .map(ToString::to_string)
-            .collect();
-    Error::new(Kind::Failed, causes.join(": "))
+    Error::new(Kind::Failed, warren_outbound::causes::with_causes(&error))
 }

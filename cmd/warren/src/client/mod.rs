@@ -169,12 +169,8 @@ impl ClientArgs {
 }
 
 fn unreachable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error {
-    let chain = || {
-        std::iter::successors(Some(error), |error: &&(dyn std::error::Error + 'static)| {
-            (*error).source()
-        })
-    };
-    let io = chain().find_map(|error| error.downcast_ref::<std::io::Error>());
+    let mut chain = std::iter::successors(Some(error), |error| (*error).source());
+    let io = chain.find_map(|error| error.downcast_ref::<std::io::Error>());
     let shown = path.display();
     let (why, hint) = match io.map(std::io::Error::kind) {
         Some(ErrorKind::NotFound) => (
@@ -198,19 +194,11 @@ fn unreachable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error 
             "choose a shorter path with --data-dir or --socket",
         ),
         _ => (
-            format!("cannot connect to {shown}: {}", causes(error)),
+            format!("cannot connect to {shown}: {}", warren_outbound::causes::with_causes(error)),
             "check that this is the socket of a Warren node",
         ),
     };
     Error::new(Exit::Unreachable, why).hint(hint)
-}
-
-/// An error with all its causes. Each text appears only once, since some layers only repeat the next one.
-fn causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |error| (*error).source());
-    let mut said: Vec<String> = chain.map(ToString::to_string).collect();
-    said.dedup();
-    said.join(": ")
 }
 
 /// Adds the access token to each call. Absent if the connection itself identifies the caller.

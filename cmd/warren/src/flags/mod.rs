@@ -214,7 +214,8 @@ fn command(text: &str) -> Result<Words, String> {
     parse::command_line(text).map(Words)
 }
 
-fn replicas(text: &str) -> Result<u32, String> {
+/// Parses a replica count.
+pub fn replicas(text: &str) -> Result<u32, String> {
     let most = warren_core::spec::REPLICAS_MAX;
     text.parse()
         .ok()

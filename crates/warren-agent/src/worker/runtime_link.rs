@@ -3,7 +3,6 @@
 
 use super::{DesiredState, Work, Worker};
 use crate::cache::Membership;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;

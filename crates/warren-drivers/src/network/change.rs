@@ -179,43 +179,29 @@ impl fmt::Display for Problem {
 }
 
 impl Change {
-    /// Whether the change requires the VXLAN device.
-    pub(super) const fn needs_tunnel(&self) -> bool {
+    /// Whether the change requires the device that `earlier` creates.
+    pub(super) const fn depends_on(&self, earlier: &Self) -> bool {
         match self {
             Self::SetNeighbour(..)
             | Self::RemoveNeighbour(_)
             | Self::SetForward(..)
-            | Self::RemoveForward(_) => true,
-            Self::SetRoute(_, route) => matches!(route.hop, Hop::Tunnel(_)),
-            Self::AllowForwarding
-            | Self::WriteRules(_)
-            | Self::RemoveRules
-            | Self::MakeTunnel(_)
-            | Self::RemoveTunnel
-            | Self::MakeWireGuard(_)
-            | Self::RemoveWireGuard
-            | Self::SetWireGuardPeer(..)
-            | Self::RemoveWireGuardPeer(_)
-            | Self::RemoveRoute(_) => false,
-        }
-    }
-
-    /// Whether the change requires the WireGuard device.
-    pub(super) const fn needs_wireguard(&self) -> bool {
-        match self {
-            Self::SetWireGuardPeer(..) | Self::RemoveWireGuardPeer(_) => true,
-            Self::SetRoute(_, route) => matches!(route.hop, Hop::WireGuard),
-            Self::AllowForwarding
-            | Self::WriteRules(_)
-            | Self::RemoveRules
-            | Self::MakeTunnel(_)
-            | Self::RemoveTunnel
-            | Self::SetNeighbour(..)
-            | Self::RemoveNeighbour(_)
-            | Self::SetForward(..)
             | Self::RemoveForward(_)
+            | Self::SetRoute(_, Route { hop: Hop::Tunnel(_), .. }) => {
+                matches!(earlier, Self::MakeTunnel(_))
+            }
+            Self::SetWireGuardPeer(..)
+            | Self::RemoveWireGuardPeer(_)
+            | Self::SetRoute(_, Route { hop: Hop::WireGuard, .. }) => {
+                matches!(earlier, Self::MakeWireGuard(_))
+            }
+            Self::AllowForwarding
+            | Self::WriteRules(_)
+            | Self::RemoveRules
+            | Self::MakeTunnel(_)
+            | Self::RemoveTunnel
             | Self::MakeWireGuard(_)
             | Self::RemoveWireGuard
+            | Self::SetRoute(..)
             | Self::RemoveRoute(_) => false,
         }
     }

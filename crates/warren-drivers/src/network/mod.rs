@@ -74,19 +74,16 @@ pub async fn reconcile(
     let actual = network.read().await?;
     let Plan { changes, mut problems } = plan(desired, &actual);
     let mut done = Vec::with_capacity(changes.len());
-    let (mut no_tunnel, mut without_wireguard) = (false, false);
     for change in changes {
-        if no_tunnel && change.needs_tunnel() || without_wireguard && change.needs_wireguard() {
+        let blocks =
+            |it: &_| matches!(it, Problem::Failed { change: of, .. } if change.depends_on(of));
+        if problems.iter().any(blocks) {
             // The failure to create the device has already been recorded.
             continue;
         }
         match network.change(&change).await {
             Ok(()) => done.push(change),
-            Err(error) => {
-                no_tunnel |= matches!(change, Change::MakeTunnel(_));
-                without_wireguard |= matches!(change, Change::MakeWireGuard(_));
-                problems.push(Problem::Failed { change, error });
-            }
+            Err(error) => problems.push(Problem::Failed { change, error }),
         }
     }
     Ok(Reconciled { changes: done, problems })

@@ -7,7 +7,6 @@ use crate::runtime::{
     Stats, TtySize,
 };
 use async_trait::async_trait;
-use std::future::Future;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use warren_core::objects::volume::VolumeSize;

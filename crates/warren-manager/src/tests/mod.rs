@@ -18,7 +18,6 @@ pub(crate) mod traffic;
 mod watchdog;
 mod work;
 
-use std::future::Future;
 use std::time::Duration;
 use tokio::time::timeout;
 use warren_core::command::{Command, Entry};

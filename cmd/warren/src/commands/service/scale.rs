@@ -73,11 +73,7 @@ fn pair(word: &str) -> Result<(&str, u32)> {
 }
 
 fn number(text: &str) -> Result<u32> {
-    let most = warren_core::spec::REPLICAS_MAX;
-    text.parse().ok().filter(|count| *count <= most).ok_or_else(|| {
-        Error::usage(format!("{text:?} is not a number of tasks"))
-            .hint(format!("write 0 to {most}"))
-    })
+    crate::flags::replicas(text).map_err(Error::usage)
 }
 
 #[cfg(test)]

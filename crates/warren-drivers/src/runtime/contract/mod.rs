@@ -27,7 +27,6 @@ use crate::runtime::{
 };
 use async_trait::async_trait;
 use std::fmt;
-use std::future::Future;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

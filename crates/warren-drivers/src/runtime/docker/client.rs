@@ -4,7 +4,6 @@ use crate::runtime::{RuntimeError, RuntimeInfo, RuntimeKind, Scope, label};
 use bollard::ClientVersion;
 use bollard::errors::Error;
 use std::collections::HashMap;
-use std::future::Future;
 use std::time::Duration;
 use warren_core::units::{Bytes, MilliCpu};
 use warren_outbound::causes::with_causes;

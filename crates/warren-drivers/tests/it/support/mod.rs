@@ -8,7 +8,6 @@ use futures::future::BoxFuture;
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 use sha2::{Digest, Sha256};
-use std::future::Future;
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
