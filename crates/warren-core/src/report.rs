@@ -26,35 +26,27 @@ pub struct Report {
     pub releases: BTreeMap<crate::spec::ServiceName, String>,
 }
 
-/// The status of a service in one word.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ServiceStatus {
-    /// Every wanted task is ready, or has completed.
-    #[default]
-    Running,
-    /// Every task has exited successfully, and won't be restarted.
-    Completed,
-    /// A task has failed, and the restart policy doesn't restart it.
-    Failed,
-    /// Tasks are being replaced.
-    Updating,
-    /// Tasks are missing or not ready yet.
-    Pending,
-    /// Tasks fail repeatedly.
-    CrashLooping,
-    /// The service is being deleted.
-    Deleting,
+words! {
+    /// The status of a service in one word.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum ServiceStatus {
+        /// Every wanted task is ready, or has completed.
+        #[default]
+        Running = "running",
+        /// Every task has exited successfully, and won't be restarted.
+        Completed = "completed",
+        /// A task has failed, and the restart policy doesn't restart it.
+        Failed = "failed",
+        /// Tasks are being replaced.
+        Updating = "updating",
+        /// Tasks are missing or not ready yet.
+        Pending = "pending",
+        /// Tasks fail repeatedly.
+        CrashLooping = "crash-looping",
+        /// The service is being deleted.
+        Deleting = "deleting",
+    }
 }
-
-words!(ServiceStatus {
-    Running = "running",
-    Completed = "completed",
-    Failed = "failed",
-    Updating = "updating",
-    Pending = "pending",
-    CrashLooping = "crash-looping",
-    Deleting = "deleting",
-});
 
 /// The report of one service.
 #[derive(Clone, PartialEq, Debug, Default)]

@@ -1,8 +1,16 @@
 //! The string forms of enum values, as users and the API see them.
 
-/// Implements `Display` and `FromStr` for an enum, with one string for each value.
+/// Declares an enum with one string for each value, which its `Display` and `FromStr` use. Serde still uses the
+/// variants' names.
 macro_rules! words {
-    ($type:ident { $($variant:ident = $word:literal),+ $(,)? }) => {
+    ($(#[$outer:meta])* $vis:vis enum $type:ident {
+        $($(#[$inner:meta])* $variant:ident = $word:literal,)+
+    }) => {
+        $(#[$outer])*
+        $vis enum $type {
+            $($(#[$inner])* $variant,)+
+        }
+
         impl $type {
             /// All values, in the order of their words.
             pub const ALL: [Self; Self::WORDS.len()] = [$(Self::$variant),+];

@@ -168,18 +168,18 @@ pub enum EventKind {
     },
 }
 
-/// A change of an analysis template.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum AnalysisTemplateChange {
-    /// It is new.
-    Created,
-    /// It has other metrics or arguments.
-    Changed,
-    /// It no longer exists.
-    Deleted,
+words! {
+    /// A change of an analysis template.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum AnalysisTemplateChange {
+        /// It is new.
+        Created = "created",
+        /// It has other metrics or arguments.
+        Changed = "changed",
+        /// It no longer exists.
+        Deleted = "deleted",
+    }
 }
-
-words!(AnalysisTemplateChange { Created = "created", Changed = "changed", Deleted = "deleted" });
 
 /// What happened to the certificate of a hostname.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -23,27 +23,27 @@ pub const VIRTUAL_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 211, 0, 
 /// nodes like [`LOOPBACK_POOL`].
 pub const VIRTUAL_LOOPBACK_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 128, 0, 0), 10);
 
-/// What a node does in the cluster besides running tasks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Role {
-    /// Runs tasks only.
-    Worker,
-    /// Runs tasks, and votes in Raft or is catching up to do so.
-    Manager,
+words! {
+    /// What a node does in the cluster besides running tasks.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum Role {
+        /// Runs tasks only.
+        Worker = "worker",
+        /// Runs tasks, and votes in Raft or is catching up to do so.
+        Manager = "manager",
+    }
 }
 
-words!(Role { Worker = "worker", Manager = "manager" });
-
-/// Whether an operator wants tasks on a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Availability {
-    /// The node accepts tasks.
-    Active,
-    /// Tasks move to other nodes, within the limits of their services.
-    Drain,
+words! {
+    /// Whether an operator wants tasks on a node.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum Availability {
+        /// The node accepts tasks.
+        Active = "active",
+        /// Tasks move to other nodes, within the limits of their services.
+        Drain = "drain",
+    }
 }
-
-words!(Availability { Active = "active", Drain = "drain" });
 
 /// What a node reports about itself when it registers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

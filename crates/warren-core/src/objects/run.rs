@@ -64,34 +64,26 @@ impl fmt::Display for Cause {
     }
 }
 
-/// How a run ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum RunOutcome {
-    /// It exited with 0.
-    Succeeded,
-    /// It exited with another code, or couldn't be started.
-    Failed,
-    /// It was stopped at its timeout.
-    TimedOut,
-    /// It was stopped on request.
-    Stopped,
-    /// Its node or its container is gone, so nobody knows how far it got.
-    Lost,
-    /// It never started, because the previous run hadn't ended.
-    Skipped,
-    /// It never started, because the cluster had no leader at its time.
-    Missed,
+words! {
+    /// How a run ended.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum RunOutcome {
+        /// It exited with 0.
+        Succeeded = "succeeded",
+        /// It exited with another code, or couldn't be started.
+        Failed = "failed",
+        /// It was stopped at its timeout.
+        TimedOut = "timed-out",
+        /// It was stopped on request.
+        Stopped = "stopped",
+        /// Its node or its container is gone, so nobody knows how far it got.
+        Lost = "lost",
+        /// It never started, because the previous run hadn't ended.
+        Skipped = "skipped",
+        /// It never started, because the cluster had no leader at its time.
+        Missed = "missed",
+    }
 }
-
-words!(RunOutcome {
-    Succeeded = "succeeded",
-    Failed = "failed",
-    TimedOut = "timed-out",
-    Stopped = "stopped",
-    Lost = "lost",
-    Skipped = "skipped",
-    Missed = "missed",
-});
 
 impl RunOutcome {
     /// Whether an operator should look into it.

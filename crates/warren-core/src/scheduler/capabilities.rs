@@ -5,18 +5,18 @@ use crate::objects::node::Node;
 use crate::spec::{FieldError, ServiceSpec, Template};
 use crate::words::words;
 
-/// A feature that only container runtimes support.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Capability {
-    /// A port of the node that forwards to the task.
-    HostPort,
-    /// Files from outside the image.
-    Mount,
-    /// Any other option that needs a container.
-    Option,
+words! {
+    /// A feature that only container runtimes support.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Capability {
+        /// A port of the node that forwards to the task.
+        HostPort = "host port",
+        /// Files from outside the image.
+        Mount = "mount",
+        /// Any other option that needs a container.
+        Option = "container option",
+    }
 }
-
-words!(Capability { HostPort = "host port", Mount = "mount", Option = "container option" });
 
 /// The features of a container runtime that tasks of `template` need. Empty if any runtime can run them.
 pub(super) fn required(template: &Template) -> impl Iterator<Item = Capability> {

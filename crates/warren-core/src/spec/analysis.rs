@@ -14,20 +14,20 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Whether Warren judges a new revision by its metrics, and by the requests that proxies forward to it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Analysis {
-    /// A revision fails if it has more errors or higher latency than the stable one, or if its metrics breach their
-    /// thresholds. The default.
-    #[default]
-    On,
-    /// Warren reports such a revision, but the rollout continues.
-    Observe,
-    /// Nothing is counted or measured.
-    Off,
+words! {
+    /// Whether Warren judges a new revision by its metrics, and by the requests that proxies forward to it.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum Analysis {
+        /// A revision fails if it has more errors or higher latency than the stable one, or if its metrics breach their
+        /// thresholds. The default.
+        #[default]
+        On = "on",
+        /// Warren reports such a revision, but the rollout continues.
+        Observe = "observe",
+        /// Nothing is counted or measured.
+        Off = "off",
+    }
 }
-
-words!(Analysis { On = "on", Observe = "observe", Off = "off" });
 
 /// How Warren analyses a new revision.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -50,17 +50,17 @@ impl From<Analysis> for AnalysisSettings {
     }
 }
 
-/// Which tasks of the stable revision the new one is compared with.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Baseline {
-    /// All of them. The default.
-    #[default]
-    Stable,
-    /// Those that were started during the rollout, as many as the new revision has, so that both have cold caches.
-    Fresh,
+words! {
+    /// Which tasks of the stable revision the new one is compared with.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum Baseline {
+        /// All of them. The default.
+        #[default]
+        Stable = "stable",
+        /// Those that were started during the rollout, as many as the new revision has, so that both have cold caches.
+        Fresh = "fresh",
+    }
 }
-
-words!(Baseline { Stable = "stable", Fresh = "fresh" });
 
 /// What Warren measures during a rollout.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -189,17 +189,17 @@ impl fmt::Display for Condition {
     }
 }
 
-/// How fast a trigger returns the traffic to the stable revision.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum TriggerAction {
-    /// Immediately. The default.
-    #[default]
-    Immediate,
-    /// By 20 percentage points a minute.
-    Gradual,
+words! {
+    /// How fast a trigger returns the traffic to the stable revision.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum TriggerAction {
+        /// Immediately. The default.
+        #[default]
+        Immediate = "immediate",
+        /// By 20 percentage points a minute.
+        Gradual = "gradual",
+    }
 }
-
-words!(TriggerAction { Immediate = "immediate", Gradual = "gradual" });
 
 /// A condition that rolls back from the first request to the new revision until its monitoring ends, also in steps that
 /// do not wait for metrics.

@@ -314,14 +314,14 @@ impl fmt::Display for Gpus {
     }
 }
 
-/// The PID namespace that a task joins instead of having its own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PidMode {
-    /// That of its node.
-    Host,
+words! {
+    /// The PID namespace that a task joins instead of having its own.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum PidMode {
+        /// That of its node.
+        Host = "host",
+    }
 }
-
-words!(PidMode { Host = "host" });
 
 #[cfg(test)]
 mod tests {

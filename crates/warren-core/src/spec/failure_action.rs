@@ -2,15 +2,15 @@
 
 use crate::words::words;
 
-/// What happens after a rollout failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FailureAction {
-    /// Roll back to the stable revision. The default.
-    Rollback,
-    /// Pause and wait for a user.
-    Pause,
-    /// Continue despite the failure.
-    Continue,
+words! {
+    /// What happens after a rollout failed.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum FailureAction {
+        /// Roll back to the stable revision. The default.
+        Rollback = "rollback",
+        /// Pause and wait for a user.
+        Pause = "pause",
+        /// Continue despite the failure.
+        Continue = "continue",
+    }
 }
-
-words!(FailureAction { Rollback = "rollback", Pause = "pause", Continue = "continue" });

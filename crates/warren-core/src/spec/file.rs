@@ -15,17 +15,17 @@ pub const FILES_MAX: usize = 32;
 /// The [`FileRef::env`] of a file that has several variables.
 pub const ALL_VARIABLES: &str = "*";
 
-/// The kind of a file that the cluster stores.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub enum FileKind {
-    /// Encrypted at rest. Only the tasks that use it can read it.
-    #[default]
-    Secret,
-    /// Stored as plain text. Every user with read access can see it.
-    Config,
+words! {
+    /// The kind of a file that the cluster stores.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+    pub enum FileKind {
+        /// Encrypted at rest. Only the tasks that use it can read it.
+        #[default]
+        Secret = "secret",
+        /// Stored as plain text. Every user with read access can see it.
+        Config = "config",
+    }
 }
-
-words!(FileKind { Secret = "secret", Config = "config" });
 
 /// A version of a secret or a config, from 1. Its content never changes.
 #[derive(

@@ -21,22 +21,24 @@ pub const REDACTED: &str = "***";
 /// The maximum length of a hook's URL.
 pub(super) const HOOK_URL_BYTES_MAX: usize = 2048;
 
-/// When a hook is called. The first four points are gates: the rollout waits for a 2xx response, and any other response
-/// fails the step. The last two are only notifications.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum HookPoint {
-    /// Before anything changes.
-    PreRollout,
-    /// At the gate of each step.
-    PerStep,
-    /// Before the new revision gets all traffic.
-    PrePromote,
-    /// After the new revision has had all traffic for the required time, before it is accepted.
-    PostPromote,
-    /// When a rollback starts.
-    Rollback,
-    /// On every change of a rollout.
-    Event,
+words! {
+    /// When a hook is called. The first four points are gates: the rollout waits for a 2xx response, and any other
+    /// response fails the step. The last two are only notifications.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum HookPoint {
+        /// Before anything changes.
+        PreRollout = "pre_rollout",
+        /// At the gate of each step.
+        PerStep = "per_step",
+        /// Before the new revision gets all traffic.
+        PrePromote = "pre_promote",
+        /// After the new revision has had all traffic for the required time, before it is accepted.
+        PostPromote = "post_promote",
+        /// When a rollback starts.
+        Rollback = "rollback",
+        /// On every change of a rollout.
+        Event = "event",
+    }
 }
 
 impl HookPoint {
@@ -50,26 +52,17 @@ impl HookPoint {
     }
 }
 
-words!(HookPoint {
-    PreRollout = "pre_rollout",
-    PerStep = "per_step",
-    PrePromote = "pre_promote",
-    PostPromote = "post_promote",
-    Rollback = "rollback",
-    Event = "event",
-});
-
-/// The format of a hook's requests.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum HookFormat {
-    /// A JSON document with all details. The default.
-    #[default]
-    Json,
-    /// `{"text": …}`, which Slack and compatible tools show as a message.
-    Slack,
+words! {
+    /// The format of a hook's requests.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum HookFormat {
+        /// A JSON document with all details. The default.
+        #[default]
+        Json = "json",
+        /// `{"text": …}`, which Slack and compatible tools show as a message.
+        Slack = "slack",
+    }
 }
-
-words!(HookFormat { Json = "json", Slack = "slack" });
 
 /// The URL of a hook: `http://` or `https://`, without a user or a fragment.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

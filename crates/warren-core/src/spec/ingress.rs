@@ -242,19 +242,19 @@ impl FromStr for RoutePath {
     }
 }
 
-/// What the names of a service resolve to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum AddressMode {
-    /// The short name `web` resolves to the service's virtual address, and `web.warren` to its ready tasks.
-    #[default]
-    Auto,
-    /// Both resolve to its ready tasks.
-    Tasks,
-    /// Both resolve to its virtual address.
-    Virtual,
+words! {
+    /// What the names of a service resolve to.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum AddressMode {
+        /// The short name `web` resolves to the service's virtual address, and `web.warren` to its ready tasks.
+        #[default]
+        Auto = "auto",
+        /// Both resolve to its ready tasks.
+        Tasks = "tasks",
+        /// Both resolve to its virtual address.
+        Virtual = "virtual",
+    }
 }
-
-words!(AddressMode { Auto = "auto", Tasks = "tasks", Virtual = "virtual" });
 
 impl IngressRoute {
     /// A route over HTTP to the port `http` of the tasks, with default settings. `path` may end with a slash.

@@ -59,17 +59,17 @@ fn utc() -> String {
     "UTC".to_owned()
 }
 
-/// What happens if a job is due while its previous run hasn't ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Overlap {
-    /// The new run doesn't start.
-    #[default]
-    Skip,
-    /// Both run.
-    Allow,
+words! {
+    /// What happens if a job is due while its previous run hasn't ended.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum Overlap {
+        /// The new run doesn't start.
+        #[default]
+        Skip = "skip",
+        /// Both run.
+        Allow = "allow",
+    }
 }
-
-words!(Overlap { Skip = "skip", Allow = "allow" });
 
 impl Schedule {
     /// Its times.

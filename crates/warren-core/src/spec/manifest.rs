@@ -76,19 +76,19 @@ pub struct Manifest {
     labels: BTreeMap<LabelKey, String>,
 }
 
-/// The word for a [`Mode`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ModeName {
-    /// See [`Mode::Replicated`].
-    #[default]
-    Replicated,
-    /// See [`Mode::Global`].
-    Global,
-    /// See [`Mode::Job`].
-    Job,
+words! {
+    /// The word for a [`Mode`].
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum ModeName {
+        /// See [`Mode::Replicated`].
+        #[default]
+        Replicated = "replicated",
+        /// See [`Mode::Global`].
+        Global = "global",
+        /// See [`Mode::Job`].
+        Job = "job",
+    }
 }
-
-words!(ModeName { Replicated = "replicated", Global = "global", Job = "job" });
 
 #[derive(PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]

@@ -40,88 +40,69 @@ pub enum MetricSource {
     Webhook(HookUrl),
 }
 
-/// A metric of the requests that proxies forward.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RequestMetric {
-    /// The fraction of requests that failed because of the task.
-    ErrorRate,
-    /// The fraction of all other requests.
-    SuccessRate,
-    /// Requests per second.
-    RequestRate,
-    /// The median (p50) latency.
-    LatencyP50,
-    /// The 95th percentile latency.
-    LatencyP95,
-    /// The 99th percentile latency.
-    LatencyP99,
+words! {
+    /// A metric of the requests that proxies forward.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RequestMetric {
+        /// The fraction of requests that failed because of the task.
+        ErrorRate = "error_rate",
+        /// The fraction of all other requests.
+        SuccessRate = "success_rate",
+        /// Requests per second.
+        RequestRate = "request_rate",
+        /// The median (p50) latency.
+        LatencyP50 = "latency_p50",
+        /// The 95th percentile latency.
+        LatencyP95 = "latency_p95",
+        /// The 99th percentile latency.
+        LatencyP99 = "latency_p99",
+    }
 }
 
-words!(RequestMetric {
-    ErrorRate = "error_rate",
-    SuccessRate = "success_rate",
-    RequestRate = "request_rate",
-    LatencyP50 = "latency_p50",
-    LatencyP95 = "latency_p95",
-    LatencyP99 = "latency_p99",
-});
-
-/// A metric that a node's runtime reports for a task.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ContainerMetric {
-    /// CPU usage as a fraction of the limit or, without one, of the node's CPU.
-    Cpu,
-    /// Memory usage as a fraction of the limit or, without one, of the node's memory.
-    Memory,
-    /// How often the task was restarted in place.
-    Restarts,
-    /// How many of the task's processes were OOM-killed.
-    OomKills,
+words! {
+    /// A metric that a node's runtime reports for a task.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum ContainerMetric {
+        /// CPU usage as a fraction of the limit or, without one, of the node's CPU.
+        Cpu = "cpu",
+        /// Memory usage as a fraction of the limit or, without one, of the node's memory.
+        Memory = "memory",
+        /// How often the task was restarted in place.
+        Restarts = "restarts",
+        /// How many of the task's processes were OOM-killed.
+        OomKills = "oom_kills",
+    }
 }
 
-words!(ContainerMetric {
-    Cpu = "cpu",
-    Memory = "memory",
-    Restarts = "restarts",
-    OomKills = "oom_kills",
-});
-
-/// A metric of the GPUs that a task uses.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GpuMetric {
-    /// The utilization of the busiest GPU.
-    Use,
-    /// The fraction of memory in use on the fullest GPU.
-    Memory,
+words! {
+    /// A metric of the GPUs that a task uses.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum GpuMetric {
+        /// The utilization of the busiest GPU.
+        Use = "gpu_use",
+        /// The fraction of memory in use on the fullest GPU.
+        Memory = "gpu_memory",
+    }
 }
 
-words!(GpuMetric { Use = "gpu_use", Memory = "gpu_memory" });
-
-/// How a threshold bounds a metric: absolutely, or relative to the stable revision.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Bound {
-    /// The highest good value.
-    Max,
-    /// The lowest good value.
-    Min,
-    /// The highest good multiple of the stable revision's value.
-    RatioMax,
-    /// The lowest good multiple of the stable revision's value.
-    RatioMin,
-    /// The highest good difference from the stable revision's value.
-    DeltaMax,
-    /// The lowest good difference from the stable revision's value.
-    DeltaMin,
+words! {
+    /// How a threshold bounds a metric: absolutely, or relative to the stable revision.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Bound {
+        /// The highest good value.
+        Max = "max",
+        /// The lowest good value.
+        Min = "min",
+        /// The highest good multiple of the stable revision's value.
+        RatioMax = "ratio_max",
+        /// The lowest good multiple of the stable revision's value.
+        RatioMin = "ratio_min",
+        /// The highest good difference from the stable revision's value.
+        DeltaMax = "delta_max",
+        /// The lowest good difference from the stable revision's value.
+        DeltaMin = "delta_min",
+    }
 }
-
-words!(Bound {
-    Max = "max",
-    Min = "min",
-    RatioMax = "ratio_max",
-    RatioMin = "ratio_min",
-    DeltaMax = "delta_max",
-    DeltaMin = "delta_min",
-});
 
 impl Bound {
     /// Whether higher values are the bad ones.
@@ -185,17 +166,17 @@ impl MetricLimits {
     }
 }
 
-/// The confidence that a measurement needs before it counts as good. Only a request metric can be uncertain.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Confidence {
-    /// The measured value is good, and there were enough requests. The default.
-    #[default]
-    Point,
-    /// The requests show with 95% confidence that the true value is good.
-    Proven,
+words! {
+    /// The confidence that a measurement needs before it counts as good. Only a request metric can be uncertain.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum Confidence {
+        /// The measured value is good, and there were enough requests. The default.
+        #[default]
+        Point = "point",
+        /// The requests show with 95% confidence that the true value is good.
+        Proven = "proven",
+    }
 }
-
-words!(Confidence { Point = "point", Proven = "proven" });
 
 /// How a metric is measured, and what happens without a result.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]

@@ -6,17 +6,17 @@ use crate::words::words;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A transport protocol.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Protocol {
-    /// TCP
-    #[default]
-    Tcp,
-    /// UDP
-    Udp,
+words! {
+    /// A transport protocol.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+    pub enum Protocol {
+        /// TCP
+        #[default]
+        Tcp = "tcp",
+        /// UDP
+        Udp = "udp",
+    }
 }
-
-words!(Protocol { Tcp = "tcp", Udp = "udp" });
 
 /// A port that tasks listen on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]

@@ -9,18 +9,18 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// When a task that has exited is restarted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RestartCondition {
-    /// Always. The default.
-    Any,
-    /// After an exit code other than 0, a signal or a failed health check.
-    OnFailure,
-    /// Never. The task stays Completed or Failed.
-    Never,
+words! {
+    /// When a task that has exited is restarted.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum RestartCondition {
+        /// Always. The default.
+        Any = "any",
+        /// After an exit code other than 0, a signal or a failed health check.
+        OnFailure = "on-failure",
+        /// Never. The task stays Completed or Failed.
+        Never = "never",
+    }
 }
-
-words!(RestartCondition { Any = "any", OnFailure = "on-failure", Never = "never" });
 
 /// What happens to a task when its node loses contact with the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -15,19 +15,19 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// When a node pulls an image from its registry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum PullPolicy {
-    /// If the image is missing on the node.
-    #[default]
-    Missing,
-    /// Each time a revision is created.
-    Always,
-    /// Never. The image must already be on the node.
-    Never,
+words! {
+    /// When a node pulls an image from its registry.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+    pub enum PullPolicy {
+        /// If the image is missing on the node.
+        #[default]
+        Missing = "missing",
+        /// Each time a revision is created.
+        Always = "always",
+        /// Never. The image must already be on the node.
+        Never = "never",
+    }
 }
-
-words!(PullPolicy { Missing = "missing", Always = "always", Never = "never" });
 
 /// The exact image, so that every task runs the same bytes. It is `name@sha256:…` if a registry has the image, and
 /// otherwise `sha256:…`: an image ID or the hash of an executable.

@@ -9,16 +9,16 @@ use std::time::Duration;
 /// The minimum number of bad requests for a failure. One or two can be chance, or a client that retries.
 const BAD_MIN: f64 = 3.0;
 
-/// One of the two revisions of a rollout.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Track {
-    /// The revision that the rollout started from.
-    Stable,
-    /// The new revision.
-    Canary,
+words! {
+    /// One of the two revisions of a rollout.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum Track {
+        /// The revision that the rollout started from.
+        Stable = "stable",
+        /// The new revision.
+        Canary = "canary",
+    }
 }
-
-words!(Track { Stable = "stable", Canary = "canary" });
 
 /// The value of a metric for one revision.
 #[derive(Clone, PartialEq, Debug)]

@@ -15,25 +15,20 @@ const ERRORS_MAX: u32 = 4;
 /// The number of measurements without a value after which the metric counts as inconclusive.
 const UNCLEAR_MAX: u32 = 2;
 
-/// The combined result of a metric's measurements in one step, ordered from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum MetricResult {
-    /// The gate of the step may open.
-    Passed,
-    /// There is too little data to decide.
-    Inconclusive,
-    /// The metric's source is failing.
-    Errored,
-    /// The new revision has failed.
-    Failed,
+words! {
+    /// The combined result of a metric's measurements in one step, ordered from best to worst.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum MetricResult {
+        /// The gate of the step may open.
+        Passed = "passed",
+        /// There is too little data to decide.
+        Inconclusive = "inconclusive",
+        /// The metric's source is failing.
+        Errored = "errored",
+        /// The new revision has failed.
+        Failed = "failed",
+    }
 }
-
-words!(MetricResult {
-    Passed = "passed",
-    Inconclusive = "inconclusive",
-    Errored = "errored",
-    Failed = "failed",
-});
 
 /// The measurements of one metric in one step.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

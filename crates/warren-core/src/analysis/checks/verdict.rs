@@ -9,28 +9,22 @@ use serde::{Deserialize, Serialize};
 /// metric from a query.
 const TEXT_CHARS_MAX: usize = 300;
 
-/// What one measurement says about the new revision.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Verdict {
-    /// The value is good.
-    Pass,
-    /// The value is acceptable, but beyond a warning threshold.
-    Warn,
-    /// The value is beyond a critical threshold.
-    Fail,
-    /// There is no value, or there are too few requests to tell.
-    NoData,
-    /// The metric's source failed.
-    Error,
+words! {
+    /// What one measurement says about the new revision.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum Verdict {
+        /// The value is good.
+        Pass = "pass",
+        /// The value is acceptable, but beyond a warning threshold.
+        Warn = "warn",
+        /// The value is beyond a critical threshold.
+        Fail = "fail",
+        /// There is no value, or there are too few requests to tell.
+        NoData = "no_data",
+        /// The metric's source failed.
+        Error = "error",
+    }
 }
-
-words!(Verdict {
-    Pass = "pass",
-    Warn = "warn",
-    Fail = "fail",
-    NoData = "no_data",
-    Error = "error",
-});
 
 /// One measurement of the new revision.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a judge compares. Each metric has a judge of its own.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Metric {
-    /// Requests that failed because of the task.
-    Errors,
-    /// Requests that took at least [`STALL`], and far longer than nearly all requests to the stable version.
-    Stalls,
-    /// Requests that were slower than most requests to the stable version.
-    Latency,
-    /// Requests that got a 4xx or a redirect instead of a successful response.
-    Unsuccessful,
+words! {
+    /// What a judge compares. Each metric has a judge of its own.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+    pub enum Metric {
+        /// Requests that failed because of the task.
+        Errors = "errors",
+        /// Requests that took at least [`STALL`], and far longer than nearly all requests to the stable version.
+        Stalls = "stalls",
+        /// Requests that were slower than most requests to the stable version.
+        Latency = "latency",
+        /// Requests that got a 4xx or a redirect instead of a successful response.
+        Unsuccessful = "unsuccessful",
+    }
 }
-
-words!(Metric { Errors = "errors", Stalls = "stalls", Latency = "latency", Unsuccessful = "unsuccessful" });
 
 /// The quantiles of the stable version's latency. Each is a separate threshold for calling a request slow.
 pub(crate) const QUANTILES: [f64; WAYS] = [0.5, 0.95, 0.99];

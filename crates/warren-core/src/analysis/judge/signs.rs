@@ -7,22 +7,18 @@ const UNCLEAR: f64 = 3.0;
 /// The threshold for "signs of a fault". A good version reaches it in at most 1 of 10 rollouts.
 const FAULT: f64 = 10.0;
 
-/// What the evidence against a new version means before there is enough to roll back.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Signs {
-    /// There is no sign of a fault.
-    None,
-    /// The evidence has begun to grow, but chance can explain that.
-    Unclear,
-    /// The new version is probably worse.
-    Fault,
+words! {
+    /// What the evidence against a new version means before there is enough to roll back.
+    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    pub enum Signs {
+        /// There is no sign of a fault.
+        None = "no sign of a fault",
+        /// The evidence has begun to grow, but chance can explain that.
+        Unclear = "too early to tell",
+        /// The new version is probably worse.
+        Fault = "signs of a fault",
+    }
 }
-
-words!(Signs {
-    None = "no sign of a fault",
-    Unclear = "too early to tell",
-    Fault = "signs of a fault",
-});
 
 impl Signs {
     /// What this much evidence means.

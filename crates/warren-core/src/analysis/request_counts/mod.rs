@@ -9,37 +9,28 @@ use crate::spec::ServiceName;
 use crate::words::words;
 use std::time::Duration;
 
-/// The outcome of a request, or of one attempt.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum RequestOutcome {
-    /// HTTP 1xx, 2xx or 304, a successful gRPC call, or a TCP connection that a task accepted.
-    Ok,
-    /// HTTP 4xx, 501 or 505, or a gRPC status that blames the client.
-    ClientError,
-    /// Any other HTTP 5xx, or gRPC status 1, 2, 4, 13, 14 or 15.
-    ServerError,
-    /// The task refused the connection, or did not accept it in time.
-    Connect,
-    /// The task did not respond in time, or the client gave up after an unusually long wait.
-    Timeout,
-    /// The task closed the connection before the response was complete.
-    Reset,
-    /// The client hung up. This says nothing about the task.
-    Canceled,
-    /// HTTP 3xx, except 304.
-    Redirect,
+words! {
+    /// The outcome of a request, or of one attempt.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+    pub enum RequestOutcome {
+        /// HTTP 1xx, 2xx or 304, a successful gRPC call, or a TCP connection that a task accepted.
+        Ok = "ok",
+        /// HTTP 4xx, 501 or 505, or a gRPC status that blames the client.
+        ClientError = "client_error",
+        /// Any other HTTP 5xx, or gRPC status 1, 2, 4, 13, 14 or 15.
+        ServerError = "server_error",
+        /// The task refused the connection, or did not accept it in time.
+        Connect = "connect",
+        /// The task did not respond in time, or the client gave up after an unusually long wait.
+        Timeout = "timeout",
+        /// The task closed the connection before the response was complete.
+        Reset = "reset",
+        /// The client hung up. This says nothing about the task.
+        Canceled = "canceled",
+        /// HTTP 3xx, except 304.
+        Redirect = "redirect",
+    }
 }
-
-words!(RequestOutcome {
-    Ok = "ok",
-    ClientError = "client_error",
-    ServerError = "server_error",
-    Connect = "connect",
-    Timeout = "timeout",
-    Reset = "reset",
-    Canceled = "canceled",
-    Redirect = "redirect",
-});
 
 impl RequestOutcome {
     /// Whether the task is to blame.
