@@ -52,8 +52,10 @@ pub(crate) async fn join(
             awaited(&join.manager, client.get_managers(internal::GetManagersRequest {})).await?;
         let pool: Ipv4Net = known.pool.parse().map_err(|_| invalid_response("pool"))?;
         network::check_free(pool).await.map_err(|failure| {
-            failure.hint(
-                "this is the pool of the cluster: remove the overlapping network from this machine, and join again",
+            // Its second line suggests `--pool`, which only the first node can choose.
+            Error::new(Kind::Failed, failure.message.lines().next().unwrap_or_default()).hint(
+                "this is the pool of the cluster: remove the overlapping network from this machine, and join again; \
+                 if it was a node before, look for warren-* in `docker network ls`",
             )
         })?;
     }
