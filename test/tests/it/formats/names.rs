@@ -46,6 +46,20 @@ fn only_changes_to_serialized_names_count() {
     }
 }
 
+#[test]
+fn enums_inside_a_macro_are_found() {
+    let source = "words! {
+    #[derive(Deserialize)]
+    pub enum Back {
+        Gradual = \"gradual\",
+    }
+}
+";
+    let mut names = Names::new();
+    collect(source, &mut names);
+    assert_eq!(format(&names), "Back Gradual case=rust\n");
+}
+
 fn format(names: &Names) -> String {
     let line = |(of, names): (&String, &BTreeSet<String>)| {
         names.iter().fold(of.clone(), |line, name| line + " " + name) + "\n"
@@ -61,10 +75,13 @@ fn missing(released: &str, names: &Names) -> Vec<String> {
         .collect()
 }
 
-/// Adds the names in the top-level types that derive `Deserialize`. This relies on rustfmt's layout.
+/// Adds the names in the types that derive `Deserialize`, including those inside `words!`. This relies on rustfmt's
+/// layout.
 fn collect(source: &str, names: &mut Names) {
-    for item in format!("\n{source}").split("\n#[derive(").skip(1) {
-        let Some((head, rest)) = item.split_once(" {\n") else { continue };
+    for (at, _) in source.match_indices("#[derive(") {
+        let indent = source[..at].rsplit('\n').next().unwrap_or_default();
+        let end = format!("{indent}}}");
+        let Some((head, rest)) = source[at..].split_once(" {\n") else { continue };
         // A type that's decoded from another one has no stored names of its own.
         if !head.contains("Deserialize") || head.contains(";\n") || head.contains("from = ") {
             continue;
@@ -74,7 +91,7 @@ fn collect(source: &str, names: &mut Names) {
         let names = names.entry(of.to_owned()).or_default();
         names.insert(format!("case={}", attribute(head, "rename_all").unwrap_or("rust")));
         let (mut attributes, mut variant) = (String::new(), String::new());
-        for line in rest.lines().take_while(|line| *line != "}").map(str::trim) {
+        for line in rest.lines().take_while(|line| *line != end).map(str::trim) {
             if line.starts_with("#[") || !(attributes.is_empty() || attributes.ends_with(']')) {
                 attributes += line;
             } else if !line.starts_with("//") {
