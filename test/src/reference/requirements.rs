@@ -105,8 +105,8 @@ pub fn page() -> anyhow::Result<Page> {
     let open = listed.iter().filter(is_open).count();
     let mut text = format!(
         "# Requirements\n\nWritten by `make fix` from `requirements-ids.txt` and the tags in tests and documents; \
-         do not edit.\n\n{} of {} demands are proved. The others are open and say what is missing.\n\n\
-         | id | demand | proved by |\n|---|---|---|\n",
+         do not edit.\n\n{} of {} requirements have a proof. An open one says what is missing.\n\n\
+         | id | requirement | proved by |\n|---|---|---|\n",
         listed.len() - open,
         listed.len()
     );
