@@ -14,7 +14,7 @@ const WATCHED: Duration = Duration::from_secs(10);
 pub(crate) async fn run() -> anyhow::Result<()> {
     #[expect(clippy::cast_precision_loss, reason = "a file's size is far below 2^52")]
     let mib = std::fs::metadata(binary::warren()?)?.len() as f64 / f64::from(1 << 20);
-    row("size of the binary", Figure { value: mib, unit: Unit::Mebibytes }, None, "≤ 40 MiB");
+    row("size of the binary", Figure { value: mib, unit: Unit::Mebibytes }, None, "");
     let node = Node::start(Runtime::Process).await?;
     measure(&node, "idle").await?;
     let image = Runtime::Process.web_image("v1").await?;
