@@ -94,4 +94,5 @@ testbed-down: ## remove them with everything that runs in them
 	@./test/run testbed down
 
 dist: ## build the files of a release in dist/: a tarball, a Debian package, the install script and checksums
-	@./test/run dist
+	$(CARGO) build --profile dist --package warren
+	cmd/warren/packaging/build $(or $(CARGO_TARGET_DIR),target)/dist/warren dist

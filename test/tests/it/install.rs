@@ -253,7 +253,7 @@ fn serve(mut stream: TcpStream, directory: &Path) -> anyhow::Result<()> {
 
 /// Packages a binary and verifies the checksums.
 fn packaged(program: &Path, dir: &Path) -> anyhow::Result<std::path::PathBuf> {
-    let script = warren_test::tree::root().join("test/package");
+    let script = warren_test::tree::root().join("cmd/warren/packaging/build");
     let said = Command::new(script).env("GZIP_LEVEL", "1").arg(program).arg(dir).output()?;
     ensure!(said.status.success(), "{said:?}");
     let sums =
