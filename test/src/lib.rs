@@ -19,6 +19,7 @@ pub mod image;
 pub mod images;
 pub mod leaders;
 pub mod load;
+pub mod monitoring;
 pub mod names;
 pub mod pool;
 pub mod program;

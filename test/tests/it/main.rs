@@ -8,6 +8,7 @@ mod compose;
 mod dashboard;
 mod formats;
 mod install;
+mod linters;
 mod network;
 mod node;
 mod store;

@@ -1,11 +1,9 @@
 //! The shipped alerts query metrics that exist, fire when they should, and link to a runbook.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
-use std::process::Command;
 
 use serde::Deserialize;
-use warren_test::{reference, tree};
+use warren_test::{monitoring, reference, tree};
 
 use super::refuse;
 
@@ -84,12 +82,6 @@ fn read(path: &str) -> String {
 
 fn groups() -> Vec<Group> {
     serde_saphyr::from_str::<File>(&read(ALERTS)).expect("the alerts are YAML").groups
-}
-
-/// The expressions of all alerts, with the names of the alerts.
-pub(crate) fn expressions() -> Vec<(String, String)> {
-    let rules = groups().into_iter().flat_map(|group| group.rules);
-    rules.map(|rule| (rule.alert, rule.expr)).collect()
 }
 
 /// Every possible series name. A histogram has three.
@@ -171,7 +163,8 @@ fn unpaired(some: &BTreeSet<String>, others: &BTreeSet<String>, lacks: &str) -> 
 // req: B51, C34
 #[test]
 fn each_alert_has_a_runbook_and_a_test() {
-    let alerts: BTreeSet<String> = expressions().into_iter().map(|(alert, _)| alert).collect();
+    let alerts: BTreeSet<String> =
+        monitoring::alert_expressions().into_iter().map(|(alert, _)| alert).collect();
     let runbooks = read(RUNBOOKS);
     let runbooks = runbooks.lines().filter_map(|line| line.strip_prefix("### "));
     let runbooks: BTreeSet<String> = runbooks.map(str::to_owned).collect();
@@ -191,23 +184,6 @@ fn each_alert_has_a_runbook_and_a_test() {
         unpaired(&trials, &alerts, &format!("is on trial in {TRIALS}, but is no alert")),
     ];
     refuse("an alert lacks something", "write it, or delete the alert", &offences.concat());
-}
-
-// req: C30, C34, D33, D34, E30
-#[test]
-fn alerts_fire_when_they_should_and_only_then() {
-    for words in [["check", "rules", ALERTS], ["test", "rules", TRIALS]] {
-        let done = Command::new("promtool").args(words).current_dir(tree::root()).output();
-        let done = match done {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let test = "tidy::alerts::alerts_fire_when_they_should_and_only_then";
-                return warren_test::skip(test, "there is no promtool (package prometheus)");
-            }
-            done => done.expect("promtool can run"),
-        };
-        let said = [done.stdout, done.stderr].concat();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&said));
-    }
 }
 
 #[test]

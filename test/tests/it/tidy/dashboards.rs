@@ -4,53 +4,17 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use warren_test::tree;
+use warren_test::monitoring::{dashboards, list, panel_queries, text};
 
 use super::{alerts, refuse};
 
-const DIR: &str = "docs/dashboards/";
 /// The columns of a dashboard.
 const COLUMNS: u64 = 24;
-/// Grafana's query variables, each with a test value.
-const VARIABLES: [(&str, &str); 3] =
-    [("$service", ".*"), ("$__rate_interval", "1m"), ("$__range", "1h")];
-
-/// The dashboards, with their paths.
-fn dashboards() -> Vec<(String, Value)> {
-    let files = tree::files().into_iter().filter(|file| file.path.starts_with(DIR));
-    files.map(|file| (file.path, serde_json::from_str(&file.text).expect("it is JSON"))).collect()
-}
-
-fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    value[key].as_array().into_iter().flatten()
-}
-
-fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value[key].as_str().unwrap_or_default()
-}
-
-fn filled(query: &str) -> String {
-    VARIABLES.iter().fold(query.to_owned(), |query, (name, value)| query.replace(name, value))
-}
-
-/// The queries of all panels, each with the name of its panel.
-pub(crate) fn queries() -> Vec<(String, String)> {
-    let mut queries = Vec::new();
-    for (path, dashboard) in dashboards() {
-        for panel in list(&dashboard, "panels") {
-            for target in list(panel, "targets") {
-                let query = filled(text(target, "expr"));
-                queries.push((format!("{path}: {}", text(panel, "title")), query));
-            }
-        }
-    }
-    queries
-}
 
 // req: A29, D32
 #[test]
 fn dashboards_query_existing_metrics() {
-    let (series, queries) = (alerts::series(), queries());
+    let (series, queries) = (alerts::series(), panel_queries());
     assert!(queries.len() > 20, "the dashboards have lost their queries");
     let mut offences = Vec::new();
     for (panel, query) in queries {

@@ -3,13 +3,12 @@
 //! They work on plain text; a rule that needs a parser should be a lint. `docs/STYLE.md` gives the reasons, and this
 //! directory only enforces them.
 
-pub(crate) mod alerts;
+mod alerts;
 mod crates;
-pub(crate) mod dashboards;
+mod dashboards;
 mod imports;
 mod layers;
 mod layout;
-mod linters;
 mod logs;
 mod matches;
 mod messages;
@@ -19,7 +18,6 @@ mod paths;
 mod release;
 mod report;
 mod requirements;
-mod schema;
 mod spawns;
 mod stored;
 mod unfinished;

@@ -37,7 +37,7 @@ fn retry_fails_the_run() {
 
 #[test]
 fn only_listed_skips_pass() {
-    let test = "skipped it::tidy::linters::workflow_passes_actionlint";
+    let test = "skipped it::linters::workflow_passes_actionlint";
     assert!(report(PASSED, &format!("{test}: `actionlint` is not installed\n")).0);
     assert!(!report(PASSED, &format!("{test}: for another reason\n")).0);
     assert!(!report(PASSED, "skipped it::other: `actionlint` is not installed\n").0);

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use warren_test::cluster::Node;
+use warren_test::monitoring;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{http, wait};
 use warren_wire::v1::{DeploymentStrategy, MetricCheck};
-
-use crate::tidy::{alerts, dashboards};
 
 /// The timeout until all panels have data. The slowest one needs a metric that is measured after 10 s.
 const DATA_TIME_MAX: Duration = Duration::from_secs(90);
@@ -33,7 +32,7 @@ pub(super) async fn have_data(
     web.update(&Change { version: "v4", strategy, config, ..Change::default() }).await?;
     web.reach("holding").await?;
     web.split(node, 10).await?;
-    let queries = dashboards::queries();
+    let queries = monitoring::panel_queries();
     wait::until("every panel has data", DATA_TIME_MAX, async || {
         for (panel, query) in &queries {
             let found = prometheus.query(query).await?;
@@ -43,7 +42,7 @@ pub(super) async fn have_data(
         Ok(())
     })
     .await?;
-    for (alert, expression) in alerts::expressions() {
+    for (alert, expression) in monitoring::alert_expressions() {
         prometheus.query(&expression).await.context(alert)?;
     }
     strict_tools_read(node).await

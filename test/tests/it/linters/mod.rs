@@ -1,5 +1,7 @@
 //! Linters for what isn't Rust: dependencies, workflows, shell scripts and links. `test/setup` installs them.
 
+mod schema;
+
 use std::io::ErrorKind;
 use std::process::{Command, Output};
 
@@ -68,4 +70,12 @@ fn scripts_pass_shellcheck() {
     let mut arguments = vec!["--severity=warning"];
     arguments.extend(files.iter().filter(is_script).map(|file| file.path.as_str()));
     passes(concat!(module_path!(), "::scripts_pass_shellcheck"), "shellcheck", &arguments);
+}
+
+// req: C30, C34, D33, D34, E30
+#[test]
+fn alerts_fire_when_they_should_and_only_then() {
+    let test = concat!(module_path!(), "::alerts_fire_when_they_should_and_only_then");
+    passes(test, "promtool", &["check", "rules", "docs/guides/alerts.yaml"]);
+    passes(test, "promtool", &["test", "rules", "test/alerts.yaml"]);
 }
