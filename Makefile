@@ -31,7 +31,7 @@ lint: ## check formatting and run clippy; changes nothing
 
 fix: ## format, apply clippy's fixes and regenerate the reference
 	$(CARGO) fmt
-	$(CARGO) clippy --workspace --all-targets --features warren-test/tools --fix --allow-dirty --allow-staged --quiet
+	$(CARGO) clippy --workspace --all-targets --features warren-test/tools,warren-test/e2e --fix --allow-dirty --allow-staged --quiet
 	$(MAKE) --no-print-directory reference
 
 reference: ## regenerate docs/reference

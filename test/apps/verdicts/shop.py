@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""A shop whose faults are set by environment variables, for tests/it/traffic/verdicts.rs.
+"""A shop whose faults are set by environment variables, for tests/e2e/traffic/verdicts.rs.
 
 STATUS    the status of every response but the health check's
 AFTER     the seconds from the first request until STATUS applies

@@ -2,7 +2,7 @@
 //!
 //! Every manager computes these texts itself and hashes them into the audit chain, so two releases must produce the
 //! same bytes. They consist of codes, `key=value` pairs and text from the command, never of sentences that somebody
-//! might reword. The golden state in `test/tests/it/formats` pins them.
+//! might reword. The golden state in `test/tests/formats` pins them.
 
 use crate::command::{Command, RolloutAction};
 use crate::id::ServiceId;

@@ -185,7 +185,7 @@ fn crate_dependencies_follow_the_layer_table() {
     }
     refuse(
         "a crate imports one that the table of layers does not allow",
-        "move the code to the layer that may know this, or argue for a row in test/tests/it/tidy/layers.rs",
+        "move the code to the layer that may know this, or argue for a row in test/tests/tidy/layers.rs",
         &offences,
     );
 }

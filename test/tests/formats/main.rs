@@ -108,7 +108,7 @@ fn is_update() -> bool {
 }
 
 fn path(name: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "tests/it/formats", name].iter().collect()
+    [env!("CARGO_MANIFEST_DIR"), "tests/formats", name].iter().collect()
 }
 
 /// The encoded log and snapshot.

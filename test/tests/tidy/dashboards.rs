@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
 use warren_test::monitoring::{dashboards, list, panel_queries, text};
 
 use super::{alerts, refuse};

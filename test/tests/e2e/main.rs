@@ -1,4 +1,4 @@
-//! The end-to-end and tidy tests: one binary, so that a change links once.
+//! The tests of `make test-cluster`: real clusters, and whatever else needs root or third-party programs.
 
 mod apps;
 mod attack;
@@ -6,13 +6,11 @@ mod chaos;
 mod cluster;
 mod compose;
 mod dashboard;
-mod formats;
 mod install;
 mod linters;
 mod network;
 mod node;
 mod store;
 mod testbed;
-mod tidy;
 mod traffic;
 mod workload;
