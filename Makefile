@@ -1,6 +1,6 @@
 # Every way to build, check and try Warren. `make help` explains each.
 .DEFAULT_GOAL := help
-.PHONY: help demo build example check lint fix reference test nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench kernel torture dist testbed-up testbed-shell testbed-down
+.PHONY: help demo build example check lint fix reference test test-cluster nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench kernel torture dist testbed-up testbed-shell testbed-down
 
 CARGO ?= cargo
 # The seed that `make sim` replays, and the first seed and number of steps of `make sim-long`.
@@ -37,8 +37,11 @@ fix: ## format, apply clippy's fixes and regenerate the reference
 reference: ## regenerate docs/reference
 	@./test/run reference
 
-test: ## what CI runs: install missing test programs, lint, and run every test (needs root)
+test: ## the crates' tests, the simulator, the tidy rules and smoke tests; needs no root
 	@./test/run test
+
+test-cluster: ## real clusters; needs root and installs packages: make test-cluster [SHARD=node|cluster|traffic|apps]
+	@./test/run cluster $(SHARD)
 
 nightly: ## what takes hours: real timings, long simulations, torture, fuzzing, mutants and coverage
 	@./test/run nightly
@@ -67,7 +70,7 @@ docs: ## build the documentation site in target/book, and check its links
 screenshots: ## pictures of the dashboard: all pages in target/tmp/dashboard, and those of the guide
 	@./test/run screenshots
 
-e2e: ## only the tests that start real clusters: make e2e [ONLY=apps::shop]
+e2e: ## some of the cluster tests, without reruns: make e2e ONLY=apps::shop
 	@./test/run e2e '$(value ONLY)'
 
 bench: ## benchmark Warren against comparable tools

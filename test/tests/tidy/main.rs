@@ -18,6 +18,7 @@ mod paths;
 mod release;
 mod report;
 mod requirements;
+mod shard;
 mod spawns;
 mod stored;
 mod unfinished;
