@@ -8,6 +8,12 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
+  nightly:
+    uses: ./.github/workflows/nightly.yml
+
   build:
     strategy:
       matrix:
@@ -33,7 +39,7 @@ jobs:
           path: dist
 
   draft:
-    needs: build
+    needs: [tests, nightly, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -43,6 +49,7 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
+          pattern: dist-*
           path: built
       - name: Draft the release
         env:

@@ -47,7 +47,10 @@ fn dependencies_have_no_advisories() {
 #[test]
 fn workflow_passes_actionlint() {
     let test = concat!(module_path!(), "::workflow_passes_actionlint");
-    passes(test, "actionlint", &[".github/workflows/ci.yml", ".github/workflows/release.yml"]);
+    let files = tree::files();
+    let paths = files.iter().map(|file| file.path.as_str());
+    let workflows: Vec<_> = paths.filter(|path| path.starts_with(".github/workflows/")).collect();
+    passes(test, "actionlint", &workflows);
 }
 
 #[test]
