@@ -14,7 +14,7 @@ use warren_wire::convert::traffic;
 use warren_wire::internal;
 
 /// The timeout for every wait in these tests.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 /// An A query for `web.warren`.
 const QUESTION: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x03web\x06warren\0\0\x01\0\x01";
 

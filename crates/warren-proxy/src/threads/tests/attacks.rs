@@ -45,7 +45,7 @@ fn streams(before: u32, count: u32) -> impl Iterator<Item = u32> {
 
 /// An HTTP/2 port that routes to a task which responds to every request.
 async fn engine() -> Engine {
-    let engine = Engine::start("http2", &Limits { ready_task: DEADLINE, ..Limits::default() });
+    let engine = Engine::start("http2", &patient_limits());
     engine.route_to(&[(1, healthy_task().await)], &[]);
     engine
 }
@@ -174,7 +174,7 @@ async fn connection_window_bounds_upload_buffering() {
 
 #[tokio::test]
 async fn idle_http2_client_is_closed_at_the_connection_limit() {
-    let limits = Limits { connections: 1, last_request: SHORT, ..Limits::default() };
+    let limits = Limits { connections: 1, last_request: SHORT, ..patient_limits() };
     let engine = Engine::start("http2", &limits);
     let mut idle = engine.connect().await;
     idle.write_all(PREFACE).await.unwrap();
@@ -215,7 +215,7 @@ async fn stall(engine: &Engine, source: [u8; 4], requests: u32) -> TcpStream {
 async fn a_client_that_hoards_requests_only_hurts_itself() {
     // The second attacker shares its victim's address, as it would behind a load balancer.
     for attacker in [[127, 0, 0, 2], [127, 0, 0, 1]] {
-        let limits = Limits { requests: 200, long_wait: Duration::ZERO, ..Limits::default() };
+        let limits = Limits { requests: 200, long_wait: Duration::ZERO, ..patient_limits() };
         let engine = Engine::start("http2", &limits);
         engine.route_to(&[(1, healthy_task().await)], &[]);
         let mut held = Vec::new();
@@ -235,7 +235,7 @@ async fn a_client_that_hoards_requests_only_hurts_itself() {
 
 #[tokio::test]
 async fn a_client_that_hoards_connections_only_hurts_itself() {
-    let engine = Engine::start("http2", &Limits { connections: 5, ..Limits::default() });
+    let engine = Engine::start("http2", &Limits { connections: 5, ..patient_limits() });
     engine.route_to(&[(1, healthy_task().await)], &[]);
     let mut held = Vec::new();
     for _ in 0..5 {
@@ -246,7 +246,7 @@ async fn a_client_that_hoards_connections_only_hurts_itself() {
 
 #[tokio::test]
 async fn unread_response_times_out() {
-    let engine = Engine::start("http2", &Limits { unread: SHORT, ..Limits::default() });
+    let engine = Engine::start("http2", &Limits { unread: SHORT, ..patient_limits() });
     engine.route_to(&[(1, healthy_task().await)], &[]);
     let mut client = stall(&engine, [127, 0, 0, 1], 1).await;
     let _ = soon(client.read_to_end(&mut Vec::new())).await;

@@ -27,8 +27,8 @@ async fn upstream_failures_set_the_status_reason_and_outcome() {
         ),
         (Some(huge), "502 Bad Gateway", "bad-response", RequestOutcome::Reset),
     ] {
-        let response_timeout = if reason == "timeout" { SHORT } else { DEADLINE };
-        let limits = Limits { response: response_timeout, ..Limits::default() };
+        let response_timeout = if reason == "timeout" { SHORT } else { NEVER };
+        let limits = Limits { response: response_timeout, ..patient_limits() };
         let engine = Engine::start("http", &limits);
         engine.route_to(&[(1, task(move |stream| misbehave(stream, response.clone())).await)], &[]);
         let received = engine.ask(GET).await;
@@ -41,7 +41,7 @@ async fn upstream_failures_set_the_status_reason_and_outcome() {
 
 #[tokio::test]
 async fn no_ready_task_returns_503_with_retry_after() {
-    let engine = Engine::start("http", &Limits { ready_task: SHORT, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { ready_task: SHORT, ..patient_limits() });
     let received = engine.ask(GET).await;
     assert!(
         received.starts_with("HTTP/1.1 503") && received.contains("retry-after: 1\r\n"),
@@ -59,21 +59,21 @@ async fn no_ready_task_returns_503_with_retry_after() {
 #[tokio::test]
 async fn refusals_are_counted_by_reason() {
     for settings in ["http", "tcp"] {
-        let engine = Engine::start(settings, &Limits { ready_task: SHORT, ..Limits::default() });
+        let engine = Engine::start(settings, &Limits { ready_task: SHORT, ..patient_limits() });
         engine.ask(GET).await;
         engine.route_to(&[(1, refusing())], &[]);
         engine.ask(GET).await;
         assert_eq!(engine.refused().await, [("no-ready-task", 1)], "{settings}");
         assert_eq!(engine.counts(1).await.of(RequestOutcome::Connect), 1, "{settings}");
     }
-    let engine = Engine::start("http", &Limits { connections: 0, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { connections: 0, ..patient_limits() });
     rest(&mut engine.connect().await).await;
     assert_eq!(engine.refused().await, [("overload", 1)]);
 }
 
 #[tokio::test]
 async fn ambiguous_requests_are_refused() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, task(|stream| reply(stream, "fooled")).await)], &[]);
     let post = "POST / HTTP/1.1\r\nconnection: close\r\n";
     for head in [
@@ -96,7 +96,7 @@ async fn ambiguous_requests_are_refused() {
 
 #[tokio::test]
 async fn oversized_body_returns_413_naming_the_setting() {
-    let engine = Engine::start("http,max-body=10", &Limits::default());
+    let engine = Engine::start("http,max-body=10", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "0123456789").await;
         let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
@@ -121,7 +121,7 @@ async fn oversized_body_returns_413_naming_the_setting() {
 
 #[tokio::test]
 async fn a_request_with_too_many_headers_is_refused() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, task(|stream| reply(stream, "hello")).await)], &[]);
     let with = |headers: &str| GET.replace("\r\n\r\n", &format!("\r\n{headers}\r\n"));
     // The request has two headers of its own.
@@ -142,13 +142,20 @@ async fn a_request_with_too_many_headers_is_refused() {
 
 #[tokio::test]
 async fn stalled_upload_returns_408() {
-    let engine = Engine::start("http", &Limits { response: SHORT, ..Limits::default() });
-    let at = task(|mut stream| async move {
-        rest(&mut stream).await;
-    });
-    engine.route_to(&[(1, at.await)], &[]);
+    let engine = Engine::start("http", &Limits { response: SHORT, ..patient_limits() });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    engine.route_to(&[(1, listener.local_addr().unwrap())], &[]);
+
+    // Until the task has the first half, a timeout would be its fault.
+    engine.freeze_clock().await;
     let post = GET.replace("GET", "POST").replace("\r\n\r\n", "\r\ncontent-length: 9\r\n\r\nhalf");
-    let received = engine.ask(post).await;
+    let mut client = engine.connect().await;
+    client.write_all(post.as_bytes()).await.unwrap();
+    let (mut upstream, _) = soon(listener.accept()).await.unwrap();
+    read_until(&mut upstream, "half").await;
+    engine.resume_clock().await;
+
+    let received = rest(&mut client).await;
     assert!(
         received.starts_with("HTTP/1.1 408") && received.contains("reason: timeout\r\n"),
         "{received}"
@@ -158,11 +165,16 @@ async fn stalled_upload_returns_408() {
 
 #[tokio::test]
 async fn head_timeout_does_not_apply_to_idle_connections() {
-    let engine = Engine::start("http", &Limits { request_head: SHORT, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { request_head: SHORT, ..patient_limits() });
     engine.route_to(&[(1, task(|stream| reply(stream, "hello")).await)], &[]);
+
+    // The first request on a connection has to beat the timeout too.
+    engine.freeze_clock().await;
     let mut idle = engine.connect().await;
     idle.write_all(GET_KEEP_ALIVE).await.unwrap();
     read_until(&mut idle, "hello").await;
+    engine.resume_clock().await;
+
     // These take long enough that the idle client would time out if it were treated as slow.
     for _ in 0..2 {
         assert_eq!(engine.ask("GET / HT").await, "");
@@ -173,7 +185,7 @@ async fn head_timeout_does_not_apply_to_idle_connections() {
 
 #[tokio::test]
 async fn idle_connections_time_out() {
-    let engine = Engine::start("http", &Limits { idle: SHORT, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { idle: SHORT, ..patient_limits() });
     engine.route_to(&[(1, task(|stream| reply(stream, "hello")).await)], &[]);
     let mut idle = engine.connect().await;
     idle.write_all(GET_KEEP_ALIVE).await.unwrap();
@@ -183,7 +195,7 @@ async fn idle_connections_time_out() {
 
 #[tokio::test]
 async fn idle_clients_make_room_for_others() {
-    let limits = Limits { connections: 1, last_request: SHORT, ..Limits::default() };
+    let limits = Limits { connections: 1, last_request: SHORT, ..patient_limits() };
     let engine = Engine::start("http", &limits);
     engine.route_to(&[(1, task(|stream| reply(stream, "hello")).await)], &[]);
     let mut idle = engine.connect().await;
@@ -195,7 +207,7 @@ async fn idle_clients_make_room_for_others() {
 
 #[tokio::test]
 async fn connection_limit_returns_503() {
-    let engine = Engine::start("http", &Limits { connections: 0, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { connections: 0, ..patient_limits() });
     let received = rest(&mut engine.connect().await).await;
     assert!(received.starts_with("HTTP/1.1 503 Service Unavailable\r\n"), "{received}");
     assert!(received.contains("x-warren-reason: overload\r\n"), "{received}");
@@ -203,7 +215,7 @@ async fn connection_limit_returns_503() {
 
 #[tokio::test]
 async fn client_gets_the_response_while_still_uploading() {
-    let engine = Engine::start("http", &Limits { ready_task: SHORT, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { ready_task: SHORT, ..patient_limits() });
     let head = "POST / HTTP/1.1\r\nhost: shop\r\ncontent-length: 8000000\r\n\r\n";
     let received = engine.ask(head.to_owned() + &"x".repeat(8_000_000)).await;
     assert!(received.starts_with("HTTP/1.1 503"), "{received}");
@@ -212,7 +224,7 @@ async fn client_gets_the_response_while_still_uploading() {
 
 #[tokio::test]
 async fn the_wait_of_a_client_that_gives_up_counts_as_latency() {
-    let limits = Limits { long_wait: Duration::ZERO, ..Limits::default() };
+    let limits = Limits { long_wait: Duration::ZERO, ..patient_limits() };
     let engine = Engine::start("http", &limits);
     let seen = Arc::new(Notify::new());
     let sees = Arc::clone(&seen);
@@ -236,7 +248,7 @@ async fn the_wait_of_a_client_that_gives_up_counts_as_latency() {
 
 /// An engine whose second revision gets all requests, and sends only `start` of each response.
 async fn stalling(start: &'static str) -> Engine {
-    let limits = Limits { long_wait: Duration::ZERO, stall: Duration::ZERO, ..Limits::default() };
+    let limits = Limits { long_wait: Duration::ZERO, stall: Duration::ZERO, ..patient_limits() };
     let engine = Engine::start("http", &limits);
     let stable = task(|stream| reply(stream, "hello")).await;
     engine.route_to(&[(1, stable)], &[]);

@@ -44,7 +44,7 @@ async fn call(client: &mut SendRequest<Empty<Bytes>>) -> Response<Incoming> {
 
 #[tokio::test]
 async fn grpc_outcome_comes_from_the_trailers() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = Engine::start("http2", &patient_limits());
     let body = || {
         let status = (HeaderName::from_static("grpc-status"), HeaderValue::from_static("14"));
         let trailers: HeaderMap = [status].into_iter().collect();
@@ -62,7 +62,7 @@ async fn grpc_outcome_comes_from_the_trailers() {
 
 #[tokio::test]
 async fn grpc_trailers_do_not_override_an_http_error() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
         let head = "HTTP/1.1 500 Internal Server Error\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -77,7 +77,7 @@ async fn grpc_trailers_do_not_override_an_http_error() {
 
 #[tokio::test]
 async fn a_grpc_call_gets_a_status_even_if_its_task_crashes() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = Engine::start("http2", &patient_limits());
     let body = || {
         let message = Ok::<_, Infallible>(Frame::data(Bytes::from("message")));
         StreamBody::new(stream::iter([message]).chain(stream::pending()))
@@ -107,7 +107,7 @@ async fn a_grpc_call_gets_a_status_even_if_its_task_crashes() {
 // ingress-nginx#5470
 #[tokio::test]
 async fn a_grpc_call_may_end_before_its_client_has_sent_everything() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = Engine::start("http2", &patient_limits());
     let at = task(|stream| async move {
         let service = service_fn(|_: Request<Incoming>| async {
             let refusal = Response::builder().header("content-type", "application/grpc");
@@ -128,7 +128,7 @@ async fn a_grpc_call_may_end_before_its_client_has_sent_everything() {
 
 #[tokio::test]
 async fn a_client_with_many_requests_leaves_room_for_others() {
-    let limits = Limits { requests: 4, ready_task: DEADLINE, ..Limits::default() };
+    let limits = Limits { requests: 4, ..patient_limits() };
     let engine = Engine::start("http2", &limits);
     let request = || Request::get("http://shop/").body(Empty::<Bytes>::new()).unwrap();
     let (mut clients, mut waiting) = (Vec::new(), Vec::new());
@@ -149,7 +149,7 @@ async fn a_client_with_many_requests_leaves_room_for_others() {
 
 #[tokio::test]
 async fn head_response_has_no_body() {
-    let engine = Engine::start("http2", &Limits { ready_task: SHORT, ..Limits::default() });
+    let engine = Engine::start("http2", &Limits { ready_task: SHORT, ..patient_limits() });
     let mut client = connect(&engine).await;
     let request = Request::head("http://shop/").body(Empty::<Bytes>::new()).unwrap();
     let response = soon(client.send_request(request)).await.unwrap();
@@ -160,7 +160,7 @@ async fn head_response_has_no_body() {
 
 #[tokio::test]
 async fn connection_closes_when_its_port_is_unpublished() {
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = Engine::start("http2", &patient_limits());
     let body = || Full::new(Bytes::from("message"));
     engine.route_to(&[(1, task(move |stream| serve(stream, body)).await)], &[]);
     let mut client = connect(&engine).await;
@@ -178,7 +178,7 @@ async fn connection_closes_when_its_port_is_unpublished() {
 #[tokio::test]
 async fn retiring_process_lets_grpc_calls_finish() {
     static END: Notify = Notify::const_new();
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = Engine::start("http2", &patient_limits());
     let body = || {
         let message = |text| Ok::<_, Infallible>(Frame::data(Bytes::from_static(text)));
         let last = stream::once(async move {
@@ -223,7 +223,7 @@ async fn an_http_1_client_reaches_a_task_that_speaks_http_2() {
 #[tokio::test]
 async fn clients_that_do_not_read_block_nobody_else() {
     const LENGTH: usize = 8 << 20;
-    let engine = Engine::start("http2", &Limits::default());
+    let engine = Engine::start("http2", &patient_limits());
     let body = || Full::new(Bytes::from(vec![0; LENGTH]));
     engine.route_to(&[(1, task(move |stream| serve(stream, body)).await)], &[]);
     let mut unread = Vec::new();

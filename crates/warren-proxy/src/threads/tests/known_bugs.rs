@@ -5,7 +5,7 @@ use super::*;
 // haproxy#146, haproxy#1932
 #[tokio::test]
 async fn head_response_has_no_body() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
         let response = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -26,7 +26,7 @@ async fn head_response_has_no_body() {
 #[tokio::test]
 async fn bodyless_status_gets_no_framing_headers() {
     for status in ["204 No Content", "304 Not Modified"] {
-        let engine = Engine::start("http", &Limits::default());
+        let engine = Engine::start("http", &patient_limits());
         let response = format!("HTTP/1.1 {status}\r\netag: 1\r\n\r\n");
         let at = task(move |mut stream| {
             let response = response.clone();
@@ -47,7 +47,7 @@ async fn bodyless_status_gets_no_framing_headers() {
 // caddy#5616
 #[tokio::test]
 async fn early_hints_do_not_break_the_response() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
         let hints = "HTTP/1.1 103 Early Hints\r\nlink: </a.css>; rel=preload\r\n\r\n".repeat(10);
@@ -64,7 +64,7 @@ async fn early_hints_do_not_break_the_response() {
 async fn early_response_arrives_when_the_task_ignores_the_upload() {
     const LENGTH: usize = 8_000_000;
     for keeps_connection in [false, true] {
-        let engine = Engine::start("http", &Limits::default());
+        let engine = Engine::start("http", &patient_limits());
         let at = task(move |mut stream| async move {
             read_until(&mut stream, "\r\n\r\n").await;
             let response = b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 2\r\n\r\nno";
@@ -84,7 +84,7 @@ async fn early_response_arrives_when_the_task_ignores_the_upload() {
 // traefik#13568
 #[tokio::test]
 async fn client_detects_a_truncated_response() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
         let half = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n";
@@ -114,7 +114,7 @@ async fn an_ntlm_login_stays_with_its_client() {
             stream.write_all(response.as_bytes()).await.unwrap();
         }
     };
-    let engine = Engine::start("http", &Limits { reuse: DEADLINE, ..Limits::default() });
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, task(server).await), (2, task(server).await)], &[]);
     let mut alice = engine.connect().await;
     alice
@@ -130,7 +130,7 @@ async fn an_ntlm_login_stays_with_its_client() {
 
 /// A task that sends `response` as soon as it has the head of a request.
 async fn responding(response: String) -> Engine {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let server = move |mut stream: TcpStream| {
         let response = response.clone();
         async move {
@@ -146,6 +146,8 @@ async fn responding(response: String) -> Engine {
 #[tokio::test]
 async fn a_task_can_refuse_an_upload_before_it_starts() {
     let engine = responding("HTTP/1.1 413 Too Large\r\ncontent-length: 0\r\n\r\n".into()).await;
+    // After a second without a response, Warren would send `100 Continue` itself.
+    engine.freeze_clock().await;
     let mut client = engine.connect().await;
     let head =
         "PUT / HTTP/1.1\r\nhost: shop\r\nexpect: 100-continue\r\ncontent-length: 9999\r\n\r\n";
@@ -184,7 +186,7 @@ async fn a_url_that_hyper_rejects_is_explained() {
 
 #[tokio::test]
 async fn a_long_poll_moves_to_another_task_when_its_own_stops() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let old = TcpListener::bind("127.0.0.1:0").await.unwrap();
     engine.route_to(&[(1, old.local_addr().unwrap())], &[]);
     let mut client = engine.connect().await;

@@ -29,9 +29,11 @@ use warren_core::traffic::{
 use warren_core::units::Weight;
 
 /// The timeout for every wait in these tests.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 /// For timeouts that a test expects to expire.
 const SHORT: Duration = Duration::from_millis(100);
+/// For timeouts that must not expire, however slowly the test runs.
+const NEVER: Duration = Duration::from_secs(3600);
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
 /// A keep-alive request.
@@ -61,7 +63,7 @@ impl Engine {
 
     /// Serves these routes over HTTP or HTTPS. They have no tasks yet.
     fn serve_routes(socket_use: SocketUse, routes: &[&str]) -> Self {
-        let mut engine = Self::start_at(socket_use, "http", &Limits::default());
+        let mut engine = Self::start_at(socket_use, "http", &patient_limits());
         engine.routes = routes.iter().map(|route| Arc::new(route.parse().unwrap())).collect();
         engine.route_to(&[], &[]);
         engine
@@ -158,6 +160,27 @@ impl Engine {
         self.routing.store(routes(&view), routes(&view.cut_off()));
     }
 
+    /// Stops the proxy thread's clock, so that none of its timeouts expire. The test's own clock keeps running.
+    async fn freeze_clock(&self) {
+        let freeze = |worker: &Worker| {
+            tokio::time::pause();
+
+            // Tokio auto-advances a paused clock unless a blocking task is running. This one ends with the thread.
+            let (alive, exited) = oneshot::channel::<()>();
+            tokio::task::spawn_blocking(move || exited.blocking_recv());
+            worker.background.spawn_local(async move {
+                let _alive = alive;
+                std::future::pending::<()>().await;
+            });
+        };
+        self.threads.on_each(freeze).await;
+    }
+
+    /// Undoes [`Self::freeze_clock`].
+    async fn resume_clock(&self) {
+        self.threads.on_each(|_| tokio::time::resume()).await;
+    }
+
     /// A task's counts.
     async fn counts(&self, task: u64) -> Counts {
         let mut report = self.threads.report().await;
@@ -190,6 +213,26 @@ impl Engine {
 
     async fn connect(&self) -> TcpStream {
         TcpStream::connect(self.address).await.unwrap()
+    }
+}
+
+/// The default limits, with timeouts that never expire. Each test shortens the ones it's about.
+fn patient_limits() -> Limits {
+    Limits {
+        connect: NEVER,
+        ready_task: NEVER,
+        request_head: NEVER,
+        response: NEVER,
+        unread: NEVER,
+        last_request: NEVER,
+        half_closed: NEVER,
+        give_up: NEVER,
+        long_wait: NEVER,
+        stall: NEVER,
+        reuse: NEVER,
+        udp_silence: NEVER,
+        udp_reply: NEVER,
+        ..Limits::default()
     }
 }
 
@@ -266,5 +309,11 @@ async fn echo_body(mut stream: TcpStream, version: &'static str) {
 
 /// The address of a task that refuses connections.
 fn refusing() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+
+    // The socket stays bound without listening, so that no other server gets its port.
+    std::mem::forget(socket);
+    address
 }

@@ -94,7 +94,7 @@ async fn allow_and_real_ip_use_the_address_behind_trusted_proxies() {
 #[tokio::test]
 async fn allow_also_guards_plain_tcp() {
     for (network, passes) in [("127.0.0.1", true), ("192.0.2.0/24", false)] {
-        let engine = Engine::start(&format!("tcp,allow={network}"), &Limits::default());
+        let engine = Engine::start(&format!("tcp,allow={network}"), &patient_limits());
         engine.route_to(&[(1, task(echo_head).await)], &[]);
         assert_eq!(engine.ask(GET).await.contains("200 OK"), passes);
     }
@@ -126,17 +126,23 @@ async fn timeout_replaces_the_default() {
         tokio::time::sleep(SHORT * 3).await;
         echo_head(stream).await;
     });
-    let (slow, limits) = (slow.await, Limits { response: SHORT, ..Limits::default() });
-    for (settings, status) in [("http", "504"), ("http,timeout=10m", "200")] {
+    // A task that's merely slow could respond before a stalled proxy notices the timeout.
+    let silent = task(|mut stream| async move {
+        rest(&mut stream).await;
+    });
+
+    let limits = Limits { response: SHORT, ..patient_limits() };
+    let cases = [("http", silent.await, "504"), ("http,timeout=10m", slow.await, "200")];
+    for (settings, at, status) in cases {
         let engine = Engine::start(settings, &limits);
-        engine.route_to(&[(1, slow)], &[]);
+        engine.route_to(&[(1, at)], &[]);
         assert!(engine.ask(GET).await.starts_with(&format!("HTTP/1.1 {status}")), "{settings}");
     }
 }
 
 #[tokio::test]
 async fn affinity_follows_the_cookie_only_to_tasks_with_traffic() {
-    let engine = Engine::start("http,affinity", &Limits::default());
+    let engine = Engine::start("http,affinity", &patient_limits());
     let tasks = [
         (1, task(|stream| reply(stream, "old")).await),
         (2, task(|stream| reply(stream, "new")).await),
@@ -171,54 +177,8 @@ async fn affinity_follows_the_cookie_only_to_tasks_with_traffic() {
 }
 
 #[tokio::test]
-async fn basic_auth_fails_closed_and_survives_a_flood() {
-    let engine = Arc::new(echoing(&["a.test,basic-auth=staff"], behind_localhost(false)).await);
-    let login = |text: &str| format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(text));
-    let (right, wrong) = (login("ann:a:b"), login("ann:guess"));
-    expect(&engine, &[("a.test", "/", &right, "no-users")]).await;
-    let set = |password: &str| {
-        let hash = bcrypt::hash_with_salt(password, 8, [7; 16])
-            .unwrap()
-            .format_for_version(bcrypt::Version::TwoY);
-        let passwords = vec![internal::Passwords {
-            secret: "staff".into(),
-            hashes: [("ann".into(), hash)].into(),
-        }];
-        engine.certificates.replace(internal::Certificates { passwords, ..Default::default() });
-    };
-    set("a:b");
-    let mut flood = tokio::task::JoinSet::new();
-    for _ in 0..200 {
-        let (engine, request) = (
-            Arc::clone(&engine),
-            get("a.test", "/", &format!("{wrong}x-forwarded-for: 192.0.2.1\r\n")),
-        );
-        flood.spawn(async move { engine.ask(request).await });
-    }
-    assert!(flood.join_next().await.unwrap().unwrap().contains("401"));
-    expect(&engine, &[("a.test", "/", &right, "200 OK")]).await;
-    let answered = std::iter::from_fn(|| flood.try_join_next()).count();
-    assert!(answered < 150, "the login waited for {answered} guesses");
-    flood.shutdown().await;
-    let cases = [
-        ("a.test", "/", "", "www-authenticate: Basic realm"),
-        ("a.test", "/", &wrong, "401"),
-        ("a.test", "/", &login("bob:a:b"), "401"),
-        ("a.test", "/", &format!("{right}{}", login("admin:")), "401"),
-        ("a.test", "/", &right, "200 OK"),
-    ];
-    expect(&engine, &cases).await;
-    set("new");
-    expect(
-        &engine,
-        &[("a.test", "/", &right, "401"), ("a.test", "/", &login("ann:new"), "200 OK")],
-    )
-    .await;
-}
-
-#[tokio::test]
 async fn compression_never_holds_back_a_chunk() {
-    let engine = Engine::start("http,compress", &Limits::default());
+    let engine = Engine::start("http,compress", &patient_limits());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     engine.route_to(&[(1, listener.local_addr().unwrap())], &[]);
     let mut client = engine.connect().await;
@@ -252,7 +212,7 @@ async fn compression_never_holds_back_a_chunk() {
 
 #[tokio::test]
 async fn compression_leaves_unsuitable_responses_alone() {
-    let engine = Engine::start("http,compress", &Limits::default());
+    let engine = Engine::start("http,compress", &patient_limits());
     for (accepted, header) in [
         ("gzip;q=0", "content-type: text/html"),
         ("gzip", "content-type: image/png"),
@@ -298,4 +258,57 @@ async fn default_certificate_and_a_task_that_speaks_https() {
         response.contains("x-forwarded-port: 443") && response.ends_with("\r\n0\r\n\r\n"),
         "{response}"
     );
+}
+
+/// Tests that need a machine that keeps up with the real clock.
+mod real_time {
+    use super::*;
+
+    /// The login races with the queue of guesses, which keeps moving if the client stalls.
+    #[tokio::test]
+    async fn basic_auth_fails_closed_and_survives_a_flood() {
+        let engine = Arc::new(echoing(&["a.test,basic-auth=staff"], behind_localhost(false)).await);
+        let login =
+            |text: &str| format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(text));
+        let (right, wrong) = (login("ann:a:b"), login("ann:guess"));
+        expect(&engine, &[("a.test", "/", &right, "no-users")]).await;
+        let set = |password: &str| {
+            let hash = bcrypt::hash_with_salt(password, 8, [7; 16])
+                .unwrap()
+                .format_for_version(bcrypt::Version::TwoY);
+            let passwords = vec![internal::Passwords {
+                secret: "staff".into(),
+                hashes: [("ann".into(), hash)].into(),
+            }];
+            engine.certificates.replace(internal::Certificates { passwords, ..Default::default() });
+        };
+        set("a:b");
+        let mut flood = tokio::task::JoinSet::new();
+        for _ in 0..200 {
+            let (engine, request) = (
+                Arc::clone(&engine),
+                get("a.test", "/", &format!("{wrong}x-forwarded-for: 192.0.2.1\r\n")),
+            );
+            flood.spawn(async move { engine.ask(request).await });
+        }
+        assert!(flood.join_next().await.unwrap().unwrap().contains("401"));
+        expect(&engine, &[("a.test", "/", &right, "200 OK")]).await;
+        let answered = std::iter::from_fn(|| flood.try_join_next()).count();
+        assert!(answered < 150, "the login waited for {answered} guesses");
+        flood.shutdown().await;
+        let cases = [
+            ("a.test", "/", "", "www-authenticate: Basic realm"),
+            ("a.test", "/", &wrong, "401"),
+            ("a.test", "/", &login("bob:a:b"), "401"),
+            ("a.test", "/", &format!("{right}{}", login("admin:")), "401"),
+            ("a.test", "/", &right, "200 OK"),
+        ];
+        expect(&engine, &cases).await;
+        set("new");
+        expect(
+            &engine,
+            &[("a.test", "/", &right, "401"), ("a.test", "/", &login("ann:new"), "200 OK")],
+        )
+        .await;
+    }
 }

@@ -17,9 +17,9 @@ use tokio::net::TcpSocket;
 
 type Client = SendRequest<BoxBody<Bytes, Infallible>>;
 
-/// A port whose upstream connections stay reusable however slowly the test runs.
+/// An HTTP/2 port without tasks.
 fn engine() -> Engine {
-    Engine::start("http2", &Limits { reuse: DEADLINE, ..Limits::default() })
+    Engine::start("http2", &patient_limits())
 }
 
 /// Serves HTTP/2 with at most `streams` concurrent requests. After reading a request, it refuses it if `is_refused`

@@ -6,7 +6,7 @@ use tokio::net::TcpSocket;
 
 #[tokio::test]
 async fn canary_gets_its_exact_weight_over_pooled_connections() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let connections = Arc::new(AtomicUsize::new(0));
     let named = |name| {
         let connections = Arc::clone(&connections);
@@ -43,7 +43,7 @@ async fn remember(mut stream: TcpStream, read: Arc<Mutex<String>>) {
 
 #[tokio::test]
 async fn smuggled_request_does_not_reach_the_task() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let read = Arc::new(Mutex::new(String::new()));
     let remembered = Arc::clone(&read);
     let at = task(move |stream| remember(stream, Arc::clone(&remembered))).await;
@@ -68,7 +68,7 @@ async fn smuggled_request_does_not_reach_the_task() {
 
 #[tokio::test]
 async fn client_cannot_spoof_its_address_in_trailers() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         let request = read_until(&mut stream, "x-sum: 7\r\n\r\n").await;
         let (_, trailers) = request.split_once("\r\n0\r\n").unwrap();
@@ -94,7 +94,7 @@ async fn after_body() -> SocketAddr {
 
 #[tokio::test]
 async fn expect_100_continue_is_honored() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, after_body().await)], &[]);
     let mut client = engine.connect().await;
     let head = "POST / HTTP/1.1\r\nhost: shop\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\n";
@@ -106,7 +106,7 @@ async fn expect_100_continue_is_honored() {
 
 #[tokio::test]
 async fn latency_excludes_upload_time() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, after_body().await)], &[]);
     let mut client = engine.connect().await;
     let half = b"POST / HTTP/1.1\r\nhost: shop\r\ncontent-length: 4\r\n\r\nbo";
@@ -126,7 +126,7 @@ async fn latency_excludes_upload_time() {
 
 #[tokio::test]
 async fn a_request_waits_for_a_task_that_is_about_to_be_ready() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let ready = async {
         while engine.threads.report().await.connections == 0 {
             tokio::task::yield_now().await;
@@ -139,7 +139,7 @@ async fn a_request_waits_for_a_task_that_is_about_to_be_ready() {
 
 #[tokio::test]
 async fn connection_closes_when_its_port_is_unpublished() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, task(|stream| reply(stream, "hello")).await)], &[]);
     let mut client = engine.connect().await;
     client.write_all(GET_KEEP_ALIVE).await.unwrap();
@@ -157,7 +157,7 @@ async fn connection_closes_when_its_port_is_unpublished() {
 // caddy#5454, caddy#7546
 #[tokio::test]
 async fn unsent_request_is_retried_on_another_task() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "body").await;
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
@@ -175,7 +175,7 @@ async fn unsent_request_is_retried_on_another_task() {
 
 #[tokio::test]
 async fn connect_timeout_fails_over_to_another_task() {
-    let engine = Engine::start("http", &Limits { connect: SHORT, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { connect: SHORT, ..patient_limits() });
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(1).unwrap();
@@ -194,7 +194,7 @@ async fn connect_timeout_fails_over_to_another_task() {
 
 #[tokio::test]
 async fn a_request_tries_three_tasks_at_most() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[1, 2, 3, 4].map(|number| (number, refusing())), &[]);
     let response = engine.ask(GET).await;
     assert!(response.starts_with("HTTP/1.1 502"), "{response}");
@@ -207,7 +207,7 @@ async fn a_request_tries_three_tasks_at_most() {
 
 #[tokio::test]
 async fn expired_lease_sends_all_requests_to_the_stable_version() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let old = task(|stream| reply(stream, "old")).await;
     let new = task(|stream| reply(stream, "new")).await;
     engine.route_to(&[(1, old), (2, new)], &[(1, 0), (2, 1000)]);
@@ -220,7 +220,7 @@ async fn expired_lease_sends_all_requests_to_the_stable_version() {
 
 #[tokio::test]
 async fn only_get_requests_are_retried_once_sent() {
-    let engine = Engine::start("http,retry=idempotent", &Limits::default());
+    let engine = Engine::start("http,retry=idempotent", &patient_limits());
     let broken = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
     });
@@ -239,7 +239,7 @@ async fn only_get_requests_are_retried_once_sent() {
 
 #[tokio::test]
 async fn a_get_request_survives_a_connection_that_its_task_has_closed() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     // Responds to the first request on each connection, and closes it on the second.
     let at = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
@@ -258,7 +258,7 @@ async fn a_get_request_survives_a_connection_that_its_task_has_closed() {
 
 #[tokio::test]
 async fn a_task_that_speaks_http_1_0_gets_every_body() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, task(|stream| echo_body(stream, "HTTP/1.0")).await)], &[]);
     let chunks = "4\r\nbody\r\n0\r\n\r\n";
     let post = GET.replace("GET", "POST").replace("host", "transfer-encoding: chunked\r\nhost");
@@ -270,7 +270,7 @@ async fn a_task_that_speaks_http_1_0_gets_every_body() {
 
 #[tokio::test]
 async fn chunked_response_loses_its_content_length() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
         let head = "HTTP/1.1 200 OK\r\ncontent-length: 7\r\ntransfer-encoding: chunked\r\n\r\n";

@@ -6,7 +6,7 @@ use warren_core::spec::{RuleSource, STICKY_COOKIE, Sticky, TrafficRule};
 
 /// Serves a rollout with these rules, in which the new version's weight is `share` thousandths.
 async fn engine(rules: SplitRules, share: u16) -> Engine {
-    let mut engine = Engine::start("http", &Limits::default());
+    let mut engine = Engine::start("http", &patient_limits());
     engine.rules = Some(Arc::new(rules));
     let old = task(|stream| reply(stream, "old")).await;
     let new = task(|stream| reply(stream, "new")).await;

@@ -17,7 +17,7 @@ async fn build(asset: &'static str) -> SocketAddr {
 }
 
 async fn engine(new_weight: u16) -> Engine {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let tasks = [(1, build("/app.1a1a.js").await), (2, build("/app.9f3c.js").await)];
     engine.route_to(&tasks, &[(1, 1000 - new_weight), (2, new_weight)]);
     engine

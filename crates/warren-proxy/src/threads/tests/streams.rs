@@ -5,7 +5,7 @@ use tokio::sync::Notify;
 
 #[tokio::test]
 async fn websocket_upgrade_is_tunneled() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         let head = read_until(&mut stream, "\r\n\r\n").await;
         let switch = "connection: upgrade\r\nupgrade: websocket\r\n";
@@ -30,7 +30,7 @@ async fn websocket_upgrade_is_tunneled() {
 #[tokio::test]
 async fn a_client_that_only_sends_notices_that_its_task_is_gone() {
     const SWITCH: &str = "connection: upgrade\r\nupgrade: log\r\n\r\n";
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     let at = task(|mut stream| async move {
         read_until(&mut stream, "\r\n\r\n").await;
         let head = format!("HTTP/1.1 101 Switching Protocols\r\n{SWITCH}");
@@ -79,7 +79,7 @@ async fn subscribe(engine: &Engine) -> TcpStream {
 #[tokio::test]
 async fn streams_end_late_in_the_drain_of_their_task_and_never_otherwise() {
     for settings in ["http", "tcp"] {
-        let engine = Engine::start(settings, &Limits::default());
+        let engine = Engine::start(settings, &patient_limits());
         let ((old, _), (new, next)) = (event_source().await, event_source().await);
         let tasks = [(1, old), (2, new)];
         engine.route_to(&tasks, &[(1, 1000), (2, 0)]);
@@ -99,7 +99,7 @@ async fn streams_end_late_in_the_drain_of_their_task_and_never_otherwise() {
 #[tokio::test]
 async fn without_a_drain_time_a_stream_lasts_as_long_as_its_task() {
     for settings in ["http", "tcp"] {
-        let mut engine = Engine::start(settings, &Limits::default());
+        let mut engine = Engine::start(settings, &patient_limits());
         engine.drain = Duration::ZERO;
         let (at, next) = event_source().await;
         engine.route_to(&[(1, at)], &[]);
@@ -113,7 +113,7 @@ async fn without_a_drain_time_a_stream_lasts_as_long_as_its_task() {
 
 #[tokio::test]
 async fn retiring_process_lets_requests_finish() {
-    let engine = Engine::start("http", &Limits { last_request: SHORT, ..Limits::default() });
+    let engine = Engine::start("http", &Limits { last_request: SHORT, ..patient_limits() });
     let (next, seen) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (allowed, sees) = (Arc::clone(&next), Arc::clone(&seen));
     let at = task(move |mut stream| {
@@ -149,7 +149,7 @@ async fn retiring_process_lets_requests_finish() {
 
 #[tokio::test]
 async fn retiring_process_drops_no_requests() {
-    let engine = Engine::start("http", &Limits::default());
+    let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[(1, task(|stream| reply(stream, "hello")).await)], &[]);
     let (mut idle, mut new) = (engine.connect().await, engine.connect().await);
     idle.write_all(GET_KEEP_ALIVE).await.unwrap();
@@ -173,7 +173,7 @@ async fn retiring_process_drops_no_requests() {
 
 #[tokio::test]
 async fn half_closed_connection_times_out() {
-    let engine = Engine::start("tcp", &Limits { half_closed: SHORT, ..Limits::default() });
+    let engine = Engine::start("tcp", &Limits { half_closed: SHORT, ..patient_limits() });
     engine.route_to(&[(1, task(|stream| async move { drop(stream) }).await)], &[]);
     let mut client = engine.connect().await;
     assert_eq!(rest(&mut client).await, "");
@@ -183,7 +183,7 @@ async fn half_closed_connection_times_out() {
 
 #[tokio::test]
 async fn client_can_half_close_before_the_response() {
-    let engine = Engine::start("tcp", &Limits::default());
+    let engine = Engine::start("tcp", &patient_limits());
     let at = task(|mut stream| async move {
         let received = rest(&mut stream).await;
         stream.write_all(received.to_uppercase().as_bytes()).await.unwrap();
@@ -209,7 +209,7 @@ async fn proxy_protocol_is_accepted_and_forwarded() {
     let arrived = "198.51.100.1:443".parse().unwrap();
     let line = b"PROXY TCP4 192.0.2.1 198.51.100.1 4711 443\r\n".to_vec();
     for header in [line, proxy_protocol::header(client, arrived)] {
-        let engine = Engine::start(&settings("127.0.0.0/8"), &Limits::default());
+        let engine = Engine::start(&settings("127.0.0.0/8"), &patient_limits());
         engine.route_to(&[(1, echo().await)], &[]);
         let mut stream = engine.connect().await;
         stream.write_all(&[header.as_slice(), b"hello"].concat()).await.unwrap();
@@ -218,7 +218,7 @@ async fn proxy_protocol_is_accepted_and_forwarded() {
         soon(stream.read_to_end(&mut received)).await.unwrap();
         let told = proxy_protocol::header(client, engine.address);
         assert_eq!(received, [told.as_slice(), b"hello"].concat());
-        let other_client = Engine::start(&settings("10.0.0.0/8"), &Limits::default());
+        let other_client = Engine::start(&settings("10.0.0.0/8"), &patient_limits());
         other_client.route_to(&[(1, echo().await)], &[]);
         assert_eq!(other_client.ask(&header).await, "");
     }
@@ -226,7 +226,7 @@ async fn proxy_protocol_is_accepted_and_forwarded() {
 
 #[tokio::test]
 async fn udp_replies_come_from_the_published_address() {
-    let engine = Engine::start("udp", &Limits::default());
+    let engine = Engine::start("udp", &patient_limits());
     let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     engine.route_to(&[(1, server.local_addr().unwrap())], &[]);
     for question in ["one", "two"] {
@@ -253,7 +253,7 @@ async fn udp_clients(engine: &Engine) -> u32 {
 
 #[tokio::test]
 async fn udp_clients_do_not_wait_for_a_task_that_is_gone() {
-    let limits = Limits { udp_reply: SHORT, ..Limits::default() };
+    let limits = Limits { udp_reply: SHORT, ..patient_limits() };
     let mut engine = Engine::start("udp", &limits);
     engine.drain = DEADLINE * 10;
     let gone = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -278,7 +278,7 @@ async fn udp_clients_do_not_wait_for_a_task_that_is_gone() {
 
 #[tokio::test]
 async fn full_udp_port_evicts_the_least_recently_active_client() {
-    let engine = Engine::start("udp", &Limits { udp_clients: 2, ..Limits::default() });
+    let engine = Engine::start("udp", &Limits { udp_clients: 2, ..patient_limits() });
     let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     engine.route_to(&[(1, server.local_addr().unwrap())], &[]);
     let [busy, silent, new] = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
@@ -297,7 +297,7 @@ async fn full_udp_port_evicts_the_least_recently_active_client() {
 
 #[tokio::test]
 async fn idle_udp_sessions_expire() {
-    let engine = Engine::start("udp", &Limits { udp_silence: SHORT, ..Limits::default() });
+    let engine = Engine::start("udp", &Limits { udp_silence: SHORT, ..patient_limits() });
     let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     engine.route_to(&[(1, server.local_addr().unwrap())], &[]);
     UdpSocket::bind("127.0.0.1:0").unwrap().send_to(b"hello", engine.address).unwrap();
