@@ -250,8 +250,12 @@ mod tests {
     const QUESTION: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\0\0\x01\0\x01";
 
     /// An open resolver could be abused for amplification attacks.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn external_clients_are_refused_recursion() {
+        // A running blocking task keeps Tokio from auto-advancing the clock, so the upstream can't time out.
+        let (_running, finished) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_secs(120)));
+
         // An upstream that answers NXDOMAIN to everything.
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let upstream = socket.local_addr().unwrap();

@@ -22,7 +22,7 @@ use warren_core::units::Weight;
 use warren_dns::{Options, Server, Sockets, TrafficLease};
 
 /// The timeout for every wait in these tests.
-const DEADLINE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A running server, which stops when the test ends.
 struct Running {
@@ -43,6 +43,15 @@ fn options(upstreams: Vec<SocketAddr>) -> Options {
 
 async fn start(options: Options, view: TrafficView) -> Running {
     start_at(bind(SocketAddr::from(([127, 0, 0, 1], 0))), options, view).await
+}
+
+/// Starts a server that forwards to `upstreams`, and stops the clock so that no query times out or is retransmitted.
+/// Tokio doesn't auto-advance it, because the server's UDP threads are blocking tasks. [`DEADLINE`] can't expire
+/// either, so a missing answer hangs the test until nextest kills it.
+async fn start_frozen(upstreams: Vec<SocketAddr>) -> Running {
+    let running = start(options(upstreams), view()).await;
+    tokio::time::pause();
+    running
 }
 
 fn bind(address: SocketAddr) -> Sockets {
@@ -368,14 +377,19 @@ async fn answers_follow_the_traffic_weights() {
 }
 
 #[tokio::test]
-async fn a_task_that_its_own_agent_finds_unready_leaves_at_once() {
+async fn a_task_that_its_own_agent_finds_unready_leaves() {
+    answers_follow_readiness_within(DEADLINE).await;
+}
+
+/// Checks that each change of local readiness shows in the answers within `limit`.
+async fn answers_follow_readiness_within(limit: Duration) {
     let dns = start(options(Vec::new()), view()).await;
     let one = Ipv4Addr::new(10, 210, 1, 1);
     let two = Ipv4Addr::new(10, 210, 1, 2);
     let wait_for = async |expected: &[Ipv4Addr]| {
         let start = Instant::now();
         while dns.addresses("web.warren.").await != expected {
-            assert!(start.elapsed() < Duration::from_secs(1), "not {expected:?} within a second");
+            assert!(start.elapsed() < limit, "not {expected:?} within {limit:?}");
         }
     };
     dns.readiness.send_replace(Arc::new([(TaskId(1), false), (TaskId(3), true)].into()));
@@ -474,7 +488,7 @@ fn upstream_answer(packet: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
 #[tokio::test]
 async fn external_names_are_forwarded_and_cached() {
     let upstream = Upstream::start().await;
-    let dns = start(options(vec![upstream.address]), view()).await;
+    let dns = start_frozen(vec![upstream.address]).await;
     let www = Ipv4Addr::new(198, 51, 100, 1);
     assert_eq!(dns.addresses("www.example.").await, [www]);
     let asked = upstream.asked.load(Ordering::Relaxed);
@@ -500,13 +514,17 @@ async fn external_names_are_forwarded_and_cached() {
 #[tokio::test]
 async fn upstream_negative_answers_keep_their_rcode() {
     let upstream = Upstream::start().await;
-    let dns = start(options(vec![upstream.address]), view()).await;
+    let dns = start_frozen(vec![upstream.address]).await;
     for (name, kind, code, soas) in [
         ("nobody.example.", RecordType::A, ResponseCode::NXDomain, 1),
         ("www.example.", RecordType::AAAA, ResponseCode::NoError, 1),
         ("broken.example.", RecordType::A, ResponseCode::ServFail, 0),
         ("silent.example.", RecordType::A, ResponseCode::ServFail, 0),
     ] {
+        if name == "silent.example." {
+            // Only this last query is meant to time out.
+            tokio::time::resume();
+        }
         let answer = dns.ask(name, kind).await;
         assert_eq!(answer.metadata.response_code, code, "{name} {kind}");
         assert_eq!(answer.answers, [], "{name} {kind}");
@@ -518,7 +536,7 @@ async fn upstream_negative_answers_keep_their_rcode() {
 #[tokio::test]
 async fn an_answer_too_large_for_udp_comes_over_tcp_from_end_to_end() {
     let upstream = Upstream::start().await;
-    let dns = start(options(vec![upstream.address]), view()).await;
+    let dns = start_frozen(vec![upstream.address]).await;
     let large = question("large.example.", RecordType::A);
     assert!(dns.udp(&large).await.metadata.truncation);
     let answers = tcp(dns.address, [&large, &large]).await;
@@ -530,26 +548,26 @@ async fn a_dead_upstream_does_not_slow_down_a_live_one() {
     let dead = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let upstream = Upstream::start().await;
     let upstreams = vec![dead.local_addr().unwrap(), upstream.address];
-    let dns = start(options(upstreams), view()).await;
-    let start = Instant::now();
+    let dns = start_frozen(upstreams).await;
+
+    // With the clock stopped, an answer can't have waited for an upstream's timeout.
     assert_eq!(dns.addresses("www.example.").await.len(), 1);
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
 }
 
 /// A flood of queries for an unresponsive upstream must not crowd out queries for the zone.
 #[tokio::test]
 async fn a_silent_upstream_keeps_nobody_else_waiting() {
     let upstream = Upstream::start().await;
-    let dns = start(options(vec![upstream.address]), view()).await;
+    let dns = start_frozen(vec![upstream.address]).await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for n in 0..220 {
         let message = question(&format!("n{n}.silent.example."), RecordType::A);
         socket.send_to(&message.to_vec().unwrap(), dns.address).await.unwrap();
     }
-    let start = Instant::now();
+
+    // With the clock stopped, an answer can't have waited for an upstream's timeout.
     assert_eq!(dns.ask("web.warren.", RecordType::TXT).await.answers.len(), 1);
     assert_eq!(dns.addresses("web.warren.").await.len(), 2);
-    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
 }
 
 /// An address unique to this process, so that it can be configured before a server binds it.
@@ -686,4 +704,14 @@ async fn a_virtual_address_names_no_task() {
     assert_eq!(dns.server.last_named(&service), 0);
     assert_eq!(dns.addresses("stable.web.warren.").await, [Ipv4Addr::new(10, 210, 1, 1)]);
     assert_eq!(dns.server.last_named(&service), 1);
+}
+
+/// Tests that need a machine that keeps up with the real clock.
+mod real_time {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_that_its_own_agent_finds_unready_leaves_at_once() {
+        answers_follow_readiness_within(Duration::from_secs(1)).await;
+    }
 }
