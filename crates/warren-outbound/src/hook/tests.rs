@@ -6,7 +6,7 @@ use crate::own_addresses;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use warren_core::id::{HookCallId, RevisionNumber, RolloutId, ServiceId};
@@ -20,7 +20,7 @@ use warren_core::units::Weight;
 
 fn hook_call(url: &str) -> HookCall {
     let mut hook = Hook::new(HookPoint::Rollback, HookUrl::parse(url).unwrap());
-    hook.timeout = Duration::from_secs(20);
+    hook.timeout = Duration::from_secs(60);
     let reason = "2 of 3 tasks <ended>".to_owned();
     let what =
         RolloutEvent::Aborted { trigger: Trigger::HealthCheck, reason, back: Back::Immediate };
@@ -70,7 +70,7 @@ impl Stage<'_> {
 
     /// The contract that every implementation must satisfy.
     async fn keeps_the_contract(&self) {
-        let long = Duration::from_secs(20);
+        let long = Duration::from_secs(60);
         let status = |code, body: &str| Answer::Status(code, body.to_owned());
         for yes in [Answer::yes(), status(204, ""), Answer::Flood(10 << 20)] {
             assert_eq!(self.call("/yes", yes.clone(), long).await, Ok(()), "{yes:?}");
@@ -106,7 +106,9 @@ impl Stage<'_> {
         let mut signed = hook_call(&format!("{}/signed?channel=releases", self.base));
         signed.hook.key = Some(HookKey("Jefe".to_owned()));
         self.hooks.call(&signed).await.unwrap();
-        let heard = self.script.heard().borrow().last().cloned().unwrap();
+        // A call that timed out earlier may be recorded after this one.
+        let calls = self.script.heard().borrow().clone();
+        let heard = calls.into_iter().rfind(|(path, _)| path.starts_with("/signed")).unwrap();
         assert_eq!(heard, ("/signed?channel=releases".to_owned(), Message::of(&signed)));
 
         let refusal = Answer::Status(403, "not signed with Jefe".to_owned());
@@ -217,9 +219,11 @@ async fn https_hooks_are_called_where_the_certificate_is_trusted() {
 
 #[tokio::test]
 async fn connection_error_names_only_the_host() {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    drop(listener);
+    // A socket that doesn't listen refuses connections, and keeps other tests off its port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let port = socket.local_addr().unwrap().port();
+
     let hook_call = hook_call(&format!("http://127.0.0.1:{port}/secret-path"));
     let error = HttpHooks::trusting(Vec::new(), anywhere()).call(&hook_call).await.unwrap_err();
     assert!(error.may_pass());

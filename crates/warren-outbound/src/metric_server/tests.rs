@@ -142,7 +142,9 @@ impl Stage<'_> {
         let source = format!("prometheus={}/p?tenant=7", self.base);
         let query = "rate(errors{version=\"{{version}}\"}[{{window}}])";
         self.servers.ask(&question(&source, query), Some("Bearer canary")).await;
-        let (path, message) = self.script.heard().borrow().last().cloned().unwrap();
+        // A query that timed out earlier may be recorded after this one.
+        let calls = self.script.heard().borrow().clone();
+        let (path, message) = calls.into_iter().rfind(|(path, _)| path.starts_with("/p/")).unwrap();
         assert_eq!(path, "/p/api/v1/query?tenant=7");
         let form = String::from_utf8(message.body).unwrap();
         assert_eq!(form, "query=rate%28errors%7Bversion%3D%22v2%22%7D%5B60s%5D%29");
