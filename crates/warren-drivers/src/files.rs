@@ -286,27 +286,32 @@ mod tests {
         assert!(!dir.path().join("files").exists());
     }
 
-    #[test]
-    fn concurrent_tasks_share_one_tmpfs() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = FileStore::new(dir.path().join("files"), 0o711);
-        let start = std::sync::Barrier::new(8);
-        let write = |task| {
-            start.wait();
-            store.write(TaskId(task), true, None, &[file("/run/secrets/db", b"one", 0o400)])
-        };
-        let written = std::thread::scope(|scope| {
-            let tasks = [1, 2, 3, 4, 5, 6, 7, 8].map(|task| scope.spawn(move || write(task)));
-            tasks.map(|task| task.join().unwrap())
-        });
-        if written.iter().all(|one| matches!(one, Err(FileError::NoMemory { .. }))) {
-            // This user may not mount anything.
-            return;
+    /// Tests that need root to mount a tmpfs.
+    mod needs_host {
+        use super::*;
+
+        #[test]
+        fn concurrent_tasks_share_one_tmpfs() {
+            let dir = tempfile::tempdir().unwrap();
+            let store = FileStore::new(dir.path().join("files"), 0o711);
+            let start = std::sync::Barrier::new(8);
+            let write = |task| {
+                start.wait();
+                store.write(TaskId(task), true, None, &[file("/run/secrets/db", b"one", 0o400)])
+            };
+            let written = std::thread::scope(|scope| {
+                let tasks = [1, 2, 3, 4, 5, 6, 7, 8].map(|task| scope.spawn(move || write(task)));
+                tasks.map(|task| task.join().unwrap())
+            });
+            if written.iter().all(|one| matches!(one, Err(FileError::NoMemory { .. }))) {
+                // This user may not mount anything.
+                return;
+            }
+            for one in written {
+                assert!(one.unwrap().join("run/secrets/db").exists(), "another mount hides it");
+            }
+            store.close().expect("nothing else is mounted there");
+            assert!(!dir.path().join("files").exists());
         }
-        for one in written {
-            assert!(one.unwrap().join("run/secrets/db").exists(), "another mount hides it");
-        }
-        store.close().expect("nothing else is mounted there");
-        assert!(!dir.path().join("files").exists());
     }
 }

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use std::net::Ipv4Addr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
 
     async fn listen() -> (TcpListener, SocketAddr) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -98,8 +98,12 @@ mod tests {
         scraped.map(|()| String::from_utf8(page).unwrap())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_page_arrives_completely_or_not_at_all() {
+        // A running blocking task keeps Tokio from auto-advancing the clock, so a scrape can't time out.
+        let (_running, finished) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_secs(120)));
+
         let page = "up 1\n".repeat(100_000);
         let response =
             |head: &str, page: &str| format!("HTTP/1.1 {head}\r\n\r\n{page}").into_bytes();
@@ -116,7 +120,11 @@ mod tests {
             let refused = scraped(&response).await.unwrap_err();
             assert!(refused.contains(why), "{refused}");
         }
-        let (_, closed) = listen().await;
+
+        // A socket that doesn't listen refuses connections, and keeps other tests off its port.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let closed = socket.local_addr().unwrap();
         let refused = scrape(closed, "/metrics", |_| Ok(())).await.unwrap_err();
         assert!(refused.contains("nothing listens"), "{refused}");
     }

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal};
 
-const LIMIT: Duration = Duration::from_secs(5);
+/// The timeout for probes that must not time out.
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// A runtime with only two commands: `exit CODE`, which prints an error unless the code is 0, and `hang`.
 struct Commands;
@@ -202,10 +203,14 @@ async fn http_fails_on_garbage_and_on_timeout() {
 
 #[tokio::test]
 async fn tcp_passes_where_something_listens() {
-    let (listener, port) = listener().await;
-    assert_eq!(run_probe(Probe::Tcp { port }, LIMIT).await, ProbeOutcome::Pass);
-    drop(listener);
+    // The port stays bound throughout, so that no other test can listen on it.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let port = socket.local_addr().unwrap().port();
     assert!(reason(run_probe(Probe::Tcp { port }, LIMIT).await).contains("nothing listens"));
+
+    let _listener = socket.listen(1).unwrap();
+    assert_eq!(run_probe(Probe::Tcp { port }, LIMIT).await, ProbeOutcome::Pass);
 }
 
 #[tokio::test]

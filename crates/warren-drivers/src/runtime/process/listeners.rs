@@ -179,7 +179,8 @@ mod tests {
 
     #[test]
     fn the_process_that_uses_a_port_is_named() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        // On 127.0.0.1, another test could take the port as soon as it's closed.
+        let listener = TcpListener::bind("127.0.0.77:0").unwrap();
         let address = listener.local_addr().unwrap();
         let found = listener_at(address, Protocol::Tcp).unwrap();
         assert!(found.ends_with(&format!("(process {})", std::process::id())), "{found}");
