@@ -128,7 +128,7 @@ fn between<'a>(text: &'a str, begin: &str, end: &str) -> &'a str {
 }
 
 // req: D32, E22
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pages_match_their_golden_files() {
     let viewer = Shop { granted: &["view"], ..Shop::OPEN };
     let closed = Shop { is_open: false, ..Shop::OPEN };
@@ -151,7 +151,7 @@ async fn pages_match_their_golden_files() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn cluster_errors_use_the_normal_layout() {
     let refused = Status::permission_denied("ann may not view services");
     let silent = Status::unavailable("there is no leader, and 2 of 3 managers are down");
@@ -170,7 +170,7 @@ async fn cluster_errors_use_the_normal_layout() {
     expect_file!["../../tests/golden/failures.html"].assert_eq(&written);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn token_for_some_apps_sees_the_overview() {
     let guest = Guest::enter(|call| match call {
         "ListNodes" | "ListCertificates" | "ListSources" => {
@@ -186,7 +186,7 @@ async fn token_for_some_apps_sees_the_overview() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_link_is_broken() {
     let guest = Guest::of(Shop::OPEN).await;
     let mut known = BTreeSet::from([String::new()]);
@@ -203,7 +203,7 @@ async fn no_link_is_broken() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn text_from_the_cluster_is_escaped() {
     let mark = "\u{202e}\"'><img src=x onerror=alert(1)>\u{1b}[2J";
     let guest = Guest::of(Shop { mark, ..Shop::OPEN }).await;
@@ -215,7 +215,7 @@ async fn text_from_the_cluster_is_escaped() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shared_link_shows_no_settings_and_no_audit_log() {
     let api = fake_cluster::api(|call, _| Shop::OPEN.handle(call)).read_only();
     let guest = Guest::with(api).await;
@@ -231,7 +231,7 @@ async fn a_shared_link_shows_no_settings_and_no_audit_log() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_largest_page_is_small() {
     // The half hour that the cluster remembers.
     let guest = Guest::of(Shop { samples: 180, ..Shop::OPEN }).await;

@@ -291,7 +291,7 @@ mod tests {
         std::iter::once(view.fixed.into_string()).chain(parts).collect()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_node_is_named_and_the_lines_of_the_others_are_there() {
         let text = shown("").await;
         for part in [
@@ -307,7 +307,7 @@ mod tests {
         assert!(text.contains("of 1 task.") && !text.contains("missing"), "{text}");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_search_works_without_the_script_and_says_what_it_has_read() {
         let found = shown("search=get").await;
         assert!(found.contains("1 line with &quot;get&quot;."), "{found}");
