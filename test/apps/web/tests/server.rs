@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 const WEB: &str = env!("CARGO_BIN_EXE_web");
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 /// Where a language model answers.
 const ANSWERS: &str = "/v1/chat/completions";
 
@@ -185,32 +185,6 @@ fn its_streams_last_until_it_is_told_to_stop() {
 }
 
 #[test]
-fn completion_is_streamed_and_measured() {
-    let web = start(&[
-        ("FAULT_FIRST_TOKEN_MS", "500"),
-        ("FAULT_TOKEN_MS", "180"),
-        ("FAULT_CACHE_USED", "0.98"),
-    ]);
-    let (status, response) = web.ask("POST", ANSWERS, "{\"max_tokens\": 5}");
-    assert_eq!(status, 200);
-    assert_eq!(response.matches("\"object\":\"chat.completion.chunk\"").count(), 5, "{response}");
-    assert!(response.ends_with("data: [DONE]\n\n"), "{response}");
-    let (_, page) = web.ask("GET", "/metrics", "");
-    for line in [
-        "vllm:time_to_first_token_seconds_bucket{version=\"v7\",le=\"0.5\"} 0",
-        "vllm:time_to_first_token_seconds_count{version=\"v7\"} 1",
-        "vllm:inter_token_latency_seconds_bucket{version=\"v7\",le=\"0.025\"} 0",
-        "vllm:inter_token_latency_seconds_count{version=\"v7\"} 4",
-        "vllm:generation_tokens_total{version=\"v7\"} 5",
-        "vllm:request_generation_tokens_sum{version=\"v7\"} 5",
-        "vllm:num_requests_running{version=\"v7\"} 0",
-        "vllm:kv_cache_usage_perc{version=\"v7\"} 0.98",
-    ] {
-        assert!(page.lines().any(|found| found == line), "no `{line}` in\n{page}");
-    }
-}
-
-#[test]
 fn completions_queue_and_finish_on_shutdown() {
     let mut web = start(&[]);
     let question = "{\"max_tokens\":1000000}";
@@ -281,52 +255,6 @@ fn udp_is_served_on_the_same_port() {
 }
 
 #[test]
-fn it_finishes_what_it_has_begun_and_then_ends_well() {
-    let mut web = start(&[("FAULT_LATENCY_MS", "500")]);
-    let mut stream = TcpStream::connect(&web.address).expect("it accepts");
-    write!(stream, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n").expect("it reads");
-    let both = "requests_in_flight{version=\"v7\"} 2";
-    let start = Instant::now();
-    while !web.ask("GET", "/metrics", "").1.contains(both) {
-        assert!(start.elapsed() < DEADLINE, "the request was never read");
-    }
-    web.terminate();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("it answers");
-    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    assert_eq!(web.wait().code(), Some(0));
-    assert!(TcpStream::connect(&web.address).is_err(), "the port is closed");
-}
-
-#[test]
-fn accept_backlog_is_served_on_shutdown() {
-    let mut web = start(&[]);
-    // A process that gets no time takes nobody from its queue.
-    web.send(Signal::SIGSTOP);
-    let mut waiting: Vec<_> = (0..10)
-        .map(|number| {
-            let mut stream = TcpStream::connect(&web.address).expect("there is a queue");
-            // The last ones say nothing before they are taken.
-            if number < 7 {
-                write!(stream, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n").expect("room");
-            }
-            stream
-        })
-        .collect();
-    web.terminate();
-    web.send(Signal::SIGCONT);
-    for (number, stream) in waiting.iter_mut().enumerate() {
-        if number >= 7 {
-            let _ = write!(stream, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n");
-        }
-        let mut response = String::new();
-        stream.read_to_string(&mut response).expect("it answers");
-        assert!(response.starts_with("HTTP/1.1 200"), "{number}: {response:?}");
-    }
-    assert_eq!(web.wait().code(), Some(0));
-}
-
-#[test]
 fn it_ends_badly_when_told_to() {
     let mut web = start(&[("FAULT_CRASH_AFTER_S", "0")]);
     assert_eq!(web.wait().code(), Some(70));
@@ -357,4 +285,88 @@ fn the_tools_work_without_a_shell() {
     let env = Command::new(WEB).args(["env", "A"]).env("A", "b c").output().expect("it runs");
     assert_eq!(env.stdout, b"b c\n");
     assert_eq!(client(&["dance"]).status.code(), Some(2));
+}
+
+/// Tests that need a machine that keeps up with the real clock.
+mod real_time {
+    use super::*;
+
+    /// After a stall, the server catches up by sending tokens back to back.
+    #[test]
+    fn completion_is_streamed_and_measured() {
+        let web = start(&[
+            ("FAULT_FIRST_TOKEN_MS", "500"),
+            ("FAULT_TOKEN_MS", "180"),
+            ("FAULT_CACHE_USED", "0.98"),
+        ]);
+        let (status, response) = web.ask("POST", ANSWERS, "{\"max_tokens\": 5}");
+        assert_eq!(status, 200);
+        assert_eq!(
+            response.matches("\"object\":\"chat.completion.chunk\"").count(),
+            5,
+            "{response}"
+        );
+        assert!(response.ends_with("data: [DONE]\n\n"), "{response}");
+        let (_, page) = web.ask("GET", "/metrics", "");
+        for line in [
+            "vllm:time_to_first_token_seconds_bucket{version=\"v7\",le=\"0.5\"} 0",
+            "vllm:time_to_first_token_seconds_count{version=\"v7\"} 1",
+            "vllm:inter_token_latency_seconds_bucket{version=\"v7\",le=\"0.025\"} 0",
+            "vllm:inter_token_latency_seconds_count{version=\"v7\"} 4",
+            "vllm:generation_tokens_total{version=\"v7\"} 5",
+            "vllm:request_generation_tokens_sum{version=\"v7\"} 5",
+            "vllm:num_requests_running{version=\"v7\"} 0",
+            "vllm:kv_cache_usage_perc{version=\"v7\"} 0.98",
+        ] {
+            assert!(page.lines().any(|found| found == line), "no `{line}` in\n{page}");
+        }
+    }
+
+    /// The request has to be seen during the 500ms that it takes.
+    #[test]
+    fn it_finishes_what_it_has_begun_and_then_ends_well() {
+        let mut web = start(&[("FAULT_LATENCY_MS", "500")]);
+        let mut stream = TcpStream::connect(&web.address).expect("it accepts");
+        write!(stream, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n").expect("it reads");
+        let both = "requests_in_flight{version=\"v7\"} 2";
+        let start = Instant::now();
+        while !web.ask("GET", "/metrics", "").1.contains(both) {
+            assert!(start.elapsed() < DEADLINE, "the request was never read");
+        }
+        web.terminate();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("it answers");
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        assert_eq!(web.wait().code(), Some(0));
+        assert!(TcpStream::connect(&web.address).is_err(), "the port is closed");
+    }
+
+    /// A stopping server only waits 1s for a silent connection.
+    #[test]
+    fn accept_backlog_is_served_on_shutdown() {
+        let mut web = start(&[]);
+        // A process that gets no time takes nobody from its queue.
+        web.send(Signal::SIGSTOP);
+        let mut waiting: Vec<_> = (0..10)
+            .map(|number| {
+                let mut stream = TcpStream::connect(&web.address).expect("there is a queue");
+                // The last ones say nothing before they are taken.
+                if number < 7 {
+                    write!(stream, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n").expect("room");
+                }
+                stream
+            })
+            .collect();
+        web.terminate();
+        web.send(Signal::SIGCONT);
+        for (number, stream) in waiting.iter_mut().enumerate() {
+            if number >= 7 {
+                let _ = write!(stream, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n");
+            }
+            let mut response = String::new();
+            stream.read_to_string(&mut response).expect("it answers");
+            assert!(response.starts_with("HTTP/1.1 200"), "{number}: {response:?}");
+        }
+        assert_eq!(web.wait().code(), Some(0));
+    }
 }
