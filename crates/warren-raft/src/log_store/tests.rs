@@ -38,17 +38,17 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Engine {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn redb_passes_openraft_suite() {
     Suite::test_all(Engine::Redb).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sled_passes_openraft_suite() {
     Suite::test_all(Engine::Sled).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn memory_passes_openraft_suite() {
     Suite::test_all(Engine::Memory).await.unwrap();
 }

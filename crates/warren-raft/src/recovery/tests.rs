@@ -26,7 +26,7 @@ async fn agreed(manager: &Manager, commands: Vec<Command>) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn seeded_log_resumes_from_its_state_in_each_engine() {
     for kind in [StoreKind::Redb, StoreKind::Sled] {
         let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -58,7 +58,7 @@ async fn seeded_log_resumes_from_its_state_in_each_engine() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sole_survivor_recovers_all_acknowledged_writes() {
     let network = LocalNetwork::default();
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -98,7 +98,7 @@ async fn sole_survivor_recovers_all_acknowledged_writes() {
     assert!(replace_log(dir, &StoreKind::Redb, &new_log).unwrap().ends_with("raft.before-2"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_manager_that_joins_the_new_cluster_gets_its_log() {
     let network = LocalNetwork::default();
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());

@@ -14,7 +14,7 @@ use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection};
 use warren_core::id::{LogIndex, NodeId};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_writes_survive_a_restart() {
     let disk = MemoryDisk::new();
     for kind in [StoreKind::Redb, StoreKind::Sled, StoreKind::Memory(disk)] {
@@ -141,7 +141,7 @@ async fn cluster_time_advances_only_while_leading() {
     assert_eq!(raft.now(), committed, "nobody leads, so no time passes");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn log_is_compacted_into_snapshots() {
     let disk = MemoryDisk::new();
     for kind in [StoreKind::Redb, StoreKind::Sled, StoreKind::Memory(disk)] {
@@ -154,7 +154,7 @@ async fn log_is_compacted_into_snapshots() {
         let cut = async {
             while manager.raft.status().purged < LogIndex(40) {
                 count += 1;
-                manager.raft.propose(vec![set_label("count", &count.to_string())]).await.unwrap();
+                manager.grow_log("count", &count.to_string()).await;
             }
         };
         timeout(PATIENCE, cut).await.expect("cut in time");
@@ -173,7 +173,7 @@ async fn log_is_compacted_into_snapshots() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_killed_leader_is_replaced_and_no_acknowledged_write_is_lost() {
     let network = LocalNetwork::new();
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -213,7 +213,7 @@ async fn a_killed_leader_is_replaced_and_no_acknowledged_write_is_lost() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn partitioned_leader_steps_down_and_acknowledges_nothing() {
     let network = LocalNetwork::new();
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -246,7 +246,7 @@ async fn partitioned_leader_steps_down_and_acknowledges_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn new_manager_gets_a_snapshot_if_the_log_is_compacted() {
     let network = LocalNetwork::new();
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -263,7 +263,7 @@ async fn new_manager_gets_a_snapshot_if_the_log_is_compacted() {
     let cut = async {
         while count < 64 || first.raft.status().purged < LogIndex(20) {
             let (key, value) = (format!("k{}", count % 60), format!("{count} {big}"));
-            first.raft.propose(vec![set_label(&key, &value)]).await.unwrap();
+            first.grow_log(&key, &value).await;
             count += 1;
         }
     };
@@ -353,7 +353,7 @@ impl Transport for SlowLink {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_catches_up_although_its_backlog_takes_longer_than_a_timeout() {
     let (network, dirs) = (LocalNetwork::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let transport = Arc::new(SlowLink(network.port(NodeId(1))));

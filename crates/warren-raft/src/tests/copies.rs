@@ -1,6 +1,8 @@
 //! Tests of copied data directories: started alongside the original, or in its place after the original has moved on.
 
-use super::support::{Manager, PATIENCE, copied, found, label, options, set_label, until};
+use super::support::{
+    Manager, PATIENCE, copied, disks_idle, found, label, options, set_label, until,
+};
 use crate::tests::local_network::LocalNetwork;
 use crate::{DuplicateNode, Options, Rpc, StoreKind, TIMERS, Timers};
 use std::collections::BTreeSet;
@@ -13,8 +15,12 @@ use warren_core::id::NodeId;
 const TWO: NodeId = NodeId(2);
 
 /// Longer timeouts than in production. A leader remembers what the others have acknowledged only while it stays the
-/// leader, so a busy machine must not cause an election.
+/// leader, so a slow link must not cause an election.
 const PATIENT: Timers = Timers { election_min: Duration::from_millis(1_500), ..TIMERS };
+
+/// How long it takes to empty a manager and start it again. On a paused clock, the new process would otherwise be a
+/// member before the last responses of the old one have arrived.
+const RESTART: Duration = Duration::from_millis(500);
 
 /// Three managers, each on its own disk. The first is the leader.
 async fn cluster() -> (LocalNetwork, Vec<TempDir>, Vec<Manager>) {
@@ -36,6 +42,7 @@ async fn cluster() -> (LocalNetwork, Vec<TempDir>, Vec<Manager>) {
     for manager in &managers {
         manager.until("it has the log", |state| state.cluster().is_some()).await;
     }
+    disks_idle().await;
     (network, dirs, managers)
 }
 
@@ -61,7 +68,7 @@ async fn wait_for_duplicate(manager: &Manager) -> DuplicateNode {
     told.clone().unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn copy_running_alongside_the_original_is_refused() {
     let (network, dirs, managers) = cluster().await;
     let copy = copied(dirs[1].path());
@@ -86,7 +93,7 @@ async fn copy_running_alongside_the_original_is_refused() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn restarted_manager_is_accepted_and_not_mistaken_for_a_copy() {
     let (network, dirs, mut managers) = cluster().await;
     for round in 0..3 {
@@ -105,7 +112,7 @@ async fn restarted_manager_is_accepted_and_not_mistaken_for_a_copy() {
 }
 
 // openraft treats a shrinking follower log as its own bug, so this used to stop the leader.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn stale_copy_replacing_the_original_is_refused_and_leader_survives() {
     let (network, dirs, mut managers) = cluster().await;
     let term = managers[0].lead().await;
@@ -134,7 +141,7 @@ async fn stale_copy_replacing_the_original_is_refused_and_leader_survives() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn rejoining_founder_does_not_campaign_while_replaying_old_membership() {
     let (network, founder) = (LocalNetwork::new(), NodeId(1));
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -153,6 +160,7 @@ async fn rejoining_founder_does_not_campaign_while_replaying_old_membership() {
     second.raft.remove(founder).await.unwrap();
     network.detach(founder);
     first.kill().await;
+    tokio::time::sleep(RESTART).await;
 
     // Between two messages, its log says that it's the only voter.
     network.slow(founder, Duration::from_millis(400));
@@ -168,13 +176,14 @@ async fn rejoining_founder_does_not_campaign_while_replaying_old_membership() {
     second.kill().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn removed_manager_can_rejoin_with_an_empty_log() {
     let (network, dirs, mut managers) = cluster().await;
     managers[0].raft.remove(TWO).await.unwrap();
     let former = managers.remove(1);
     network.detach(TWO);
     former.kill().await;
+    tokio::time::sleep(RESTART).await;
     let empty = tempfile::tempdir().unwrap();
     let again = join(&network, TWO, empty.path()).await;
     managers[0].raft.add_learner(TWO, "n2").await.unwrap();

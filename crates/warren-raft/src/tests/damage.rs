@@ -256,7 +256,7 @@ fn interrupted_first_start_begins_from_scratch() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_named_and_an_unfinished_one_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path(), StoreKind::Redb);
@@ -264,7 +264,7 @@ async fn a_damaged_snapshot_is_named_and_an_unfinished_one_ignored() {
     let manager = Manager::alone(options.clone()).await;
     manager.raft.propose(found()).await.unwrap();
     while manager.raft.status().snapshot.0 == 0 {
-        manager.raft.propose(vec![set_label("a", "b")]).await.unwrap();
+        manager.grow_log("a", "b").await;
     }
     manager.stop().await.unwrap();
     let snapshots = dir.path().join("raft/snapshots");

@@ -22,7 +22,7 @@ fn percentiles(mut times: Vec<Duration>) -> String {
     format!("p50 {}ms, p99 {}ms of {}", at(50).as_millis(), at(99).as_millis(), times.len())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn partitioned_manager_rejoins_without_an_election() {
     for count in [3, 5] {
         let site = TestCluster::new(count).await;
@@ -51,7 +51,7 @@ async fn partitioned_manager_rejoins_without_an_election() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn follower_that_cannot_receive_does_not_depose_the_leader() {
     let site = TestCluster::new(3).await;
     let term = site.term(ONE);
@@ -68,7 +68,7 @@ async fn follower_that_cannot_receive_does_not_depose_the_leader() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn every_manager_knows_whom_the_leader_cannot_reach() {
     let site = TestCluster::new(3).await;
     let silent = |node| site.raft(node).status().silent.into_keys().collect::<Vec<_>>();
@@ -81,7 +81,7 @@ async fn every_manager_knows_whom_the_leader_cannot_reach() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leader_that_cannot_receive_steps_down() {
     let site = TestCluster::new(3).await;
     for other in [TWO, THREE] {
@@ -101,7 +101,7 @@ async fn leader_that_cannot_receive_steps_down() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leader_that_cannot_send_is_replaced() {
     let site = TestCluster::new(3).await;
     for other in [TWO, THREE] {
@@ -119,7 +119,7 @@ async fn leader_that_cannot_send_is_replaced() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leadership_transfer_under_load_loses_no_writes() {
     for count in [3, 5] {
         let site = TestCluster::new(count).await;
@@ -161,7 +161,7 @@ async fn leadership_transfer_under_load_loses_no_writes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leader_transfers_leadership_on_shutdown() {
     for count in [3, 5] {
         let mut site = TestCluster::new(count).await;
@@ -189,12 +189,12 @@ async fn leader_transfers_leadership_on_shutdown() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn killed_leader_causes_an_election_but_loses_no_writes() {
     measure_failovers(30, TestCluster::kill, "killed", |waited_for| waited_for < 30).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn followers_wait_out_the_lease_if_the_leaders_machine_is_lost() {
     measure_failovers(10, TestCluster::lose, "lost", |waited_for| waited_for == 10).await;
 }
@@ -237,7 +237,7 @@ async fn measure_failovers(
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn failed_transfer_keeps_the_leader() {
     let dir = tempfile::tempdir().unwrap();
     let alone = Manager::alone(options(dir.path(), StoreKind::Redb)).await;
@@ -262,7 +262,7 @@ async fn failed_transfer_keeps_the_leader() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn single_manager_leads_immediately_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path(), StoreKind::Redb);
@@ -278,7 +278,7 @@ async fn single_manager_leads_immediately_after_restart() {
     manager.stop().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn learners_and_removed_managers_never_campaign() {
     let mut site = TestCluster::new(4).await;
     let four = NodeId(4);

@@ -2,6 +2,8 @@
 
 use super::support::{TestCluster, label, set_label, until, write_somewhere};
 use crate::{ProposeError, Raft, StorageFault};
+use std::time::Duration;
+use tokio::time::sleep;
 use warren_core::id::NodeId;
 
 const ONE: NodeId = NodeId(1);
@@ -12,7 +14,7 @@ fn all(site: &TestCluster) -> Vec<Raft> {
     site.managers.values().map(|manager| manager.raft.clone()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leader_with_full_disk_transfers_to_a_manager_with_space() {
     let mut site = TestCluster::new(3).await;
     site.disk(ONE).set_nearly_full(true);
@@ -40,20 +42,19 @@ async fn ask_leader<T>(
 ) -> Result<T, ProposeError> {
     loop {
         match ask(site.raft(site.leader().await)).await {
-            Err(ProposeError::NotLeader { .. }) => {}
+            Err(ProposeError::NotLeader { .. }) => sleep(Duration::from_millis(2)).await,
             response => return response,
         }
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn all_disks_full_rejects_writes_but_serves_reads() {
     let site = TestCluster::new(3).await;
     let nodes = [ONE, TWO, THREE];
     for node in nodes {
         site.disk(node).set_nearly_full(true);
     }
-    // On a busy machine, leadership may change in the meantime.
     let asked = || nodes.map(|node| site.network.sent(node, crate::Rpc::Probe)).iter().sum();
     let tries: u64 = asked();
     until("leaders have looked for an heir three times", || {
@@ -77,7 +78,7 @@ async fn all_disks_full_rejects_writes_but_serves_reads() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leader_that_cannot_write_stops_and_the_others_continue() {
     let mut site = TestCluster::new(3).await;
     site.disk(ONE).set_full(true);

@@ -3,7 +3,7 @@
 
 #![expect(clippy::print_stdout, reason = "figures are printed for people, and never asserted")]
 
-use super::support::{ME, TestCluster, set_label, until, write_somewhere};
+use super::support::{ME, TestCluster, label, set_label, until, write_somewhere};
 use crate::tests::local_network::{LocalNetwork, NetworkFaults};
 use crate::{Leadership, Raft, TIMERS};
 use std::collections::BTreeMap;
@@ -256,17 +256,7 @@ async fn survive(count: u64, seed: u64, troubles: u32) {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn three_managers_keep_every_acknowledged_compare_and_set() {
-    survive(3, 1, 10).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn five_managers_keep_every_acknowledged_compare_and_set() {
-    survive(5, 3, 5).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_slow_follower_delays_no_writes_and_no_election_follows() {
     let site = TestCluster::new(3).await;
     let (slow, term) = (NodeId(3), site.term(ME));
@@ -290,30 +280,9 @@ async fn a_slow_follower_delays_no_writes_and_no_election_follows() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn followers_commit_while_the_leader_flushes_and_it_may_lose_the_entry() {
-    let mut site = TestCluster::new(3).await;
-    let term = site.term(ME);
-    site.converge().await;
-    // The flush fails in the end, so the write can only be acknowledged without it.
-    site.disk(ME).set_latency(Duration::from_secs(2));
-    site.raft(ME).propose(vec![set_label("unflushed", "yes")]).await.unwrap();
-    site.disk(ME).set_broken(true);
-    site.ended(ME).await.unwrap_err();
-    site.disk(ME).set_latency(Duration::ZERO);
-    site.disk(ME).set_broken(false);
-    site.start(ME).await;
-    let rafts: Vec<Raft> = site.managers.values().map(|manager| manager.raft.clone()).collect();
-    let (_, new_term) = write_somewhere(&rafts, &set_label("after", "yes")).await;
-    assert!(new_term > term, "in its old term, it would reuse the ID of the lost entry");
-    site.converge().await;
-    assert!(super::support::label(&site.raft(ME).state().borrow(), "unflushed").is_some());
-    site.end().await;
-}
-
 // Regression test: one setting used to be both the heartbeat interval and the response timeout. Here a response takes
 // longer than a heartbeat interval, whichever manager is the leader.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn quorum_slower_than_the_heartbeat_interval_is_tolerated() {
     let mut site = TestCluster::new(3).await;
     site.lose(NodeId(2)).await;
@@ -332,7 +301,7 @@ async fn quorum_slower_than_the_heartbeat_interval_is_tolerated() {
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_is_installed_while_writes_continue() {
     let mut site = TestCluster::compacting(3).await;
     let three = NodeId(3);
@@ -366,14 +335,12 @@ async fn a_snapshot_is_installed_while_writes_continue() {
     let count = writer.join_next().await.unwrap().unwrap();
     let wanted = count.to_string();
     site.managers[&three]
-        .until("the last write", |state| {
-            super::support::label(state, "count").as_deref() == Some(&wanted)
-        })
+        .until("the last write", |state| label(state, "count").as_deref() == Some(&wanted))
         .await;
     site.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_manager_that_moves_is_found_at_its_new_address() {
     let site = TestCluster::new(3).await;
     let two = NodeId(2);
@@ -398,4 +365,40 @@ async fn a_manager_that_moves_is_found_at_its_new_address() {
     site.raft(new).remove(ME).await.unwrap();
     assert!(!site.raft(new).status().voters.contains_key(&ME));
     site.end().await;
+}
+
+/// These replicate entries while a slow disk is still flushing them. A paused clock would stand still during the flush.
+mod real_time {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn three_managers_keep_every_acknowledged_compare_and_set() {
+        survive(3, 1, 10).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn five_managers_keep_every_acknowledged_compare_and_set() {
+        survive(5, 3, 5).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn followers_commit_while_the_leader_flushes_and_it_may_lose_the_entry() {
+        let mut site = TestCluster::new(3).await;
+        let term = site.term(ME);
+        site.converge().await;
+        // The flush fails in the end, so the write can only be acknowledged without it.
+        site.disk(ME).set_latency(Duration::from_secs(2));
+        site.raft(ME).propose(vec![set_label("unflushed", "yes")]).await.unwrap();
+        site.disk(ME).set_broken(true);
+        site.ended(ME).await.unwrap_err();
+        site.disk(ME).set_latency(Duration::ZERO);
+        site.disk(ME).set_broken(false);
+        site.start(ME).await;
+        let rafts: Vec<Raft> = site.managers.values().map(|manager| manager.raft.clone()).collect();
+        let (_, new_term) = write_somewhere(&rafts, &set_label("after", "yes")).await;
+        assert!(new_term > term, "in its old term, it would reuse the ID of the lost entry");
+        site.converge().await;
+        assert!(label(&site.raft(ME).state().borrow(), "unflushed").is_some());
+        site.end().await;
+    }
 }

@@ -11,6 +11,9 @@ use tokio::time::{sleep, timeout};
 use warren_core::id::NodeId;
 use warren_core::split_mix::SplitMix;
 
+/// The minimum delay of a message. Without one, a paused clock would never advance while managers keep writing.
+const DELAY_MIN: Duration = Duration::from_millis(1);
+
 /// The network between the managers of one process. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct LocalNetwork {
@@ -126,7 +129,7 @@ impl LocalNetwork {
         let delay = inner.rng.up_to(faults.delay_max);
         let slow = inner.slow.get(&to).copied().unwrap_or_default();
         let lost = lost || inner.cut.contains(&(from, to));
-        MessageFaults { lost, twice, delay: delay + slow }
+        MessageFaults { lost, twice, delay: (delay + slow).max(DELAY_MIN) }
     }
 
     fn route(&self, from: NodeId, to: NodeId) -> Option<Raft> {

@@ -2,8 +2,8 @@
 //! acknowledged change is lost.
 
 use super::support::{
-    ME, Manager, PATIENCE, copied, found, join, label, options, set_label, three, until,
-    write_somewhere,
+    ME, Manager, PATIENCE, copied, disks_idle, found, join, label, options, set_label, three,
+    until, write_somewhere,
 };
 use crate::tests::local_network::LocalNetwork;
 use crate::{Options, Rpc, SnapshotPolicy, StartError, StoreKind, read_log, start};
@@ -30,13 +30,14 @@ fn exchange(raft: &Path, other: &TempDir) {
     fs::rename(other.path().join("raft"), raft).unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn manager_that_lost_entries_refuses_to_start_with_a_remedy() {
     for kind in [StoreKind::Redb, StoreKind::Sled] {
         let dir = tempfile::tempdir().unwrap();
         let options = Options { had_log: true, ..options(dir.path(), kind.clone()) };
         let manager = Manager::alone(Options { had_log: false, ..options.clone() }).await;
         manager.raft.propose(found()).await.unwrap();
+        disks_idle().await;
         let older = copied(dir.path());
         manager.raft.propose(vec![set_label("a", "1")]).await.unwrap();
         manager.stop().await.unwrap();
@@ -84,7 +85,7 @@ async fn manager_that_lost_entries_refuses_to_start_with_a_remedy() {
 
 /// One of three managers is down while the other two acknowledge a change, and then one of those loses its log without
 /// noticing. With its vote, the first could be elected without the change.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn manager_without_a_log_does_not_vote() {
     let network = LocalNetwork::new();
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
@@ -129,7 +130,7 @@ async fn with_compacted_log(options: Options) -> Manager {
     manager.raft.propose(found()).await.unwrap();
     let cut = async {
         while manager.raft.status().purged < LogIndex(20) {
-            manager.raft.propose(vec![set_label("a", "1")]).await.unwrap();
+            manager.grow_log("a", "1").await;
         }
     };
     timeout(PATIENCE, cut).await.expect("the log is cut in time");
@@ -142,7 +143,7 @@ fn delete_snapshots(dir: &Path) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn deleted_snapshot_is_rewritten_or_reported_with_a_remedy() {
     let network = LocalNetwork::new();
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());

@@ -20,7 +20,7 @@ use warren_core::objects::service::Actor;
 use warren_core::timings::Timings;
 
 /// Longer than anything here takes, even on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) const ME: NodeId = NodeId(1);
 
@@ -64,6 +64,12 @@ impl Manager {
     pub(crate) async fn until(&self, what: &str, wanted: impl FnMut(&Arc<State>) -> bool) {
         let mut state = self.raft.state();
         timeout(PATIENCE, state.wait_for(wanted)).await.expect(what).unwrap();
+    }
+
+    /// Writes a label, and then sleeps so that a paused clock advances towards the next snapshot.
+    pub(crate) async fn grow_log(&self, key: &str, value: &str) {
+        self.raft.propose(vec![set_label(key, value)]).await.unwrap();
+        sleep(Duration::from_millis(10)).await;
     }
 
     pub(crate) async fn stop(self) -> Result<(), crate::StorageFault> {
@@ -265,6 +271,11 @@ pub(crate) async fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -
         }
     };
     timeout(PATIENCE, looked).await.unwrap_or_else(|_| panic!("not in time: {what}"))
+}
+
+/// Waits for the disk writes in progress. It needs a paused clock, which stands still until they're done.
+pub(crate) async fn disks_idle() {
+    sleep(Duration::from_millis(10)).await;
 }
 
 /// Retries the proposal until a manager accepts it, and returns that manager and the term.
