@@ -21,7 +21,7 @@ fn using(mut task: Assignment, name: &str) -> Assignment {
     task
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn task_files_are_created_and_removed_with_the_task() {
     let machine = Machine::new();
     let (_manager, agent, mut session) = machine.up().await;
@@ -41,7 +41,7 @@ async fn task_files_are_created_and_removed_with_the_task() {
     agent.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_file_is_reported_and_restarts_need_no_manager() {
     let machine = Machine::new();
     let (manager, agent, mut session) = machine.up().await;

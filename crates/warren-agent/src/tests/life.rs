@@ -19,7 +19,7 @@ use warren_wire::convert::agent_report::PROBLEMS_MAX;
 use warren_wire::internal;
 use warren_wire::internal::manager_message::Message as ToAgent;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tasks_start_stop_and_are_removed() {
     let machine = Machine::new();
     let (_manager, agent, mut session) = machine.up().await;
@@ -55,7 +55,7 @@ async fn tasks_start_stop_and_are_removed() {
     assert_eq!(machine.sim.running(), BTreeSet::from([2, 3]), "tasks outlive their agent");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_crash_loop_is_restarted_in_place_and_given_up() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -79,7 +79,7 @@ async fn a_crash_loop_is_restarted_in_place_and_given_up() {
     assert_eq!(machine.sim.world().starts[&TaskId(1)], 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unhealthy_task_is_restarted() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -98,7 +98,7 @@ async fn an_unhealthy_task_is_restarted() {
     assert!(machine.sim.world().starts[&TaskId(1)] >= 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn loss_of_readiness_is_published_immediately() {
     let machine = Machine::new();
     let (_manager, mut agent, mut session) = machine.up().await;
@@ -116,7 +116,7 @@ async fn loss_of_readiness_is_published_immediately() {
     session.until_status(1, "the leader hears of it", |status| !status.ready).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn readiness_follows_its_check_and_restarts_nothing() {
     let machine = Machine::new();
     let (_manager, mut agent, mut session) = machine.up().await;
@@ -133,7 +133,7 @@ async fn readiness_follows_its_check_and_restarts_nothing() {
     assert_eq!(machine.sim.world().starts[&TaskId(1)], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_container_removed_behind_our_back_comes_back() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -145,7 +145,7 @@ async fn a_container_removed_behind_our_back_comes_back() {
     assert_eq!((again.restarts, machine.sim.running()), (1, BTreeSet::from([1])));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_cannot_start_is_rejected_with_the_reason() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -165,7 +165,7 @@ async fn what_cannot_start_is_rejected_with_the_reason() {
     assert!(rejected.end.unwrap().message.starts_with("mount /srv/data: there is no such"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_volume_with_data_is_never_created_again() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -187,7 +187,7 @@ async fn a_volume_with_data_is_never_created_again() {
     session.until_ready(2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pull_is_canceled_when_the_task_is_stopped() {
     let machine = Machine::new();
     machine.sim.change(|world| world.pull_hangs = true);
@@ -203,7 +203,7 @@ async fn pull_is_canceled_when_the_task_is_stopped() {
     assert_eq!(machine.sim.world().pulls_canceled, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_task_restarts_while_the_images_of_others_are_pulled() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -218,7 +218,7 @@ async fn a_task_restarts_while_the_images_of_others_are_pulled() {
     machine.sim.until("it runs again", |world| world.starts[&TaskId(1)] == 2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn runtime_outage_is_reported_and_loses_no_tasks() {
     let machine = Machine::new();
     let (_manager, mut agent, mut session) = machine.up().await;
@@ -248,7 +248,7 @@ async fn runtime_outage_is_reported_and_loses_no_tasks() {
     assert!(machine.sim.world().networks > networks, "the network is prepared again");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn mismatched_delta_makes_the_node_report_its_revision() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -263,7 +263,7 @@ async fn mismatched_delta_makes_the_node_report_its_revision() {
     session.until_ready(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn snapshot_that_empties_the_node_is_held_until_allowed() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -279,7 +279,7 @@ async fn snapshot_that_empties_the_node_is_held_until_allowed() {
     assert_eq!(machine.sim.running(), BTreeSet::from([1]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn orphans_are_removed_within_the_stop_limit() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -296,7 +296,7 @@ async fn orphans_are_removed_within_the_stop_limit() {
     assert_eq!(machine.sim.world().starts[&TaskId(2)], 1, "what is assigned again is adopted");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn traffic_epoch_is_reported_once_the_resolver_uses_it() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;
@@ -322,7 +322,7 @@ async fn traffic_epoch_is_reported_once_the_resolver_uses_it() {
     session.until("the next leader gets all", |s| s.drained == [3, 4, 1]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn epoch_already_used_by_the_data_plane_is_reported() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;
@@ -334,7 +334,7 @@ async fn epoch_already_used_by_the_data_plane_is_reported() {
     session.until("it is reported", |s| s.traffic == Some(9)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn certificates_reach_the_proxy_and_every_leader_learns_when_it_uses_them() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;
@@ -356,7 +356,7 @@ async fn certificates_reach_the_proxy_and_every_leader_learns_when_it_uses_them(
     session.until("the next leader is told", |s| s.certificates == [2]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drained_node_knows_it() {
     let machine = Machine::new();
     let (_manager, mut agent, session) = machine.up().await;
@@ -366,7 +366,7 @@ async fn a_drained_node_knows_it() {
     within("it is reported", draining).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_thousands_of_problems_keeps_its_session() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;
@@ -381,7 +381,7 @@ async fn a_node_with_thousands_of_problems_keeps_its_session() {
     assert_eq!(session.beat.unwrap().problems.len(), PROBLEMS_MAX);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_counts_only_go_to_the_leader_that_asked() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;
@@ -416,7 +416,7 @@ async fn request_counts_only_go_to_the_leader_that_asked() {
     assert!(!session.counts.iter().any(is_repeated), "{:?}", session.counts);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn running_tasks_are_measured_for_a_leader_that_asks() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -440,7 +440,7 @@ async fn running_tasks_are_measured_for_a_leader_that_asks() {
     session.until("the end of its run is counted", |s| s.metrics.iter().any(is_told)).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreadable_traffic_data_forces_a_full_resync() {
     let machine = Machine::new();
     let (mut manager, mut agent, session) = machine.up().await;
@@ -461,7 +461,7 @@ async fn unreadable_traffic_data_forces_a_full_resync() {
         .unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn encryption_change_starts_a_new_session() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;
@@ -480,7 +480,7 @@ async fn encryption_change_starts_a_new_session() {
     agent.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn statuses_are_sent_until_they_are_acknowledged_and_to_every_new_leader() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = machine.up().await;
@@ -495,7 +495,7 @@ async fn statuses_are_sent_until_they_are_acknowledged_and_to_every_new_leader()
     session.until_ready(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn manager_of_another_cluster_is_rejected() {
     let machine = Machine::new();
     let (mut manager, mut agent, mut session) = machine.up().await;
@@ -513,7 +513,7 @@ async fn manager_of_another_cluster_is_rejected() {
     assert_eq!(machine.sim.running(), BTreeSet::from([1]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tasks_can_be_removed_after_the_agent_exits() {
     let machine = Machine::new();
     let (mut manager, agent, mut session) = machine.up().await;

@@ -2,6 +2,7 @@
 
 use super::{Machine, task};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -20,6 +21,7 @@ async fn serving(id: u64, page: String) -> (Assignment, JoinSet<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let container = listener.local_addr().unwrap().port();
     let mut server = JoinSet::new();
+    server.spawn(pace_clock());
     server.spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
@@ -35,6 +37,17 @@ async fn serving(id: u64, page: String) -> (Assignment, JoinSet<()>) {
     (task, server)
 }
 
+/// Keeps a paused clock from running ahead of real time. The kernel may deliver a TCP segment a little later, and the
+/// clock would meanwhile jump to the next timeout. A stall of any length still counts as only one step.
+#[expect(clippy::disallowed_methods, reason = "a paused clock waits for blocking tasks")]
+async fn pace_clock() {
+    const STEP: Duration = Duration::from_millis(5);
+    loop {
+        tokio::task::spawn_blocking(|| std::thread::sleep(STEP)).await.unwrap();
+        tokio::time::sleep(STEP).await;
+    }
+}
+
 fn scrape(target: &str) -> internal::Scrape {
     internal::Scrape { target: target.to_owned(), names: vec!["jobs_total".to_owned()] }
 }
@@ -44,7 +57,7 @@ fn mail() -> MetricSeries {
     MetricSeries { name: "jobs_total".to_owned(), labels, value: 7.0 }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_gets_the_metrics_that_it_needs_and_the_reason_if_some_are_missing() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -61,7 +74,7 @@ async fn a_leader_gets_the_metrics_that_it_needs_and_the_reason_if_some_are_miss
     assert!(read.problem.starts_with(problem), "{read:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn oversized_metrics_page_does_not_end_the_session() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
@@ -78,7 +91,7 @@ async fn oversized_metrics_page_does_not_end_the_session() {
     assert!(read.series.is_empty() && read.problem.starts_with("jobs_total has too many series"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_can_read_the_metrics_of_a_task_once() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = machine.up().await;

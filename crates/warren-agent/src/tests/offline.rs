@@ -9,7 +9,7 @@ use warren_core::spec::{OnDisconnect, STOP_AFTER_MIN};
 use warren_wire::internal;
 use warren_wire::internal::manager_message::Message as ToAgent;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_manager_tasks_are_kept_and_restarted() {
     let machine = Machine::new();
     let (manager, mut agent, mut session) = machine.up().await;
@@ -27,7 +27,7 @@ async fn without_a_manager_tasks_are_kept_and_restarted() {
     session.until_status(1, "the leader hears of it", |s| s.ready && s.restarts == 1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_leader_only_tasks_past_stop_after_are_stopped() {
     let machine = Machine::new();
     let (manager, mut agent, mut session) = machine.up().await;
@@ -53,7 +53,7 @@ async fn without_a_leader_only_tasks_past_stop_after_are_stopped() {
     assert_eq!(machine.sim.running(), stopped);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_agent_that_comes_back_adopts_its_tasks_without_a_gap_in_readiness() {
     let machine = Machine::new();
     let (manager, mut agent, mut session) = machine.up().await;
@@ -85,7 +85,7 @@ async fn an_agent_that_comes_back_adopts_its_tasks_without_a_gap_in_readiness() 
     session.until_ready(1).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_cache_costs_a_resync_and_no_task() {
     let machine = Machine::new();
     let (mut manager, agent, mut session) = machine.up().await;
@@ -109,7 +109,7 @@ async fn a_damaged_cache_costs_a_resync_and_no_task() {
     assert_eq!(machine.sim.world().starts[&TaskId(1)], 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restored_cluster_stops_nothing_by_itself() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = machine.up().await;

@@ -40,7 +40,7 @@ fn logs(follow: bool, tail: Option<u32>) -> Ask {
     Ask::Logs(internal::RelayLogs { task_ids, follow, tail, since_unix_ms: 0 })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn logs_of_several_tasks_come_in_the_order_they_were_written() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
@@ -58,7 +58,7 @@ async fn logs_of_several_tasks_come_in_the_order_they_were_written() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn followed_logs_replay_in_order_and_survive_a_restart() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
@@ -108,7 +108,7 @@ fn code(code: i32) -> Reply {
     Reply::Exec(v1::ExecResponse { message: Some(Output::ExitCode(code)) })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn exec_relays_input_output_and_exit_code() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
@@ -154,7 +154,7 @@ async fn at_rest(taken: &AtomicUsize) -> usize {
     last
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_reader_applies_backpressure_without_data_loss() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
@@ -179,7 +179,7 @@ async fn slow_reader_applies_backpressure_without_data_loss() {
     assert_eq!(session.during("all of it", read).await, PIECE * PIECES);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_that_stops_reading_ends_its_input_quietly() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
@@ -191,7 +191,7 @@ async fn a_command_that_stops_reading_ends_its_input_quietly() {
     assert_eq!(replies[replies.len() - 2..], [code(0), Reply::End(internal::RelayEnd {})]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stuck_command_is_killed_when_its_caller_disconnects() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
@@ -205,7 +205,7 @@ async fn stuck_command_is_killed_when_its_caller_disconnects() {
     session.during("it is killed", ended).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusals_carry_a_code_and_a_reason() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
@@ -233,7 +233,7 @@ async fn refusals_carry_a_code_and_a_reason() {
     assert_eq!(replies[0], Reply::Pinned("sha256:web:v2".to_owned()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_volume_is_measured_by_the_runtime_and_deleted_from_it() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
