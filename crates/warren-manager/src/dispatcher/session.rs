@@ -443,8 +443,8 @@ mod tests {
     use super::*;
     use crate::tests::{cluster_of, hello};
 
-    #[test]
-    fn rename_attempts_cannot_flood_the_log() {
+    #[tokio::test(start_paused = true)]
+    async fn rename_attempts_cannot_flood_the_log() {
         let state = cluster_of([hello("a", "key".to_owned())]);
         let node = state.nodes().next().unwrap();
         let mut register = convert::node::registration(hello("b", "key".to_owned())).unwrap();

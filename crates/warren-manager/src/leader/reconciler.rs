@@ -283,8 +283,8 @@ mod tests {
         assert_eq!(commands(&busy, 0).len(), 1, "any entry records time");
     }
 
-    #[test]
-    fn failed_rounds_back_off_exponentially_until_a_success() {
+    #[tokio::test(start_paused = true)]
+    async fn failed_rounds_back_off_exponentially_until_a_success() {
         let refused = ProposalResults { rejected: 1, ..ProposalResults::default() };
         let mut last = Schedule::default();
         let mut waits = Vec::new();

@@ -1,11 +1,11 @@
 //! A fake agent without containers. It speaks the real session protocol, and reports whatever the test tells it to.
 
 use super::site::Site;
-use super::soon;
+use super::{POLL_INTERVAL, soon};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -124,6 +124,7 @@ impl Agent {
             if !early {
                 break (outbound, leader, attached);
             }
+            sleep(POLL_INTERVAL).await;
         };
         let mut inbound = attached?.into_inner();
         let first = soon("a welcome", inbound.message()).await?;

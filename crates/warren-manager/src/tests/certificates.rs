@@ -2,12 +2,12 @@
 
 use super::agent::Agent;
 use super::site::{Home, OPTIONS, Site, service};
-use super::soon;
+use super::{POLL_INTERVAL, soon};
 use crate::Secrets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tokio::task::yield_now;
+use tokio::time::sleep;
 use warren_core::command::Command;
 use warren_core::objects::secret::NewVersion;
 use warren_core::objects::service::Actor;
@@ -45,7 +45,7 @@ pub(super) async fn create_routes(site: &Site, secrets: &Secrets) {
     site.apply(Command::CreateService { spec, by }).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn entry_points_get_the_certificate_of_a_route_and_other_nodes_do_not() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;
@@ -91,7 +91,7 @@ async fn entry_points_get_the_certificate_of_a_route_and_other_nodes_do_not() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn no_certificate_is_ordered_that_could_not_be_stored() {
     let (mut home, disk) = (Home::new(), MemoryDisk::new());
     home.store = StoreKind::Memory(disk.clone());
@@ -108,7 +108,7 @@ async fn no_certificate_is_ordered_that_could_not_be_stored() {
     disk.set_nearly_full(true);
     let full = async {
         while site.raft.status().full.is_none() {
-            yield_now().await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     soon("the disk is full", full).await;
@@ -121,7 +121,7 @@ async fn no_certificate_is_ordered_that_could_not_be_stored() {
             if let Some(one) = shown.find(|one| !one.problem.is_empty()) {
                 return one.problem;
             }
-            yield_now().await;
+            sleep(POLL_INTERVAL).await;
         }
     })
     .await;

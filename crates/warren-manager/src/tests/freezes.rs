@@ -16,7 +16,7 @@ async fn freeze(site: &Site, reason: Option<&str>) {
     site.apply(Command::SetFreeze { service: None, reason, by, seen }).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn open_window_freezes_rollouts_and_yields_to_manual_freezes() {
     let mut home = Home::new();
     home.windows = vec![FreezeWindow::parse("* * * * * 1h drill").unwrap()];

@@ -3,7 +3,7 @@
 use super::site::with_node;
 use metrics_exporter_prometheus::PrometheusBuilder;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn former_leader_exports_no_cluster_gauges() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;

@@ -1,4 +1,6 @@
 //! Webhooks that accept, reject, hang or flood, and leader changes during a call.
+//!
+//! These use the real clock, because a paused one would jump to a timeout while a TCP segment is in flight.
 
 use super::agent::Attached;
 use super::site::{Home, OPTIONS, Site, with_node};
@@ -21,8 +23,11 @@ async fn start() -> (Home, Site, Attached, ServiceId, Receiver) {
     (home, site, node, web, receiver)
 }
 
+/// A hook whose timeout outlasts any test.
 fn hook(receiver: &Receiver, on: HookPoint, path: &str) -> Hook {
-    Hook::new(on, HookUrl::parse(&receiver.url(path)).unwrap())
+    let mut hook = Hook::new(on, HookUrl::parse(&receiver.url(path)).unwrap());
+    hook.timeout = Duration::from_secs(600);
+    hook
 }
 
 /// The latest rollout, once `count` of them have ended.
@@ -115,8 +120,7 @@ async fn hung_or_failing_event_hooks_do_not_block_a_rollout() {
     let (_home, site, mut node, web, receiver) = start().await;
     receiver.script.respond("/hangs", [Answer::Hang]);
     receiver.script.respond("/fails", [status(404, "nobody here")]);
-    let mut hangs = hook(&receiver, HookPoint::Event, "/hangs");
-    hangs.timeout = Duration::from_secs(600);
+    let hangs = hook(&receiver, HookPoint::Event, "/hangs");
     let hooks = vec![
         hangs,
         hook(&receiver, HookPoint::Event, "/fails"),
@@ -152,8 +156,7 @@ async fn hung_or_failing_event_hooks_do_not_block_a_rollout() {
 async fn new_leader_repeats_an_unfinished_call() {
     let (home, site, mut node, web, receiver) = start().await;
     receiver.script.respond("/gate", [Answer::Hang]);
-    let mut gate = hook(&receiver, HookPoint::PreRollout, "/gate");
-    gate.timeout = Duration::from_secs(600);
+    let gate = hook(&receiver, HookPoint::PreRollout, "/gate");
     site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
     let mut heard = receiver.script.heard();
     let asked = heard.wait_for(|heard| heard.len() == 1);

@@ -8,7 +8,7 @@ use warren_core::timings::Leases;
 
 const QUICK: Leases = Leases { lease: Duration::from_millis(700), grace: 3 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lost_nodes_tasks_are_rescheduled_and_it_can_rejoin() {
     let mut home = Home::new();
     home.timings.leases = QUICK;
@@ -42,7 +42,7 @@ async fn lost_nodes_tasks_are_rescheduled_and_it_can_rejoin() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn silent_node_stays_up_while_a_peer_reaches_it() {
     let mut home = Home::new();
     home.timings.leases = QUICK;
@@ -80,7 +80,7 @@ async fn silent_node_stays_up_while_a_peer_reaches_it() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nothing_moves_while_too_many_nodes_are_silent() {
     let mut home = Home::new();
     home.timings.leases = QUICK;

@@ -1,8 +1,9 @@
 //! Live traffic, from the nodes' proxies to a watcher.
 
+use super::POLL_INTERVAL;
 use super::agent::Agent;
 use super::site::{service, with_node};
-use tokio::task::yield_now;
+use tokio::time::sleep;
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::service::Actor;
@@ -10,7 +11,7 @@ use warren_core::spec::{ServiceName, ServiceSpec};
 use warren_wire::internal;
 use warren_wire::internal::agent_message::Message as FromAgent;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_count_watched_services_and_unknown_tasks_are_dropped() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;
@@ -46,7 +47,7 @@ async fn nodes_count_watched_services_and_unknown_tasks_are_dropped() {
             if rates.nodes > 0 {
                 return rates;
             }
-            yield_now().await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     let rates = rates.await;
@@ -60,7 +61,7 @@ async fn nodes_count_watched_services_and_unknown_tasks_are_dropped() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn published_services_are_counted_without_a_watcher() {
     let (_home, site, mut node) = with_node("a").await;
     site.create("inside", 0).await;

@@ -16,7 +16,7 @@ use warren_outbound::hook::fake::Answer;
 use warren_wire::pki::{SealKey, SealKeys};
 use zeroize::Zeroizing;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn webhook_metric_fails_a_version() {
     let (home, site, mut node) = with_node("a").await;
     let scores = Answer::Status(200, r#"{"v1":0.99,"v2":0.5}"#.to_owned());

@@ -1,4 +1,7 @@
 //! Tests of a manager on a single-node Raft, with agents that speak the real session protocol over a Unix socket.
+//!
+//! Most run on tokio's paused clock, so a slow machine can't make a lease expire. That clock only advances while no
+//! task can run and no disk is busy: a loop that waits for a timer has to sleep, not yield.
 
 pub(crate) mod agent;
 mod certificates;
@@ -30,7 +33,10 @@ use warren_wire::convert;
 use warren_wire::internal;
 
 /// The deadline for anything that must happen. It's generous for busy machines, and no passing test waits it out.
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The poll interval for conditions that have no change notification.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Awaits `work`, panicking at the deadline.
 async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {

@@ -94,7 +94,7 @@ fn image() -> Image {
     Image::parse("web:v1").unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_image_is_resolved_by_the_first_node_that_can() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;
@@ -122,7 +122,7 @@ async fn an_image_is_resolved_by_the_first_node_that_can() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn slow_reader_applies_backpressure_without_losing_replies() {
     let (_home, site, mut node) = with_node("a").await;
     let id = node.welcome.node_id.parse().unwrap();
@@ -157,7 +157,7 @@ async fn slow_reader_applies_backpressure_without_losing_replies() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn slow_command_applies_backpressure_without_delaying_heartbeats() {
     let (_home, site, mut node) = with_node("a").await;
     let id = node.welcome.node_id.parse().unwrap();
@@ -190,7 +190,7 @@ async fn slow_command_applies_backpressure_without_delaying_heartbeats() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn node_can_respond_only_once_and_only_to_an_open_request() {
     let (_home, site, mut node) = with_node("a").await;
     let id: NodeId = node.welcome.node_id.parse().unwrap();
@@ -224,7 +224,7 @@ async fn node_can_respond_only_once_and_only_to_an_open_request() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn streams_end_when_the_caller_node_or_leader_goes_away() {
     let (_home, site, mut node) = with_node("a").await;
     let id: NodeId = node.welcome.node_id.parse().unwrap();
@@ -261,7 +261,7 @@ async fn streams_end_when_the_caller_node_or_leader_goes_away() {
     response.ends().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_reads_the_metrics_of_a_task_once() {
     let (_home, site, mut node) = with_node("a").await;
     let id: NodeId = node.welcome.node_id.parse().unwrap();
@@ -284,7 +284,7 @@ async fn a_node_reads_the_metrics_of_a_task_once() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_leader_asks_for_the_size_of_a_volume_and_records_it() {
     let (_home, site, mut node) = with_node("a").await;
     let data = VolumeName::parse("data").unwrap();

@@ -72,7 +72,7 @@ async fn rest(site: &Site, node: &mut Attached, web: ServiceId) -> Arc<State> {
 }
 
 // req: B25 B27 B28 B29 B36 A31 A34
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_canary_is_shown_while_it_runs_and_counted_once() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 2).await;
@@ -126,7 +126,7 @@ async fn a_canary_is_shown_while_it_runs_and_counted_once() {
 }
 
 // req: B11 B30
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_errors_of_each_version_are_shown_during_a_rollout() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;
@@ -177,7 +177,7 @@ async fn the_errors_of_each_version_are_shown_during_a_rollout() {
 }
 
 // req: A35 A36 A37
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_switch_is_counted_and_timed() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;

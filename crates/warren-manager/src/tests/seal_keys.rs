@@ -40,7 +40,7 @@ async fn replace_key(site: &Site, keys: &SealKeys) -> SealKey {
     newest.newest()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn entry_points_keep_certificates_the_leader_cannot_decrypt_yet() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;
@@ -59,7 +59,7 @@ async fn entry_points_keep_certificates_the_leader_cannot_decrypt_yet() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn secrets_are_resealed_once_the_leader_has_the_new_key() {
     let (_home, site, mut node) = with_node("a").await;
     let keys = new_keys();
@@ -78,7 +78,7 @@ async fn secrets_are_resealed_once_the_leader_has_the_new_key() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn order_result_survives_a_key_rotation() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;

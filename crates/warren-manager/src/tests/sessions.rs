@@ -10,7 +10,7 @@ use warren_wire::internal;
 use warren_wire::internal::agent_message::Message as FromAgent;
 use warren_wire::v1;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn incompatible_node_is_rejected_with_a_reason() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;
@@ -33,7 +33,7 @@ async fn incompatible_node_is_rejected_with_a_reason() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn there_are_no_sessions_before_there_is_a_cluster() {
     let home = Home::new();
     let site = home.start_bare(OPTIONS).await;
@@ -42,7 +42,7 @@ async fn there_are_no_sessions_before_there_is_a_cluster() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn reconnecting_node_keeps_its_id_and_tasks_without_a_write() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 2).await;
@@ -70,7 +70,7 @@ async fn reconnecting_node_keeps_its_id_and_tasks_without_a_write() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn diverged_node_gets_a_full_snapshot() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 2).await;
@@ -88,7 +88,7 @@ async fn diverged_node_gets_a_full_snapshot() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn tasks_keep_running_across_a_manager_restart() {
     let (home, site, mut node) = with_node("a").await;
     let web = site.create("web", 2).await;
@@ -123,7 +123,7 @@ fn ready(agent: &Agent) -> usize {
     endpoints.filter(|endpoint| endpoint.ready).count()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_newer_session_of_a_node_wins() {
     let (_home, site, mut old) = with_node("a").await;
     let mut new = Agent::new("a").attach(&site).await;
@@ -134,7 +134,7 @@ async fn the_newer_session_of_a_node_wins() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_change_of_traffic_without_a_leader_is_audited_once() {
     let (_home, site, mut node) = with_node("a").await;
     let weights = vec![v1::RevisionWeight { revision: 2, per_mille: 1_000 }];
@@ -160,7 +160,7 @@ async fn a_change_of_traffic_without_a_leader_is_audited_once() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_second_hello_ends_the_session() {
     let (_home, site, mut node) = with_node("a").await;
     node.send(FromAgent::Hello(node.agent.hello.clone())).await;
@@ -168,6 +168,7 @@ async fn a_second_hello_ends_the_session() {
     site.stop().await;
 }
 
+// On the real clock, because the rate limiter can round its wait down to zero, and would then spin on a paused one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_that_stops_reading_loses_only_its_own_session() {
     let (_home, site, mut good) = with_node("good").await;
@@ -197,7 +198,7 @@ async fn agent_that_stops_reading_loses_only_its_own_session() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn node_cannot_report_another_nodes_tasks() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;

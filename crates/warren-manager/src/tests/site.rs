@@ -21,7 +21,7 @@ use warren_core::{ClusterId, State};
 use warren_outbound::acme::Acme;
 use warren_outbound::hook::{Hooks, HttpHooks};
 use warren_outbound::metric_server::fake::FakeMetricServers;
-use warren_raft::{Alone, Leadership, Raft, SNAPSHOTS, StoreKind, TIMERS};
+use warren_raft::{Alone, Leadership, Raft, SNAPSHOTS, StoreKind, TIMERS, Timers};
 
 /// Short enough for tests, long enough for a busy machine.
 pub(super) const OPTIONS: Options = Options {
@@ -106,7 +106,7 @@ impl Home {
             node: NodeId(1),
             had_log: false,
             address: String::new(),
-            timers: TIMERS,
+            timers: Timers { propose: DEADLINE, ..TIMERS },
             snapshots: SNAPSHOTS,
             transport: Arc::new(Alone),
         };

@@ -8,7 +8,7 @@ use warren_core::rollout::Back;
 use warren_core::spec::{Step, Strategy};
 use warren_core::units::Weight;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_reads_its_tasks_as_long_as_a_rollout_measures_them() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;

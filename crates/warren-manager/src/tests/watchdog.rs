@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use warren_raft::Leadership;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn watchdog_detects_a_stuck_loop() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;
@@ -34,7 +34,7 @@ async fn watchdog_detects_a_stuck_loop() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_manager_whose_raft_stops_is_not_ready_and_refuses_agents() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;

@@ -20,7 +20,7 @@ fn first_task(site: &Site) -> TaskId {
     site.state().tasks().next().unwrap().id
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn service_starts_scales_and_is_deleted() {
     let (_home, site, mut node) = with_node("a").await;
     assert_eq!(node.welcome.cluster_id, 7);
@@ -48,12 +48,12 @@ async fn service_starts_scales_and_is_deleted() {
     let gone = site.until("the service is gone", |state| state.services().len() == 0);
     node.during("the service is gone", gone).await;
     node.until("nothing is assigned", |agent| agent.assignments.is_empty()).await;
-    assert!(node.agent.view.services.is_empty(), "its name no longer resolves");
+    node.until("its name no longer resolves", |agent| agent.view.services.is_empty()).await;
     assert!(node.agent.snapshots.is_empty(), "changes were enough");
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn exited_task_is_replaced_and_its_reason_kept() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;
@@ -75,7 +75,7 @@ async fn exited_task_is_replaced_and_its_reason_kept() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_status_is_acknowledged_when_it_is_durable_and_counts_once() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;
@@ -107,7 +107,7 @@ async fn a_status_is_acknowledged_when_it_is_durable_and_counts_once() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_unacknowledged_status_is_taken_from_the_next_session() {
     let home = Home::new();
     let site = home.start(OPTIONS).await;
@@ -127,7 +127,7 @@ async fn an_unacknowledged_status_is_taken_from_the_next_session() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn readiness_reaches_resolvers_well_under_a_second_and_is_rarely_written() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;
@@ -159,7 +159,7 @@ async fn readiness_reaches_resolvers_well_under_a_second_and_is_rarely_written()
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn idle_cluster_writes_nothing() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 2).await;
@@ -176,7 +176,7 @@ async fn idle_cluster_writes_nothing() {
     site.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn many_nodes_at_once_share_entries_and_get_each_change_once() {
     const NODES: usize = 20;
     const TASKS: u32 = 200;

@@ -40,7 +40,7 @@ use warren_core::rollout::Transition;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, VolumeName};
 use warren_core::timings::Timings;
 use warren_outbound::metric_server::fake::FakeMetricServers;
-use warren_raft::{Alone, Leadership, Options, Raft, SNAPSHOTS, StoreKind, TIMERS};
+use warren_raft::{Alone, Leadership, Options, Raft, SNAPSHOTS, StoreKind, TIMERS, Timers};
 use warren_wire::channel::{Target, connect, listen_unix};
 use warren_wire::internal;
 use warren_wire::internal::relay_reply::Reply;
@@ -48,7 +48,7 @@ use warren_wire::status::ApiError;
 use warren_wire::v1;
 
 /// The deadline for anything in a test, generous enough for a busy machine.
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(60);
 
 /// A manager's API, in a temporary directory.
 struct Cluster {
@@ -74,7 +74,7 @@ impl Cluster {
             node: NodeId(1),
             had_log: false,
             address: String::new(),
-            timers: TIMERS,
+            timers: Timers { propose: SOON, ..TIMERS },
             snapshots: SNAPSHOTS,
             transport: Arc::new(Alone),
         };

@@ -9,7 +9,7 @@ fn watch(name: &str) -> v1::WatchServiceRequest {
     v1::WatchServiceRequest { service_id: name.to_owned() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_shows_each_change_of_its_service_and_ends_with_it() {
     let cluster = Cluster::start().await;
     let node = cluster.node("one").await;
@@ -73,7 +73,7 @@ async fn a_watch_shows_each_change_of_its_service_and_ends_with_it() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_watcher_skips_to_the_latest_state() {
     let cluster = Cluster::start().await;
     cluster.service("web").await;
@@ -97,7 +97,7 @@ async fn slow_watcher_skips_to_the_latest_state() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shutdown_ends_open_streams() {
     let cluster = Cluster::start().await;
     cluster.service("web").await;
@@ -117,7 +117,7 @@ async fn shutdown_ends_open_streams() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn live_traffic_is_shown_by_revision_and_counted_only_while_somebody_watches() {
     let cluster = Cluster::start().await;
     let watch = |name: &str| v1::WatchTrafficRequest { service_id: name.to_owned() };
