@@ -3,7 +3,7 @@
 use super::*;
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 struct Site {
     authority: Authority,
@@ -169,8 +169,9 @@ fn renewals_are_jittered_over_the_second_half_of_the_lifetime() {
     assert!(renewed_after(128) > Duration::from_secs(640));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_joiner_trusts_the_cluster_of_its_token_and_nobody_else() {
+    tokio::spawn(pace_clock());
     install_provider();
     let (site, other) = (Site::new(), Site::new());
     let manager = site.node("n1", true, SystemTime::now());
@@ -193,8 +194,9 @@ async fn a_joiner_trusts_the_cluster_of_its_token_and_nobody_else() {
     assert!(pin_authority(&address, site.hash()).await.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn clock_skew_and_foreign_ports_have_clear_errors() {
+    tokio::spawn(pace_clock());
     install_provider();
     let site = Site::new();
     let later = SystemTime::now() + Duration::from_secs(3 * 3_600);
@@ -212,17 +214,36 @@ async fn clock_skew_and_foreign_ports_have_clear_errors() {
     let error = pin_authority(&address, site.hash()).await.unwrap_err().to_string();
     assert!(error.contains("not a port of Warren"), "{error}");
 
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    let (closed, _reserved) = closed_port();
     let error = pin_authority(&closed, site.hash()).await.unwrap_err().to_string();
     assert!(error.contains("cannot be reached"), "{error}");
+}
+
+/// Keeps a paused clock from running ahead of real time. The kernel may deliver a TCP segment a little later, and the
+/// clock would meanwhile jump to the next timeout. A stall of any length still counts as only one step.
+#[expect(clippy::disallowed_methods, reason = "a paused clock waits for blocking tasks")]
+async fn pace_clock() {
+    const STEP: Duration = Duration::from_millis(5);
+    loop {
+        tokio::task::spawn_blocking(|| std::thread::sleep(STEP)).await.unwrap();
+        tokio::time::sleep(STEP).await;
+    }
+}
+
+/// An address that refuses connections, and the socket that keeps other processes from getting its port.
+fn closed_port() -> (String, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    (socket.local_addr().unwrap().to_string(), socket)
 }
 
 fn key_of(shown: &Credentials) -> Fingerprint {
     NodeKey::from_pem(&shown.key).unwrap().fingerprint()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn liveness_check_requires_the_nodes_own_key() {
+    tokio::spawn(pace_clock());
     install_provider();
     let (site, other) = (Site::new(), Site::new());
     let now = SystemTime::now();
@@ -241,7 +262,8 @@ async fn liveness_check_requires_the_nodes_own_key() {
     let address = still.local_addr().unwrap().to_string();
     let error = check_alive(&address, key_of(&own), &own).await.unwrap_err().to_string();
     assert!(error.contains("no response within"), "{error}");
-    drop(still);
+
+    let (address, _reserved) = closed_port();
     let error = check_alive(&address, key_of(&own), &own).await.unwrap_err().to_string();
     assert!(error.contains(&address), "{error}");
 }
