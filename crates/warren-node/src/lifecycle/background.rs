@@ -226,7 +226,7 @@ mod tests {
     use super::*;
     use std::sync::{Arc, Mutex};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn tasks_stop_one_after_the_other() {
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = BackgroundTasks::default();

@@ -39,14 +39,15 @@ async fn a_published_port_closes_only_after_a_while_without_tasks() {
 
 #[tokio::test]
 async fn a_port_that_is_in_use_is_a_problem_until_it_is_free() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    // On 127.0.0.1, another test could get the port as soon as it's free.
+    let taken = TcpListener::bind("127.0.0.77:0").unwrap();
     let address = taken.local_addr().unwrap();
     let name = SocketName::published(address, Protocol::Tcp);
     let wanted = Wanted::from([(name, published())]);
     let mut sockets = sockets();
     let problems = sockets.publish(&wanted, Instant::now());
     let problem = problems.first().unwrap();
-    let begins = format!("port {}/tcp of service web is not open on 127.0.0.1: ", address.port());
+    let begins = format!("port {}/tcp of service web is not open on 127.0.0.77: ", address.port());
     assert!(problem.starts_with(&begins), "{problem}");
     assert!(problem.contains(&format!("(process {})", std::process::id())), "{problem}");
     drop(taken);

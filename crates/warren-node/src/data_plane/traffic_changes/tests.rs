@@ -80,7 +80,7 @@ fn agent() -> (watch::Sender<bool>, Published) {
     (connected, agent)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn change_applies_until_a_leader_returns_and_is_kept_until_recorded() {
     let home = tempfile::tempdir().unwrap();
     let dir = Arc::new(DataDir::claim(home.path()).await.unwrap());
