@@ -84,7 +84,6 @@ const CORE: &[&str] = &[
     "imbl",
     "ipnet",
     "regex",
-    "rmp",
     "rmp-serde",
     "serde",
     "serde_bytes",
