@@ -101,9 +101,7 @@ impl fmt::Display for Slot {
 }
 
 /// The position of a committed entry in the Raft log, from 1. It is also the revision of the cluster's state.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct LogIndex(pub u64);
 
 impl fmt::Display for LogIndex {
@@ -113,9 +111,7 @@ impl fmt::Display for LogIndex {
 }
 
 /// Counts the changes of a service's spec, from 1. A writer names the generation that it read (compare-and-set).
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Generation(pub u64);
 
 impl fmt::Display for Generation {

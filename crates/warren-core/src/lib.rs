@@ -43,6 +43,6 @@ pub mod time;
 pub mod timings;
 pub mod traffic;
 pub mod units;
-mod words;
+mod variants;
 
 pub use state::{Changes, Cluster, ClusterId, EPOCH_GAP, State, next_epoch_start};

@@ -10,9 +10,9 @@ use crate::scheduler::{Explain, Obstacle};
 use crate::spec::{Image, VolumeName};
 use crate::time::ClusterTime;
 use crate::units::counted;
-use crate::words::words;
 use std::collections::BTreeMap;
 use std::fmt;
+use strum::Display;
 
 /// The maximum number of waits listed per service, as many as anyone will read. The rest are only counted, in `more`.
 pub const WAITS_LISTED: usize = 25;
@@ -26,26 +26,26 @@ pub struct Report {
     pub releases: BTreeMap<crate::spec::ServiceName, String>,
 }
 
-words! {
-    /// The status of a service in one word.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum ServiceStatus {
-        /// Every wanted task is ready, or has completed.
-        #[default]
-        Running = "running",
-        /// Every task has exited successfully, and won't be restarted.
-        Completed = "completed",
-        /// A task has failed, and the restart policy doesn't restart it.
-        Failed = "failed",
-        /// Tasks are being replaced.
-        Updating = "updating",
-        /// Tasks are missing or not ready yet.
-        Pending = "pending",
-        /// Tasks fail repeatedly.
-        CrashLooping = "crash-looping",
-        /// The service is being deleted.
-        Deleting = "deleting",
-    }
+/// The status of a service in one word.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum ServiceStatus {
+    /// Every wanted task is ready, or has completed.
+    #[default]
+    Running,
+    /// Every task has exited successfully, and won't be restarted.
+    Completed,
+    /// A task has failed, and the restart policy doesn't restart it.
+    Failed,
+    /// Tasks are being replaced.
+    Updating,
+    /// Tasks are missing or not ready yet.
+    Pending,
+    /// Tasks fail repeatedly.
+    CrashLooping,
+    /// The service is being deleted.
+    Deleting,
 }
 
 /// The report of one service.

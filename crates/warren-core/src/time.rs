@@ -6,9 +6,7 @@ use std::time::Duration;
 
 /// A point in *cluster time*: the milliseconds during which the cluster had a leader, as recorded in committed entries.
 /// It never decreases, stands still while there is no leader, and ignores wall clocks.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterTime(u64);
 
 impl ClusterTime {

@@ -47,12 +47,12 @@ fn only_changes_to_serialized_names_count() {
 }
 
 #[test]
-fn enums_inside_a_macro_are_found() {
-    let source = "words! {
-    #[derive(Deserialize)]
-    pub enum Back {
-        Gradual = \"gradual\",
-    }
+fn stored_names_are_not_those_that_users_see() {
+    let source = "#[derive(Deserialize)]
+#[derive(Display)]
+pub enum Back {
+    #[strum(serialize = \"gradually\")]
+    Gradual,
 }
 ";
     let mut names = Names::new();
@@ -75,8 +75,7 @@ fn missing(released: &str, names: &Names) -> Vec<String> {
         .collect()
 }
 
-/// Adds the names in the types that derive `Deserialize`, including those inside `words!`. This relies on rustfmt's
-/// layout.
+/// Adds the names in the types that derive `Deserialize`. This relies on rustfmt's layout.
 fn collect(source: &str, names: &mut Names) {
     for (at, _) in source.match_indices("#[derive(") {
         let indent = source[..at].rsplit('\n').next().unwrap_or_default();

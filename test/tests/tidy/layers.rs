@@ -89,6 +89,7 @@ const CORE: &[&str] = &[
     "serde_bytes",
     "serde_json",
     "sha2",
+    "strum",
     "thiserror",
 ];
 

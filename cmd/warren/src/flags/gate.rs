@@ -38,7 +38,7 @@ pub struct GateFlags {
     hook_timeout: Option<Duration>,
     /// Format of the calls to these hooks [default: json]
     #[arg(long, value_name = "FORMAT", requires = "hook",
-        value_parser = parse::word::<HookFormat, 2>(HookFormat::WORDS))]
+        value_parser = parse::word::<HookFormat>())]
     hook_format: Option<HookFormat>,
 }
 

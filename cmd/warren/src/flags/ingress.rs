@@ -25,7 +25,7 @@ pub struct IngressFlags {
     /// What the service's names resolve to. With `auto`, NAME is a virtual address that never changes and NAME.warren
     /// lists the tasks; `tasks` and `virtual` give both names that form [default: auto]
     #[arg(long, value_name = "MODE",
-        value_parser = parse::word::<AddressMode, 3>(AddressMode::WORDS))]
+        value_parser = parse::word::<AddressMode>())]
     address: Option<AddressMode>,
 }
 

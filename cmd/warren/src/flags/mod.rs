@@ -76,7 +76,7 @@ struct TaskFlags {
     #[arg(long, short, value_name = "N", allow_negative_numbers = true, value_parser = replicas)]
     replicas: Option<u32>,
     /// `replicated`, `global` for one task on every node, or `job` [default: replicated]
-    #[arg(long, value_name = "MODE", value_parser = parse::word::<ModeName, 3>(ModeName::WORDS))]
+    #[arg(long, value_name = "MODE", value_parser = parse::word::<ModeName>())]
     mode: Option<ModeName>,
     /// Make it a job that runs at these times, as in "0 3 * * *"; for a zone other than UTC, add
     /// --set schedule.time_zone=Europe/Berlin
@@ -112,7 +112,7 @@ struct TaskFlags {
     #[arg(long, short, value_name = "PATH")]
     workdir: Option<String>,
     /// When to pull the image [default: missing]
-    #[arg(long, value_name = "POLICY", value_parser = parse::word::<PullPolicy, 3>(PullPolicy::WORDS))]
+    #[arg(long, value_name = "POLICY", value_parser = parse::word::<PullPolicy>())]
     pull: Option<PullPolicy>,
     /// Run an init process as PID 1, which reaps orphans and forwards signals [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -180,7 +180,7 @@ struct PlacementFlags {
 struct RestartFlags {
     /// When to restart a task that has exited [default: any]
     #[arg(id = "restart", long = "restart", value_name = "WHEN",
-        value_parser = parse::word::<RestartCondition, 3>(RestartCondition::WORDS))]
+        value_parser = parse::word::<RestartCondition>())]
     condition: Option<RestartCondition>,
     /// Delay before the first restart; it doubles with each further one [default: 1s]
     #[arg(id = "restart-delay", long = "restart-delay", value_name = "TIME",

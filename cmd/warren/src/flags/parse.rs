@@ -11,11 +11,11 @@ use warren_core::spec::{LabelKey, Mount, MountKind, Port, PortName, Probe, Proto
 use warren_core::units::{Bytes, Span};
 
 /// Reads one of `words`, and lists them in the help.
-pub fn word<T, const N: usize>(words: [&'static str; N]) -> impl TypedValueParser<Value = T>
+pub fn word<T>() -> impl TypedValueParser<Value = T>
 where
-    T: FromStr<Err = String> + Clone + Send + Sync + 'static,
+    T: strum::VariantNames + FromStr<Err = String> + Clone + Send + Sync + 'static,
 {
-    PossibleValuesParser::new(words).try_map(|word| word.parse::<T>())
+    PossibleValuesParser::new(T::VARIANTS.iter().copied()).try_map(|word| word.parse::<T>())
 }
 
 /// The names in a list of named values.

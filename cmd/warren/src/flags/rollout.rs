@@ -17,7 +17,7 @@ use warren_core::spec::{
 #[command(next_help_heading = "Rollouts")]
 pub struct RolloutFlags {
     /// Rollout strategy [default: rolling]
-    #[arg(long, value_name = "STRATEGY", value_parser = parse::word::<Strategy, 4>(Strategy::WORDS))]
+    #[arg(long, value_name = "STRATEGY", value_parser = parse::word::<Strategy>())]
     strategy: Option<Strategy>,
     /// How far a canary or blue-green rollout may go: preview, a weight such as 25%, switched, or finished; lowering it
     /// moves the traffic back [default: finished]
@@ -30,7 +30,7 @@ pub struct RolloutFlags {
     #[arg(long, value_name = "TIME", value_parser = parse::span)]
     delay: Option<Duration>,
     /// Whether to start the new task or stop the old one first [default: start-first]
-    #[arg(long, value_name = "ORDER", value_parser = parse::word::<Order, 2>(Order::WORDS))]
+    #[arg(long, value_name = "ORDER", value_parser = parse::word::<Order>())]
     order: Option<Order>,
     /// Extra tasks that may run during a rollout, as in 1 or 25% [default: 1]
     #[arg(long, value_name = "N|N%")]
@@ -48,7 +48,7 @@ pub struct RolloutFlags {
     #[arg(long, value_name = "TIME", value_parser = parse::span)]
     progress_deadline: Option<Duration>,
     /// What to do when a rollout fails [default: rollback]
-    #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction, 3>(FailureAction::WORDS))]
+    #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction>())]
     failure_action: Option<FailureAction>,
     /// Fraction of tasks that may fail, as in 0.25 or 25%, rounded down [default: 10%]
     #[arg(long, value_name = "RATIO")]
@@ -57,11 +57,11 @@ pub struct RolloutFlags {
     #[arg(long, value_name = "NAME")]
     pub profile: Option<ProfileName>,
     /// What to do with an update while another rollout is running [default: replace]
-    #[arg(long, value_name = "WHAT", value_parser = parse::word::<OnUpdate, 3>(OnUpdate::WORDS))]
+    #[arg(long, value_name = "WHAT", value_parser = parse::word::<OnUpdate>())]
     on_update: Option<OnUpdate>,
     /// What to do if the new version handles requests worse than the old one, or if a metric breaches its threshold:
     /// `on` rolls it back, `observe` only reports it, `off` measures nothing [default: on]
-    #[arg(long, value_name = "WHAT", value_parser = parse::word::<Analysis, 3>(Analysis::WORDS))]
+    #[arg(long, value_name = "WHAT", value_parser = parse::word::<Analysis>())]
     analysis: Option<Analysis>,
     /// Metric threshold that fails the new version (repeatable), as in "error_rate > 1%"
     #[arg(long, value_name = "LIMIT")]

@@ -12,6 +12,7 @@ use crate::time::ClusterTime;
 use crate::traffic::has_weight;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 
 /// The age at which a report no longer counts.
 pub(super) const STALE: Duration = Duration::from_secs(30);
@@ -83,7 +84,8 @@ impl Meter {
     pub(super) fn count(&mut self, node: NodeId, counts: &ServiceCounts, now: ClusterTime) {
         let (mut finished, mut open) = (0.0, 0.0);
         for task in &counts.tasks {
-            finished += RequestOutcome::ALL.map(|it| task.counts.of(it) as f64).iter().sum::<f64>();
+            finished +=
+                RequestOutcome::iter().map(|outcome| task.counts.of(outcome) as f64).sum::<f64>();
             open += f64::from(task.in_flight);
         }
         let (flow, span) = (self.proxies.entry(node).or_default(), counts.span.max(CELL / 2));

@@ -4,10 +4,11 @@ use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
 use crate::spec::{AppName, HostName, ServiceName, ServiceSpec};
 use crate::time::{ClusterTime, WallTime};
-use crate::words::words;
+use crate::variants::unknown_variant;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
+use strum::{Display, EnumString, VariantNames};
 
 /// The number of releases that an app keeps, besides the last one that succeeded.
 pub const RELEASES_KEPT: usize = 10;
@@ -42,17 +43,17 @@ pub struct Member {
     pub keeps_replicas: bool,
 }
 
-words! {
-    /// When a dependency counts.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum Condition {
-        /// All of its tasks run the new version.
-        Started = "started",
-        /// They're also ready.
-        Ready = "ready",
-        /// Its run has succeeded.
-        Completed = "completed",
-    }
+/// When a dependency counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Condition {
+    /// All of its tasks run the new version.
+    Started,
+    /// They're also ready.
+    Ready,
+    /// Its run has succeeded.
+    Completed,
 }
 
 /// One attempt to bring an app to a new set of specs.
@@ -107,46 +108,46 @@ pub struct Step {
     pub detail: String,
 }
 
-words! {
-    /// The progress of a [`Step`].
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum Progress {
-        /// The service already is as it should be.
-        Unchanged = "unchanged",
-        /// It waits for its dependencies.
-        Pending = "pending",
-        /// Its old tasks were stopped for a migration.
-        Stopped = "stopped",
-        /// It has its new spec, and the rollout isn't over.
-        Updating = "updating",
-        /// It's a job, and its run isn't over.
-        Running = "running",
-        /// It succeeded.
-        Done = "done",
-        /// It's returning to its previous spec.
-        Reverting = "reverting",
-        /// It has its previous spec again, or was deleted if it had none.
-        Reverted = "reverted",
-        /// It keeps its new spec although the release failed.
-        Kept = "kept",
-    }
+/// The progress of a [`Step`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Progress {
+    /// The service already is as it should be.
+    Unchanged,
+    /// It waits for its dependencies.
+    Pending,
+    /// Its old tasks were stopped for a migration.
+    Stopped,
+    /// It has its new spec, and the rollout isn't over.
+    Updating,
+    /// It's a job, and its run isn't over.
+    Running,
+    /// It succeeded.
+    Done,
+    /// It's returning to its previous spec.
+    Reverting,
+    /// It has its previous spec again, or was deleted if it had none.
+    Reverted,
+    /// It keeps its new spec although the release failed.
+    Kept,
 }
 
-words! {
-    /// How a release ended.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum Outcome {
-        /// Every member runs as the release wants.
-        Succeeded = "succeeded",
-        /// It failed, and every service is as it was before.
-        RolledBack = "rolled-back",
-        /// It failed, and some services were [kept](Progress::Kept).
-        PartlyRolledBack = "partly-rolled-back",
-        /// It failed, and everything was left as it is: it was the first, or a job's `failure_action` is `pause`.
-        Failed = "failed",
-        /// Another release replaced it, or somebody updated one of its services.
-        Superseded = "superseded",
-    }
+/// How a release ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Outcome {
+    /// Every member runs as the release wants.
+    Succeeded,
+    /// It failed, and every service is as it was before.
+    RolledBack,
+    /// It failed, and some services were [kept](Progress::Kept).
+    PartlyRolledBack,
+    /// It failed, and everything was left as it is: it was the first, or a job's `failure_action` is `pause`.
+    Failed,
+    /// Another release replaced it, or somebody updated one of its services.
+    Superseded,
 }
 
 /// A change of an app.

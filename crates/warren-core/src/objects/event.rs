@@ -15,10 +15,10 @@ use crate::spec::{
 };
 use crate::time::{ClusterTime, WallTime};
 use crate::units::{counted, span};
-use crate::words::words;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
+use strum::Display;
 
 /// The number of events in the replicated state. All events of the newest entry are kept, even if there are more. A
 /// watcher that reconnects within this many events misses none.
@@ -168,17 +168,17 @@ pub enum EventKind {
     },
 }
 
-words! {
-    /// A change of an analysis template.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum AnalysisTemplateChange {
-        /// It is new.
-        Created = "created",
-        /// It has other metrics or arguments.
-        Changed = "changed",
-        /// It no longer exists.
-        Deleted = "deleted",
-    }
+/// A change of an analysis template.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum AnalysisTemplateChange {
+    /// It is new.
+    Created,
+    /// It has other metrics or arguments.
+    Changed,
+    /// It no longer exists.
+    Deleted,
 }
 
 /// What happened to the certificate of a hostname.

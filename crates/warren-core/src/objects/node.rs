@@ -5,12 +5,13 @@ use crate::id::NodeId;
 use crate::spec::{HostName, LabelKey};
 use crate::time::ClusterTime;
 use crate::units::{Bytes, MilliCpu};
-use crate::words::words;
+use crate::variants::unknown_variant;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
+use strum::{Display, EnumString, VariantNames};
 
 /// The loopback addresses for tasks that run as processes, without containers.
 pub const LOOPBACK_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 64, 0, 0), 10);
@@ -23,26 +24,26 @@ pub const VIRTUAL_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 211, 0, 
 /// nodes like [`LOOPBACK_POOL`].
 pub const VIRTUAL_LOOPBACK_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 128, 0, 0), 10);
 
-words! {
-    /// What a node does in the cluster besides running tasks.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum Role {
-        /// Runs tasks only.
-        Worker = "worker",
-        /// Runs tasks, and votes in Raft or is catching up to do so.
-        Manager = "manager",
-    }
+/// What a node does in the cluster besides running tasks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Role {
+    /// Runs tasks only.
+    Worker,
+    /// Runs tasks, and votes in Raft or is catching up to do so.
+    Manager,
 }
 
-words! {
-    /// Whether an operator wants tasks on a node.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum Availability {
-        /// The node accepts tasks.
-        Active = "active",
-        /// Tasks move to other nodes, within the limits of their services.
-        Drain = "drain",
-    }
+/// Whether an operator wants tasks on a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Availability {
+    /// The node accepts tasks.
+    Active,
+    /// Tasks move to other nodes, within the limits of their services.
+    Drain,
 }
 
 /// What a node reports about itself when it registers.

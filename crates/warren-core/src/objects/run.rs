@@ -5,11 +5,11 @@ use crate::objects::actor::Actor;
 use crate::objects::task::{Desired, StopReason, Task, TaskPhase};
 use crate::spec::{RUN_TIMEOUT, RunSpec, Template};
 use crate::time::{ClusterTime, WallTime};
-use crate::words::words;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use strum::Display;
 
 /// The number of ended runs that a service keeps, besides its last success and its last failure.
 pub const RUNS_KEPT: usize = 10;
@@ -64,25 +64,25 @@ impl fmt::Display for Cause {
     }
 }
 
-words! {
-    /// How a run ended.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum RunOutcome {
-        /// It exited with 0.
-        Succeeded = "succeeded",
-        /// It exited with another code, or couldn't be started.
-        Failed = "failed",
-        /// It was stopped at its timeout.
-        TimedOut = "timed-out",
-        /// It was stopped on request.
-        Stopped = "stopped",
-        /// Its node or its container is gone, so nobody knows how far it got.
-        Lost = "lost",
-        /// It never started, because the previous run hadn't ended.
-        Skipped = "skipped",
-        /// It never started, because the cluster had no leader at its time.
-        Missed = "missed",
-    }
+/// How a run ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum RunOutcome {
+    /// It exited with 0.
+    Succeeded,
+    /// It exited with another code, or couldn't be started.
+    Failed,
+    /// It was stopped at its timeout.
+    TimedOut,
+    /// It was stopped on request.
+    Stopped,
+    /// Its node or its container is gone, so nobody knows how far it got.
+    Lost,
+    /// It never started, because the previous run hadn't ended.
+    Skipped,
+    /// It never started, because the cluster had no leader at its time.
+    Missed,
 }
 
 impl RunOutcome {

@@ -4,38 +4,37 @@ use crate::id::{NodeId, RevisionNumber, ServiceId, Slot, TaskId};
 use crate::spec::VolumeName;
 use crate::time::ClusterTime;
 use crate::units::{counted, span};
-use crate::words::words;
+use crate::variants::unknown_variant;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
-words! {
-    /// The progress of a task. It only moves forward, and everything from [`TaskPhase::Completed`] on is final.
-    #[derive(
-        Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
-    )]
-    pub enum TaskPhase {
-        /// The task has a node.
-        #[default]
-        Assigned = "assigned",
-        /// The node is fetching what the task needs.
-        Preparing = "preparing",
-        /// The container is starting.
-        Starting = "starting",
-        /// The container is running. A task stays in this phase during restarts in place.
-        Running = "running",
-        /// The task exited successfully, and should not run again.
-        Completed = "completed",
-        /// The task failed, and the node gave up.
-        Failed = "failed",
-        /// The task could not be started on its node.
-        Rejected = "rejected",
-        /// The task was stopped on request.
-        Stopped = "stopped",
-        /// The task's node is gone.
-        Lost = "lost",
-    }
+/// The progress of a task. It only moves forward, and everything from [`TaskPhase::Completed`] on is final.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum TaskPhase {
+    /// The task has a node.
+    #[default]
+    Assigned,
+    /// The node is fetching what the task needs.
+    Preparing,
+    /// The container is starting.
+    Starting,
+    /// The container is running. A task stays in this phase during restarts in place.
+    Running,
+    /// The task exited successfully, and should not run again.
+    Completed,
+    /// The task failed, and the node gave up.
+    Failed,
+    /// The task could not be started on its node.
+    Rejected,
+    /// The task was stopped on request.
+    Stopped,
+    /// The task's node is gone.
+    Lost,
 }
 
 impl TaskPhase {
@@ -46,27 +45,34 @@ impl TaskPhase {
     }
 }
 
-words! {
-    /// Why a task has to stop.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-    pub enum StopReason {
-        /// The service has fewer replicas now.
-        ScaledIn = "scaled in",
-        /// Another task has taken its slot.
-        Replaced = "replaced",
-        /// Its service is being deleted.
-        Deleted = "service deleted",
-        /// Its node is being drained, or no longer fits.
-        Moved = "moved to another node",
-        /// The deadline for the drain of its node has passed.
-        Overdue = "the drain deadline of its node has passed",
-        /// Its node is being drained, and no other node has its volume.
-        VolumeStays = "its volume stays on the draining node",
-        /// Somebody stopped its run.
-        Requested = "stopped on request",
-        /// Its run didn't start within its timeout.
-        NotStarted = "it didn't start within its timeout",
-    }
+/// Why a task has to stop.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum StopReason {
+    /// The service has fewer replicas now.
+    #[strum(serialize = "scaled in")]
+    ScaledIn,
+    /// Another task has taken its slot.
+    Replaced,
+    /// Its service is being deleted.
+    #[strum(serialize = "service deleted")]
+    Deleted,
+    /// Its node is being drained, or no longer fits.
+    #[strum(serialize = "moved to another node")]
+    Moved,
+    /// The deadline for the drain of its node has passed.
+    #[strum(serialize = "the drain deadline of its node has passed")]
+    Overdue,
+    /// Its node is being drained, and no other node has its volume.
+    #[strum(serialize = "its volume stays on the draining node")]
+    VolumeStays,
+    /// Somebody stopped its run.
+    #[strum(serialize = "stopped on request")]
+    Requested,
+    /// Its run didn't start within its timeout.
+    #[strum(serialize = "it didn't start within its timeout")]
+    NotStarted,
 }
 
 /// What the cluster wants a task to do. It only moves down this list.

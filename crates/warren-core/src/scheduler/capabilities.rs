@@ -3,19 +3,21 @@
 use super::constraint::is_met;
 use crate::objects::node::Node;
 use crate::spec::{FieldError, ServiceSpec, Template};
-use crate::words::words;
+use strum::Display;
 
-words! {
-    /// A feature that only container runtimes support.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-    pub enum Capability {
-        /// A port of the node that forwards to the task.
-        HostPort = "host port",
-        /// Files from outside the image.
-        Mount = "mount",
-        /// Any other option that needs a container.
-        Option = "container option",
-    }
+/// A feature that only container runtimes support.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Capability {
+    /// A port of the node that forwards to the task.
+    #[strum(serialize = "host port")]
+    HostPort,
+    /// Files from outside the image.
+    Mount,
+    /// Any other option that needs a container.
+    #[strum(serialize = "container option")]
+    Option,
 }
 
 /// The features of a container runtime that tasks of `template` need. Empty if any runtime can run them.

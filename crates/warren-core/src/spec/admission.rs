@@ -12,6 +12,7 @@ use crate::safe_text::{self, is_hidden};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 
 /// The key prefix of Warren's own labels.
 pub const OWN_LABEL_PREFIX: &str = "warren.";
@@ -134,7 +135,7 @@ fn check_paths(template: &Template) -> Checked {
             absolute(&format!("mounts[{i}].bind"), source)?;
         }
     }
-    for kind in FileKind::ALL {
+    for kind in FileKind::iter() {
         for (i, file) in template.files.iter().filter(|file| file.kind == kind).enumerate() {
             let (field, path) = (format!("{kind}s[{i}].target"), &file.target);
             require(&field, !path.is_empty(), || "is missing: write the path of the file")?;

@@ -6,27 +6,28 @@ use crate::spec::{
     Amount, Bound, FieldError, METRICS_MAX, Measuring, MetricCheck, MetricName, MetricSource,
 };
 use crate::units::Span;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
-words! {
-    /// Whether Warren judges a new revision by its metrics, and by the requests that proxies forward to it.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum Analysis {
-        /// A revision fails if it has more errors or higher latency than the stable one, or if its metrics breach their
-        /// thresholds. The default.
-        #[default]
-        On = "on",
-        /// Warren reports such a revision, but the rollout continues.
-        Observe = "observe",
-        /// Nothing is counted or measured.
-        Off = "off",
-    }
+/// Whether Warren judges a new revision by its metrics, and by the requests that proxies forward to it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Analysis {
+    /// A revision fails if it has more errors or higher latency than the stable one, or if its metrics breach their
+    /// thresholds. The default.
+    #[default]
+    On,
+    /// Warren reports such a revision, but the rollout continues.
+    Observe,
+    /// Nothing is counted or measured.
+    Off,
 }
 
 /// How Warren analyses a new revision.
@@ -50,16 +51,16 @@ impl From<Analysis> for AnalysisSettings {
     }
 }
 
-words! {
-    /// Which tasks of the stable revision the new one is compared with.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum Baseline {
-        /// All of them. The default.
-        #[default]
-        Stable = "stable",
-        /// Those that were started during the rollout, as many as the new revision has, so that both have cold caches.
-        Fresh = "fresh",
-    }
+/// Which tasks of the stable revision the new one is compared with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Baseline {
+    /// All of them. The default.
+    #[default]
+    Stable,
+    /// Those that were started during the rollout, as many as the new revision has, so that both have cold caches.
+    Fresh,
 }
 
 /// What Warren measures during a rollout.
@@ -189,16 +190,16 @@ impl fmt::Display for Condition {
     }
 }
 
-words! {
-    /// How fast a trigger returns the traffic to the stable revision.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum TriggerAction {
-        /// Immediately. The default.
-        #[default]
-        Immediate = "immediate",
-        /// By 20 percentage points a minute.
-        Gradual = "gradual",
-    }
+/// How fast a trigger returns the traffic to the stable revision.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum TriggerAction {
+    /// Immediately. The default.
+    #[default]
+    Immediate,
+    /// By 20 percentage points a minute.
+    Gradual,
 }
 
 /// A condition that rolls back from the first request to the new revision until its monitoring ends, also in steps that

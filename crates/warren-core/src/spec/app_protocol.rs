@@ -1,21 +1,22 @@
 //! What clients speak on a port, and how the proxy passes it on.
 
 use super::{Port, PortName, Protocol};
-use crate::words::words;
+use crate::variants::unknown_variant;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
-words! {
-    /// The protocol that clients use on a published port.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-    pub enum AppProtocol {
-        /// Any protocol over TCP. The traffic split applies to connections.
-        Tcp = "tcp",
-        /// Any protocol over UDP. The traffic split applies to client addresses.
-        Udp = "udp",
-        /// HTTP/1.1. The traffic split applies to requests.
-        Http = "http",
-        /// HTTP/2 without TLS, as gRPC uses it. The traffic split applies to requests.
-        Http2 = "http2",
-    }
+/// The protocol that clients use on a published port.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum AppProtocol {
+    /// Any protocol over TCP. The traffic split applies to connections.
+    Tcp,
+    /// Any protocol over UDP. The traffic split applies to client addresses.
+    Udp,
+    /// HTTP/1.1. The traffic split applies to requests.
+    Http,
+    /// HTTP/2 without TLS, as gRPC uses it. The traffic split applies to requests.
+    Http2,
 }
 
 impl AppProtocol {
@@ -49,31 +50,31 @@ impl AppProtocol {
     }
 }
 
-words! {
-    /// Which failed requests the proxy retries on another task. Requests that have not reached a task are always
-    /// retried.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum RetryPolicy {
-        /// None, because the task may already have processed the request.
-        #[default]
-        Never = "never",
-        /// GET and HEAD requests.
-        Idempotent = "idempotent",
-    }
+/// Which failed requests the proxy retries on another task. Requests that have not reached a task are always
+/// retried.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum RetryPolicy {
+    /// None, because the task may already have processed the request.
+    #[default]
+    Never,
+    /// GET and HEAD requests.
+    Idempotent,
 }
 
-words! {
-    /// How the PROXY protocol, which tells a server the address of the client, is used.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum ProxyProtocol {
-        /// Not at all.
-        #[default]
-        Off = "off",
-        /// Warren sends version 2 to the tasks.
-        Send = "send",
-        /// Trusted proxies must send version 1 or 2 to Warren.
-        Accept = "accept",
-        /// Both.
-        Both = "both",
-    }
+/// How the PROXY protocol, which tells a server the address of the client, is used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum ProxyProtocol {
+    /// Not at all.
+    #[default]
+    Off,
+    /// Warren sends version 2 to the tasks.
+    Send,
+    /// Trusted proxies must send version 1 or 2 to Warren.
+    Accept,
+    /// Both.
+    Both,
 }

@@ -3,6 +3,7 @@
 use crate::spec::{
     ContainerMetric, GpuMetric, MetricName, MetricSource, RequestMetric, ScrapeTarget,
 };
+use strum::VariantNames as _;
 
 /// The metrics that applications commonly expose at `/metrics`, each with its query. An application that uses other
 /// names needs its own query.
@@ -38,11 +39,11 @@ const SERVED: [(&str, &str); 12] = [
 #[must_use]
 pub fn built_in_metric(name: &MetricName) -> Option<(MetricSource, String)> {
     let name = name.as_str();
-    let source = if RequestMetric::WORDS.contains(&name) {
+    let source = if RequestMetric::VARIANTS.contains(&name) {
         MetricSource::Proxy
-    } else if ContainerMetric::WORDS.contains(&name) {
+    } else if ContainerMetric::VARIANTS.contains(&name) {
         MetricSource::Container
-    } else if GpuMetric::WORDS.contains(&name) {
+    } else if GpuMetric::VARIANTS.contains(&name) {
         MetricSource::Gpu
     } else {
         let (_, query) = SERVED.iter().find(|(known, _)| *known == name)?;
@@ -54,7 +55,7 @@ pub fn built_in_metric(name: &MetricName) -> Option<(MetricSource, String)> {
 /// The names of all built-in metrics.
 pub(super) fn built_in_metrics() -> Vec<&'static str> {
     let served: Vec<&str> = SERVED.iter().map(|(name, _)| *name).collect();
-    [&RequestMetric::WORDS[..], &ContainerMetric::WORDS, &GpuMetric::WORDS, &served[..]].concat()
+    [RequestMetric::VARIANTS, ContainerMetric::VARIANTS, GpuMetric::VARIANTS, &served[..]].concat()
 }
 
 #[cfg(test)]

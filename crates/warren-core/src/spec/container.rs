@@ -3,13 +3,14 @@
 use super::form::{Address, As, is_unset};
 use super::name::checked_text;
 use super::require::{Checked, at_most, require};
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
+use strum::{Display, EnumString, VariantNames};
 
 /// The maximum size of all options together, in bytes of JSON.
 const BYTES_MAX: usize = 32 * 1024;
@@ -314,13 +315,13 @@ impl fmt::Display for Gpus {
     }
 }
 
-words! {
-    /// The PID namespace that a task joins instead of having its own.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum PidMode {
-        /// That of its node.
-        Host = "host",
-    }
+/// The PID namespace that a task joins instead of having its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum PidMode {
+    /// That of its node.
+    Host,
 }
 
 #[cfg(test)]

@@ -3,11 +3,12 @@
 use super::FieldError;
 use super::form::{As, FileMode, Form, is_unset};
 use crate::spec::FileName;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
 /// The maximum number of secrets and configs per service. Each is a separate mount in every container.
 pub const FILES_MAX: usize = 32;
@@ -15,22 +16,20 @@ pub const FILES_MAX: usize = 32;
 /// The [`FileRef::env`] of a file that has several variables.
 pub const ALL_VARIABLES: &str = "*";
 
-words! {
-    /// The kind of a file that the cluster stores.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-    pub enum FileKind {
-        /// Encrypted at rest. Only the tasks that use it can read it.
-        #[default]
-        Secret = "secret",
-        /// Stored as plain text. Every user with read access can see it.
-        Config = "config",
-    }
+/// The kind of a file that the cluster stores.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum FileKind {
+    /// Encrypted at rest. Only the tasks that use it can read it.
+    #[default]
+    Secret,
+    /// Stored as plain text. Every user with read access can see it.
+    Config,
 }
 
 /// A version of a secret or a config, from 1. Its content never changes.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FileVersion(pub u32);
 
 impl fmt::Display for FileVersion {

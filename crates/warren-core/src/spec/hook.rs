@@ -4,11 +4,12 @@ use super::FieldError;
 use super::form::{As, is_unset, seconds};
 use super::name::checked_text;
 use crate::units::Span;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
 /// The maximum number of hooks per service.
 pub const HOOKS_MAX: usize = 16;
@@ -21,24 +22,24 @@ pub const REDACTED: &str = "***";
 /// The maximum length of a hook's URL.
 pub(super) const HOOK_URL_BYTES_MAX: usize = 2048;
 
-words! {
-    /// When a hook is called. The first four points are gates: the rollout waits for a 2xx response, and any other
-    /// response fails the step. The last two are only notifications.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-    pub enum HookPoint {
-        /// Before anything changes.
-        PreRollout = "pre_rollout",
-        /// At the gate of each step.
-        PerStep = "per_step",
-        /// Before the new revision gets all traffic.
-        PrePromote = "pre_promote",
-        /// After the new revision has had all traffic for the required time, before it is accepted.
-        PostPromote = "post_promote",
-        /// When a rollback starts.
-        Rollback = "rollback",
-        /// On every change of a rollout.
-        Event = "event",
-    }
+/// When a hook is called. The first four points are gates: the rollout waits for a 2xx response, and any other
+/// response fails the step. The last two are only notifications.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum HookPoint {
+    /// Before anything changes.
+    PreRollout,
+    /// At the gate of each step.
+    PerStep,
+    /// Before the new revision gets all traffic.
+    PrePromote,
+    /// After the new revision has had all traffic for the required time, before it is accepted.
+    PostPromote,
+    /// When a rollback starts.
+    Rollback,
+    /// On every change of a rollout.
+    Event,
 }
 
 impl HookPoint {
@@ -52,16 +53,16 @@ impl HookPoint {
     }
 }
 
-words! {
-    /// The format of a hook's requests.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum HookFormat {
-        /// A JSON document with all details. The default.
-        #[default]
-        Json = "json",
-        /// `{"text": …}`, which Slack and compatible tools show as a message.
-        Slack = "slack",
-    }
+/// The format of a hook's requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum HookFormat {
+    /// A JSON document with all details. The default.
+    #[default]
+    Json,
+    /// `{"text": …}`, which Slack and compatible tools show as a message.
+    Slack,
 }
 
 /// The URL of a hook: `http://` or `https://`, without a user or a fragment.
@@ -174,6 +175,7 @@ impl Hook {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strum::IntoEnumIterator as _;
 
     #[test]
     fn invalid_urls_are_rejected_with_a_hint() {
@@ -199,7 +201,7 @@ mod tests {
 
     #[test]
     fn hook_points_round_trip() {
-        for point in HookPoint::ALL {
+        for point in HookPoint::iter() {
             assert_eq!(point.to_string().parse(), Ok(point));
         }
     }

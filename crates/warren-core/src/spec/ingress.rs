@@ -8,11 +8,12 @@ use crate::spec::{
     AppProtocol, FieldError, FileName, HostName, Port, PortName, Protocol, ProxyOptions,
     ProxyProtocol, PublishedPort, ROUTE_PATH_BYTES_MAX, TargetPort, Template,
 };
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
 /// The port on which every entry point serves HTTP.
 pub const HTTP_PORT: u16 = 80;
@@ -242,18 +243,18 @@ impl FromStr for RoutePath {
     }
 }
 
-words! {
-    /// What the names of a service resolve to.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum AddressMode {
-        /// The short name `web` resolves to the service's virtual address, and `web.warren` to its ready tasks.
-        #[default]
-        Auto = "auto",
-        /// Both resolve to its ready tasks.
-        Tasks = "tasks",
-        /// Both resolve to its virtual address.
-        Virtual = "virtual",
-    }
+/// What the names of a service resolve to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum AddressMode {
+    /// The short name `web` resolves to the service's virtual address, and `web.warren` to its ready tasks.
+    #[default]
+    Auto,
+    /// Both resolve to its ready tasks.
+    Tasks,
+    /// Both resolve to its virtual address.
+    Virtual,
 }
 
 impl IngressRoute {

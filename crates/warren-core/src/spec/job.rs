@@ -5,10 +5,11 @@ use super::require::{Checked, at_least, at_most, require};
 use super::{FieldError, HealthCheck, Mode, Probe, RunSpec, ServiceSpec, Template};
 use crate::calendar::Calendar;
 use crate::units::Span;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use strum::{Display, EnumString, VariantNames};
 
 /// How long a run may take by default.
 pub const RUN_TIMEOUT: Duration = seconds::<3600>();
@@ -59,16 +60,16 @@ fn utc() -> String {
     "UTC".to_owned()
 }
 
-words! {
-    /// What happens if a job is due while its previous run hasn't ended.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum Overlap {
-        /// The new run doesn't start.
-        #[default]
-        Skip = "skip",
-        /// Both run.
-        Allow = "allow",
-    }
+/// What happens if a job is due while its previous run hasn't ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Overlap {
+    /// The new run doesn't start.
+    #[default]
+    Skip,
+    /// Both run.
+    Allow,
 }
 
 impl Schedule {

@@ -11,11 +11,12 @@ use super::{
     ServiceSpec, Step, Template, UpdateSettings,
 };
 use crate::units::{Span, Weight};
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::{Display, EnumString, VariantNames};
 
 /// A Warren service.
 // No `deny_unknown_fields`, which serde can't combine with nested `flatten`. The template gets all other keys, and
@@ -76,18 +77,18 @@ pub struct Manifest {
     labels: BTreeMap<LabelKey, String>,
 }
 
-words! {
-    /// The word for a [`Mode`].
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum ModeName {
-        /// See [`Mode::Replicated`].
-        #[default]
-        Replicated = "replicated",
-        /// See [`Mode::Global`].
-        Global = "global",
-        /// See [`Mode::Job`].
-        Job = "job",
-    }
+/// The word for a [`Mode`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum ModeName {
+    /// See [`Mode::Replicated`].
+    #[default]
+    Replicated,
+    /// See [`Mode::Global`].
+    Global,
+    /// See [`Mode::Job`].
+    Job,
 }
 
 #[derive(PartialEq, Default, Serialize, Deserialize, JsonSchema)]

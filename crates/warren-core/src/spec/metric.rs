@@ -4,13 +4,14 @@
 use super::form::{As, is_unset};
 use crate::spec::{Amount, FailureAction, FieldError, HookUrl, SPAN_MAX, ScrapeTarget};
 use crate::units::Span;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
 /// The minimum window and interval. Proxies report every 2 s, and each measurement is a log entry.
 pub const METRIC_SPAN_MIN: Duration = Duration::from_secs(10);
@@ -40,68 +41,70 @@ pub enum MetricSource {
     Webhook(HookUrl),
 }
 
-words! {
-    /// A metric of the requests that proxies forward.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum RequestMetric {
-        /// The fraction of requests that failed because of the task.
-        ErrorRate = "error_rate",
-        /// The fraction of all other requests.
-        SuccessRate = "success_rate",
-        /// Requests per second.
-        RequestRate = "request_rate",
-        /// The median (p50) latency.
-        LatencyP50 = "latency_p50",
-        /// The 95th percentile latency.
-        LatencyP95 = "latency_p95",
-        /// The 99th percentile latency.
-        LatencyP99 = "latency_p99",
-    }
+/// A metric of the requests that proxies forward.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum RequestMetric {
+    /// The fraction of requests that failed because of the task.
+    ErrorRate,
+    /// The fraction of all other requests.
+    SuccessRate,
+    /// Requests per second.
+    RequestRate,
+    /// The median (p50) latency.
+    LatencyP50,
+    /// The 95th percentile latency.
+    LatencyP95,
+    /// The 99th percentile latency.
+    LatencyP99,
 }
 
-words! {
-    /// A metric that a node's runtime reports for a task.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum ContainerMetric {
-        /// CPU usage as a fraction of the limit or, without one, of the node's CPU.
-        Cpu = "cpu",
-        /// Memory usage as a fraction of the limit or, without one, of the node's memory.
-        Memory = "memory",
-        /// How often the task was restarted in place.
-        Restarts = "restarts",
-        /// How many of the task's processes were OOM-killed.
-        OomKills = "oom_kills",
-    }
+/// A metric that a node's runtime reports for a task.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum ContainerMetric {
+    /// CPU usage as a fraction of the limit or, without one, of the node's CPU.
+    Cpu,
+    /// Memory usage as a fraction of the limit or, without one, of the node's memory.
+    Memory,
+    /// How often the task was restarted in place.
+    Restarts,
+    /// How many of the task's processes were OOM-killed.
+    OomKills,
 }
 
-words! {
-    /// A metric of the GPUs that a task uses.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum GpuMetric {
-        /// The utilization of the busiest GPU.
-        Use = "gpu_use",
-        /// The fraction of memory in use on the fullest GPU.
-        Memory = "gpu_memory",
-    }
+/// A metric of the GPUs that a task uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum GpuMetric {
+    /// The utilization of the busiest GPU.
+    #[strum(serialize = "gpu_use")]
+    Use,
+    /// The fraction of memory in use on the fullest GPU.
+    #[strum(serialize = "gpu_memory")]
+    Memory,
 }
 
-words! {
-    /// How a threshold bounds a metric: absolutely, or relative to the stable revision.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-    pub enum Bound {
-        /// The highest good value.
-        Max = "max",
-        /// The lowest good value.
-        Min = "min",
-        /// The highest good multiple of the stable revision's value.
-        RatioMax = "ratio_max",
-        /// The lowest good multiple of the stable revision's value.
-        RatioMin = "ratio_min",
-        /// The highest good difference from the stable revision's value.
-        DeltaMax = "delta_max",
-        /// The lowest good difference from the stable revision's value.
-        DeltaMin = "delta_min",
-    }
+/// How a threshold bounds a metric: absolutely, or relative to the stable revision.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Bound {
+    /// The highest good value.
+    Max,
+    /// The lowest good value.
+    Min,
+    /// The highest good multiple of the stable revision's value.
+    RatioMax,
+    /// The lowest good multiple of the stable revision's value.
+    RatioMin,
+    /// The highest good difference from the stable revision's value.
+    DeltaMax,
+    /// The lowest good difference from the stable revision's value.
+    DeltaMin,
 }
 
 impl Bound {
@@ -166,16 +169,16 @@ impl MetricLimits {
     }
 }
 
-words! {
-    /// The confidence that a measurement needs before it counts as good. Only a request metric can be uncertain.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum Confidence {
-        /// The measured value is good, and there were enough requests. The default.
-        #[default]
-        Point = "point",
-        /// The requests show with 95% confidence that the true value is good.
-        Proven = "proven",
-    }
+/// The confidence that a measurement needs before it counts as good. Only a request metric can be uncertain.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Confidence {
+    /// The measured value is good, and there were enough requests. The default.
+    #[default]
+    Point,
+    /// The requests show with 95% confidence that the true value is good.
+    Proven,
 }
 
 /// How a metric is measured, and what happens without a result.

@@ -2,20 +2,21 @@
 
 use super::form::is_unset;
 use crate::spec::PortName;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::{Display, EnumString, VariantNames};
 
-words! {
-    /// A transport protocol.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-    pub enum Protocol {
-        /// TCP
-        #[default]
-        Tcp = "tcp",
-        /// UDP
-        Udp = "udp",
-    }
+/// A transport protocol.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Protocol {
+    /// TCP
+    #[default]
+    Tcp,
+    /// UDP
+    Udp,
 }
 
 /// A port that tasks listen on.

@@ -2,24 +2,25 @@
 
 use super::form::As;
 use crate::units::Span;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+use strum::{Display, EnumString, VariantNames};
 
-words! {
-    /// When a task that has exited is restarted.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum RestartCondition {
-        /// Always. The default.
-        Any = "any",
-        /// After an exit code other than 0, a signal or a failed health check.
-        OnFailure = "on-failure",
-        /// Never. The task stays Completed or Failed.
-        Never = "never",
-    }
+/// When a task that has exited is restarted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum RestartCondition {
+    /// Always. The default.
+    Any,
+    /// After an exit code other than 0, a signal or a failed health check.
+    OnFailure,
+    /// Never. The task stays Completed or Failed.
+    Never,
 }
 
 /// What happens to a task when its node loses contact with the leader.

@@ -8,25 +8,26 @@ use crate::spec::{
     LabelKey, MOUNTS_MAX, Mount, MountKind, PORTS_MAX, Port, Resources, RunSpec, VolumeName,
 };
 use crate::units::Span;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
+use strum::{Display, EnumString, VariantNames};
 
-words! {
-    /// When a node pulls an image from its registry.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum PullPolicy {
-        /// If the image is missing on the node.
-        #[default]
-        Missing = "missing",
-        /// Each time a revision is created.
-        Always = "always",
-        /// Never. The image must already be on the node.
-        Never = "never",
-    }
+/// When a node pulls an image from its registry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum PullPolicy {
+    /// If the image is missing on the node.
+    #[default]
+    Missing,
+    /// Each time a revision is created.
+    Always,
+    /// Never. The image must already be on the node.
+    Never,
 }
 
 /// The exact image, so that every task runs the same bytes. It is `name@sha256:…` if a registry has the image, and

@@ -8,6 +8,7 @@ use proptest::prelude::{
     Just, Strategy as Values, any, prop, prop_assert_eq, prop_oneof, proptest,
 };
 use std::net::IpAddr;
+use strum::IntoEnumIterator as _;
 
 /// A small valid service.
 pub(crate) fn service(name: &str, replicas: u32) -> ServiceSpec {
@@ -207,7 +208,7 @@ fn concurrent_versions_cannot_write_to_the_same_volume() {
         (own(), false, 3, true),
         (own(), true, 3, false),
     ] {
-        for strategy in Strategy::ALL {
+        for strategy in Strategy::iter() {
             let mut spec = service("db", replicas);
             spec.update.strategy = strategy;
             spec.template.mounts = mounts(kind.clone(), read_only);
@@ -237,12 +238,12 @@ fn published_port() -> impl Values<Value = PublishedPort> {
     let number = number.prop_map(|(count, to)| (count, TargetPort::Number(to)));
     let name = Just((1_u16, TargetPort::Name(PortName::parse("http").unwrap())));
     let ports = (1_u16..=65_435, prop_oneof![number, name]);
-    let app = prop::option::of(prop::sample::select(AppProtocol::ALL.to_vec()));
+    let app = prop::option::of(prop::sample::select(Vec::from_iter(AppProtocol::iter())));
     let network = any::<IpAddr>().prop_map(IpNet::from);
     let trusted = prop::collection::vec(network, 0..3);
     let words = (
-        prop::sample::select(RetryPolicy::ALL.to_vec()),
-        prop::sample::select(ProxyProtocol::ALL.to_vec()),
+        prop::sample::select(Vec::from_iter(RetryPolicy::iter())),
+        prop::sample::select(Vec::from_iter(ProxyProtocol::iter())),
     );
     let address = prop::option::of(any::<IpAddr>().prop_map(|address| address.to_canonical()));
     let max_body = prop::option::of(any::<u64>().prop_map(Bytes));

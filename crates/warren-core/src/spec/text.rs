@@ -20,11 +20,12 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
+use strum::VariantNames as _;
 
 /// Derives serde and a JSON Schema from `FromStr` and `Display`. For `words`, the schema also lists the values.
 macro_rules! text {
     (words: $($word:ident),+; others: $($other:ident),+) => {
-        $(text!($word, "enum": $word::WORDS.as_slice());)+
+        $(text!($word, "enum": $word::VARIANTS);)+
         $(text!($other,);)+
 
         fn parse_as(format: &str, text: &str) -> Result<(), String> {

@@ -8,52 +8,53 @@ use crate::spec::{
 };
 use crate::units::Span;
 use crate::units::Weight;
-use crate::words::words;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
 /// The maximum rollback window. It is the number of revisions that a service keeps, because older ones no longer exist.
 pub const ROLLBACK_WINDOW_MAX: u32 = 10;
 
-words! {
-    /// The strategy of a rollout.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum Strategy {
-        /// Replaces tasks batch by batch. The default.
-        Rolling = "rolling",
-        /// Starts the new version beside the old one and switches all traffic at once.
-        BlueGreen = "blue-green",
-        /// Gradually increases the new version's traffic weight.
-        Canary = "canary",
-        /// Stops all old tasks, then starts the new version. This causes downtime.
-        Recreate = "recreate",
-    }
+/// The strategy of a rollout.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Strategy {
+    /// Replaces tasks batch by batch. The default.
+    Rolling,
+    /// Starts the new version beside the old one and switches all traffic at once.
+    BlueGreen,
+    /// Gradually increases the new version's traffic weight.
+    Canary,
+    /// Stops all old tasks, then starts the new version. This causes downtime.
+    Recreate,
 }
 
-words! {
-    /// Whether a replacement starts before its predecessor stops.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum Order {
-        /// The new task starts first. The default.
-        StartFirst = "start-first",
-        /// The old task stops first. This is needed if both cannot run on one node.
-        StopFirst = "stop-first",
-    }
+/// Whether a replacement starts before its predecessor stops.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Order {
+    /// The new task starts first. The default.
+    StartFirst,
+    /// The old task stops first. This is needed if both cannot run on one node.
+    StopFirst,
 }
 
-words! {
-    /// What happens to an update while an earlier rollout is in progress.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-    pub enum OnUpdate {
-        /// The earlier rollout ends as superseded, and the new one starts from the stable revision. The default.
-        #[default]
-        Replace = "replace",
-        /// The new update waits for the end of the earlier rollout. Only the latest queued update is kept.
-        Queue = "queue",
-        /// The new update is refused.
-        Reject = "reject",
-    }
+/// What happens to an update while an earlier rollout is in progress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum OnUpdate {
+    /// The earlier rollout ends as superseded, and the new one starts from the stable revision. The default.
+    #[default]
+    Replace,
+    /// The new update waits for the end of the earlier rollout. Only the latest queued update is kept.
+    Queue,
+    /// The new update is refused.
+    Reject,
 }
 
 /// The update settings of a service.

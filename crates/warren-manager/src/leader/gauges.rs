@@ -5,6 +5,7 @@ use crate::metrics::{
     self, warren_hooks_waiting, warren_nodes, warren_nodes_held, warren_services, warren_tasks,
     warren_tasks_missing, warren_tasks_ready,
 };
+use strum::IntoEnumIterator as _;
 use warren_core::objects::task::TaskPhase;
 use warren_core::report::ServiceReport;
 use warren_core::spec::Mode;
@@ -13,7 +14,7 @@ use warren_core::spec::Mode;
 /// keep exporting a former leader's values.
 pub(crate) fn set_gauges(published: &Published) {
     let Published { state, report, observed, suspects, held, .. } = published;
-    for phase in TaskPhase::ALL {
+    for phase in TaskPhase::iter() {
         let count = state.tasks().filter(|task| task.phase == phase).count();
         warren_tasks(phase.to_string()).set(count as f64);
     }

@@ -4,6 +4,7 @@
 use crate::metrics::warren_hooks_total;
 use std::sync::Arc;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use warren_core::State;
@@ -112,19 +113,19 @@ impl RolloutCounter {
 
 /// Initializes the counters and histograms to 0, so that Prometheus sees their first increment.
 fn register() {
-    for strategy in Strategy::ALL {
+    for strategy in Strategy::iter() {
         for outcome in [Outcome::Completed, Outcome::Failed] {
             warren_deployments_total(strategy.to_string(), status(outcome)).increment(0);
         }
         drop(warren_deployment_duration_seconds(strategy.to_string()));
     }
-    for trigger in Trigger::ALL {
+    for trigger in Trigger::iter() {
         warren_rollbacks_total(trigger.to_string()).increment(0);
     }
     warren_deployments_rolled_back_total().increment(0);
     warren_canary_analysis_total().increment(0);
     warren_canary_analysis_failed().increment(0);
-    for verdict in Verdict::ALL {
+    for verdict in Verdict::iter() {
         warren_canary_measurements_total(verdict.to_string()).increment(0);
     }
     warren_canary_promotion_steps_total().increment(0);
@@ -132,7 +133,7 @@ fn register() {
     warren_bluegreen_switch_total().increment(0);
     drop(warren_bluegreen_switch_duration_seconds());
     warren_bluegreen_rollback_total().increment(0);
-    for point in HookPoint::ALL {
+    for point in HookPoint::iter() {
         for outcome in ["delivered", "failed"] {
             warren_hooks_total(point.to_string(), outcome).increment(0);
         }

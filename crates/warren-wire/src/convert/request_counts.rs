@@ -4,6 +4,8 @@ use super::{at_most, each, text};
 use crate::internal;
 use std::ops::RangeInclusive;
 use std::time::Duration;
+use strum::EnumCount as _;
+use strum::IntoEnumIterator as _;
 use warren_core::analysis::judge::{
     CELL, HISTORY_SPAN, HISTORY_TASKS, History, HistoryCell, TaskNumbers,
 };
@@ -54,7 +56,7 @@ pub fn render(counted: &TaskCounts) -> internal::TaskRequests {
 fn render_counts(counts: &Counts) -> internal::EndpointRequests {
     let filled = || counts.latency.filled();
     internal::EndpointRequests {
-        outcomes: RequestOutcome::ALL.into_iter().map(|outcome| counts.of(outcome)).collect(),
+        outcomes: RequestOutcome::iter().map(|outcome| counts.of(outcome)).collect(),
         buckets: filled().filter_map(|(bucket, _)| u32::try_from(bucket).ok()).collect(),
         counts: filled().map(|(_, count)| count).collect(),
         ..internal::EndpointRequests::default()
@@ -192,10 +194,10 @@ fn parse_endpoint(message: &internal::EndpointRequests) -> Result<EndpointCounts
 fn parse_counts(outcomes: &[u64], buckets: &[u32], numbers: &[u32]) -> Result<Counts, FieldError> {
     let refuse = |field: &str, problem: String| Err(FieldError::new(field, problem));
     let mut counts = Counts::default();
-    if outcomes.len() > RequestOutcome::ALL.len() {
+    if outcomes.len() > RequestOutcome::COUNT {
         return refuse("outcomes", format!("{} values are too many", outcomes.len()));
     }
-    for (outcome, count) in RequestOutcome::ALL.into_iter().zip(outcomes) {
+    for (outcome, count) in RequestOutcome::iter().zip(outcomes) {
         if *count > REQUESTS_MAX {
             return refuse("outcomes", format!("{count} requests are too many"));
         }
@@ -224,7 +226,7 @@ mod tests {
     /// A task with all numbers at their limits.
     fn largest() -> TaskCounts {
         let mut counts = Counts::default();
-        RequestOutcome::ALL.into_iter().for_each(|outcome| counts.add(outcome, REQUESTS_MAX));
+        RequestOutcome::iter().for_each(|outcome| counts.add(outcome, REQUESTS_MAX));
         (0..BUCKETS).for_each(|bucket| counts.latency.add(bucket, u32::MAX));
         counts.hanging = -(1 << 32);
         let (task, revision) = (TaskId(u64::MAX), RevisionNumber(u32::MAX));

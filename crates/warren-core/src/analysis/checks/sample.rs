@@ -3,21 +3,22 @@
 use super::binomial::{ALPHA, at_least, at_most, highest, highest_quantile, lowest};
 use crate::analysis::request_counts::Histogram;
 use crate::spec::{Confidence, Measuring, Unit};
-use crate::words::words;
+use crate::variants::unknown_variant;
 use std::time::Duration;
+use strum::{Display, EnumIter, EnumString, VariantNames};
 
 /// The minimum number of bad requests for a failure. One or two can be chance, or a client that retries.
 const BAD_MIN: f64 = 3.0;
 
-words! {
-    /// One of the two revisions of a rollout.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-    pub enum Track {
-        /// The revision that the rollout started from.
-        Stable = "stable",
-        /// The new revision.
-        Canary = "canary",
-    }
+/// One of the two revisions of a rollout.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Display, EnumIter, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Track {
+    /// The revision that the rollout started from.
+    Stable,
+    /// The new revision.
+    Canary,
 }
 
 /// The value of a metric for one revision.

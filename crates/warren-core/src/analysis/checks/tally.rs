@@ -3,10 +3,10 @@
 
 use super::verdict::{Measurement, Verdict};
 use crate::time::ClusterTime;
-use crate::words::words;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::Display;
 
 /// The good measurements that a gate needs. One or two can be luck.
 pub const GOOD_MIN: u32 = 3;
@@ -15,19 +15,19 @@ const ERRORS_MAX: u32 = 4;
 /// The number of measurements without a value after which the metric counts as inconclusive.
 const UNCLEAR_MAX: u32 = 2;
 
-words! {
-    /// The combined result of a metric's measurements in one step, ordered from best to worst.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-    pub enum MetricResult {
-        /// The gate of the step may open.
-        Passed = "passed",
-        /// There is too little data to decide.
-        Inconclusive = "inconclusive",
-        /// The metric's source is failing.
-        Errored = "errored",
-        /// The new revision has failed.
-        Failed = "failed",
-    }
+/// The combined result of a metric's measurements in one step, ordered from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum MetricResult {
+    /// The gate of the step may open.
+    Passed,
+    /// There is too little data to decide.
+    Inconclusive,
+    /// The metric's source is failing.
+    Errored,
+    /// The new revision has failed.
+    Failed,
 }
 
 /// The measurements of one metric in one step.

@@ -8,6 +8,7 @@ use crate::spec::{ContainerMetric, GpuMetric};
 use crate::time::ClusterTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use strum::VariantNames as _;
 
 /// The maximum number of series per task. A histogram has a dozen, and a query reads a few of them.
 pub const SERIES_MAX: usize = 200;
@@ -16,7 +17,7 @@ pub(crate) const TASKS_MAX: usize = 20;
 
 /// Whether Warren itself measures a metric of this name. Tasks cannot report it.
 pub(crate) fn is_built_in(name: &str) -> bool {
-    ContainerMetric::WORDS.contains(&name) || GpuMetric::WORDS.contains(&name)
+    ContainerMetric::VARIANTS.contains(&name) || GpuMetric::VARIANTS.contains(&name)
 }
 
 /// How much a counter increased from one value to the next. A lower value means a counter reset, because its process
@@ -59,9 +60,9 @@ pub struct SourceProblems {
 impl SourceProblems {
     /// The problem of the source that measures `query`.
     fn of(&self, query: &str) -> &str {
-        if ContainerMetric::WORDS.contains(&query) {
+        if ContainerMetric::VARIANTS.contains(&query) {
             &self.container
-        } else if GpuMetric::WORDS.contains(&query) {
+        } else if GpuMetric::VARIANTS.contains(&query) {
             &self.gpu
         } else {
             &self.scrape

@@ -2,28 +2,28 @@
 
 use super::sample::{Sample, Standing};
 use crate::spec::{Amount, Bound, Limits, Measuring, MetricLimits};
-use crate::words::words;
 use serde::{Deserialize, Serialize};
+use strum::{Display, EnumIter};
 
 /// The maximum length of a measurement's text. It is part of the log and of the state, and can contain the name of a
 /// metric from a query.
 const TEXT_CHARS_MAX: usize = 300;
 
-words! {
-    /// What one measurement says about the new revision.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum Verdict {
-        /// The value is good.
-        Pass = "pass",
-        /// The value is acceptable, but beyond a warning threshold.
-        Warn = "warn",
-        /// The value is beyond a critical threshold.
-        Fail = "fail",
-        /// There is no value, or there are too few requests to tell.
-        NoData = "no_data",
-        /// The metric's source failed.
-        Error = "error",
-    }
+/// What one measurement says about the new revision.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display, EnumIter)]
+#[strum(serialize_all = "snake_case")]
+pub enum Verdict {
+    /// The value is good.
+    Pass,
+    /// The value is acceptable, but beyond a warning threshold.
+    Warn,
+    /// The value is beyond a critical threshold.
+    Fail,
+    /// There is no value, or there are too few requests to tell.
+    NoData,
+    /// The metric's source failed.
+    Error,
 }
 
 /// One measurement of the new revision.

@@ -2,24 +2,24 @@
 
 use crate::analysis::request_counts::{Counts, Histogram, PATIENCE, RequestOutcome, STALL};
 use crate::id::TaskId;
-use crate::words::words;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::{Display, EnumCount, EnumIter};
 
-words! {
-    /// What a judge compares. Each metric has a judge of its own.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-    pub enum Metric {
-        /// Requests that failed because of the task.
-        Errors = "errors",
-        /// Requests that took at least [`STALL`], and far longer than nearly all requests to the stable version.
-        Stalls = "stalls",
-        /// Requests that were slower than most requests to the stable version.
-        Latency = "latency",
-        /// Requests that got a 4xx or a redirect instead of a successful response.
-        Unsuccessful = "unsuccessful",
-    }
+/// What a judge compares. Each metric has a judge of its own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Display, EnumCount, EnumIter)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Metric {
+    /// Requests that failed because of the task.
+    Errors,
+    /// Requests that took at least [`STALL`], and far longer than nearly all requests to the stable version.
+    Stalls,
+    /// Requests that were slower than most requests to the stable version.
+    Latency,
+    /// Requests that got a 4xx or a redirect instead of a successful response.
+    Unsuccessful,
 }
 
 /// The quantiles of the stable version's latency. Each is a separate threshold for calling a request slow.

@@ -1,23 +1,25 @@
 //! What an amount of evidence means.
 
-use crate::words::words;
+use strum::Display;
 
 /// The threshold for "too early to tell". A good version reaches it in at most 1 of 3 rollouts.
 const UNCLEAR: f64 = 3.0;
 /// The threshold for "signs of a fault". A good version reaches it in at most 1 of 10 rollouts.
 const FAULT: f64 = 10.0;
 
-words! {
-    /// What the evidence against a new version means before there is enough to roll back.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum Signs {
-        /// There is no sign of a fault.
-        None = "no sign of a fault",
-        /// The evidence has begun to grow, but chance can explain that.
-        Unclear = "too early to tell",
-        /// The new version is probably worse.
-        Fault = "signs of a fault",
-    }
+/// What the evidence against a new version means before there is enough to roll back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display)]
+pub enum Signs {
+    /// There is no sign of a fault.
+    #[strum(serialize = "no sign of a fault")]
+    None,
+    /// The evidence has begun to grow, but chance can explain that.
+    #[strum(serialize = "too early to tell")]
+    Unclear,
+    /// The new version is probably worse.
+    #[strum(serialize = "signs of a fault")]
+    Fault,
 }
 
 impl Signs {

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use strum::IntoEnumIterator as _;
 
 /// A stable task on each node of `stable`, with the node's number, and a new one on each node of `new`, from 101 on.
 fn tasks(stable: Range<u64>, new: Range<u64>) -> BTreeMap<TaskId, JudgedTask> {
@@ -367,7 +368,7 @@ proptest! {
             reports().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle())),
     ) {
         let tasks = tasks(1..4, 1..3);
-        for metric in Metric::ALL {
+        for metric in Metric::iter() {
             let mut one = Judge::new(metric, None, &traffic(&tasks));
             let mut other = one.clone();
             one.add(&traffic(&tasks), &reports);
@@ -381,7 +382,7 @@ proptest! {
     fn duplicate_reports_add_no_evidence(reports in reports()) {
         let tasks = tasks(1..4, 1..3);
         let twice: Vec<_> = reports.iter().chain(&reports).cloned().collect();
-        for metric in Metric::ALL {
+        for metric in Metric::iter() {
             let evidence = |reports: &[(NodeId, ServiceCounts)]| {
                 let mut judge = Judge::new(metric, None, &traffic(&tasks));
                 judge.add(&traffic(&tasks), reports);

@@ -6,30 +6,31 @@ pub use endpoint::{ENDPOINTS_MAX, HttpEndpoint};
 
 use crate::id::{RevisionNumber, TaskId};
 use crate::spec::ServiceName;
-use crate::words::words;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
+use strum::{Display, EnumCount, EnumIter};
 
-words! {
-    /// The outcome of a request, or of one attempt.
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-    pub enum RequestOutcome {
-        /// HTTP 1xx, 2xx or 304, a successful gRPC call, or a TCP connection that a task accepted.
-        Ok = "ok",
-        /// HTTP 4xx, 501 or 505, or a gRPC status that blames the client.
-        ClientError = "client_error",
-        /// Any other HTTP 5xx, or gRPC status 1, 2, 4, 13, 14 or 15.
-        ServerError = "server_error",
-        /// The task refused the connection, or did not accept it in time.
-        Connect = "connect",
-        /// The task did not respond in time, or the client gave up after an unusually long wait.
-        Timeout = "timeout",
-        /// The task closed the connection before the response was complete.
-        Reset = "reset",
-        /// The client hung up. This says nothing about the task.
-        Canceled = "canceled",
-        /// HTTP 3xx, except 304.
-        Redirect = "redirect",
-    }
+/// The outcome of a request, or of one attempt.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Display, EnumCount, EnumIter)]
+#[strum(serialize_all = "snake_case")]
+pub enum RequestOutcome {
+    /// HTTP 1xx, 2xx or 304, a successful gRPC call, or a TCP connection that a task accepted.
+    Ok,
+    /// HTTP 4xx, 501 or 505, or a gRPC status that blames the client.
+    ClientError,
+    /// Any other HTTP 5xx, or gRPC status 1, 2, 4, 13, 14 or 15.
+    ServerError,
+    /// The task refused the connection, or did not accept it in time.
+    Connect,
+    /// The task did not respond in time, or the client gave up after an unusually long wait.
+    Timeout,
+    /// The task closed the connection before the response was complete.
+    Reset,
+    /// The client hung up. This says nothing about the task.
+    Canceled,
+    /// HTTP 3xx, except 304.
+    Redirect,
 }
 
 impl RequestOutcome {
@@ -181,7 +182,7 @@ pub struct EndpointCounts {
 /// Request outcomes and latencies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    outcomes: [u64; RequestOutcome::ALL.len()],
+    outcomes: [u64; RequestOutcome::COUNT],
     /// The time to the first byte of the response, or to connect for TCP.
     pub latency: Histogram,
     /// The requests that have been waiting far too long for a response and aren't in `latency` yet. In a cell's counts
@@ -210,15 +211,14 @@ impl Counts {
     /// All attempts, excluding those that the client canceled.
     #[must_use]
     pub fn total(&self) -> u64 {
-        let counted =
-            RequestOutcome::ALL.into_iter().filter(|outcome| *outcome != RequestOutcome::Canceled);
+        let counted = RequestOutcome::iter().filter(|outcome| *outcome != RequestOutcome::Canceled);
         counted.map(|outcome| self.of(outcome)).sum()
     }
 
     /// The attempts that failed because of the task.
     #[must_use]
     pub fn errors(&self) -> u64 {
-        let failed = RequestOutcome::ALL.into_iter().filter(|outcome| outcome.is_error());
+        let failed = RequestOutcome::iter().filter(|outcome| outcome.is_error());
         failed.map(|outcome| self.of(outcome)).sum()
     }
 
@@ -230,7 +230,7 @@ impl Counts {
 
     /// Adds all counts of `other`.
     pub fn merge(&mut self, other: &Self) {
-        RequestOutcome::ALL.into_iter().for_each(|outcome| self.add(outcome, other.of(outcome)));
+        RequestOutcome::iter().for_each(|outcome| self.add(outcome, other.of(outcome)));
         self.latency.merge(&other.latency);
         self.hanging = self.hanging.saturating_add(other.hanging);
     }
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn canceled_request_counts_as_neither_request_nor_error() {
         let mut counts = Counts::default();
-        RequestOutcome::ALL.into_iter().for_each(|outcome| counts.record(outcome));
+        RequestOutcome::iter().for_each(|outcome| counts.record(outcome));
         assert_eq!((counts.total(), counts.errors()), (7, 4));
     }
 }

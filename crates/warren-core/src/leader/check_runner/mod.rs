@@ -19,6 +19,7 @@ use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 
 /// The retry intervals for a failing source: at first, and once the metric counts as errored. Each measurement is a log
 /// entry, and a source can be broken for hours.
@@ -200,7 +201,7 @@ impl Memory {
     ) -> BTreeMap<u32, Measurement> {
         let due = due(view, service, live);
         let is_answered =
-            |due: &Due| Track::ALL.into_iter().all(|track| due.is_answered(self, track, view.now));
+            |due: &Due| Track::iter().all(|track| due.is_answered(self, track, view.now));
         let is_ready = |due: &Due| !due.asks() || is_answered(due);
         let due: Vec<Due> = due.into_iter().filter(is_ready).collect();
         if due.is_empty() || !has_task(view, service, live, Track::Canary) {

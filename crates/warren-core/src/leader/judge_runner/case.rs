@@ -20,6 +20,8 @@ use crate::timings::Timings;
 use crate::units::{Weight, counted, percent};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strum::EnumCount as _;
+use strum::IntoEnumIterator as _;
 
 /// The lower bound on [`Scene::cold`], even with a short `min_ready`.
 const COLD_MIN: Duration = Duration::from_secs(10);
@@ -73,7 +75,7 @@ pub(super) struct Case {
     /// All requests that this leader has seen, including those to the stable version before then.
     all: Pair,
     /// The same as each judge has seen them, without the endpoints that say nothing about its metric.
-    compared: [Pair; Metric::ALL.len()],
+    compared: [Pair; Metric::COUNT],
     /// The stable version's figures as the previous leader saw them.
     earlier: Figures,
     endpoints: Endpoints,
@@ -142,7 +144,7 @@ impl Case {
             since,
             earlier: stored.map(|stored| stored.comparison.stable).unwrap_or_default(),
             attempt: scene.live.attempt,
-            judges: Metric::ALL.into_iter().map(judge).collect(),
+            judges: Metric::iter().map(judge).collect(),
             requests: stored.map(|stored| stored.requests).unwrap_or_default(),
             warm_up: if was_slow { WarmUp::resume(scene.now) } else { WarmUp::default() },
             ..Self::default()
@@ -191,7 +193,7 @@ impl Case {
         let odds =
             if scene.has_control() { stable.all as f64 / new.all.max(1) as f64 } else { 0.0 };
         // The first metrics are the more specific ones, so their findings replace the others.
-        for metric in Metric::ALL.into_iter().rev() {
+        for metric in Metric::iter().rev() {
             let (tasks, excused) = match metric {
                 // A scanner's 404s only cancel out while both revisions get them.
                 Metric::Unsuccessful if has_lost_control => continue,

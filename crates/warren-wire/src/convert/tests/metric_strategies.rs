@@ -5,6 +5,7 @@ use proptest::option::of;
 use proptest::prelude::{Strategy, any};
 use proptest::sample::select;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 use warren_core::spec::{
     Amount, Analysis, AnalysisSettings, Baseline, Bound, Condition, Confidence, FailureAction,
     Limits, Measuring, MeasuringChanges, MetricCheck, MetricLimits, MetricName, MetricSettings,
@@ -27,7 +28,8 @@ const SOURCES: [(&str, &str, &str); 6] = [
 
 /// Arbitrary analysis settings without request metrics, which would need a proxy.
 pub(super) fn analysis() -> impl Strategy<Value = AnalysisSettings> {
-    let words = (select(&Analysis::ALL[..]), select(&Baseline::ALL[..]));
+    let words =
+        (select(Vec::from_iter(Analysis::iter())), select(Vec::from_iter(Baseline::iter())));
     let lists = (vec(check(), 0..3), vec(trigger(), 0..3), vec(template(), 0..2));
     (words, lists, changes()).prop_map(|(words, lists, changes)| {
         let (mode, baseline) = words;
@@ -50,7 +52,7 @@ fn amount(pattern: &'static str) -> impl Strategy<Value = Amount> {
 }
 
 fn limits(pattern: &'static str) -> impl Strategy<Value = Limits> {
-    btree_map(select(&Bound::ALL[..]), amount(pattern), 0..3)
+    btree_map(select(Vec::from_iter(Bound::iter())), amount(pattern), 0..3)
 }
 
 fn window() -> impl Strategy<Value = Duration> {
@@ -58,10 +60,10 @@ fn window() -> impl Strategy<Value = Duration> {
 }
 
 fn changes() -> impl Strategy<Value = MeasuringChanges> {
-    let action = || of(select(&FailureAction::ALL[..]));
+    let action = || of(select(Vec::from_iter(FailureAction::iter())));
     let blind_limit = of((120..10_000_u64).prop_map(Duration::from_secs));
     let numbers = (of(window()), of(window()), of(any::<u32>()), of(1..9_u32), blind_limit);
-    let words = (of(select(&Confidence::ALL[..])), action(), action());
+    let words = (of(select(Vec::from_iter(Confidence::iter()))), action(), action());
     (numbers, words).prop_map(|(numbers, (confidence, on_no_data, on_error))| {
         let (interval, window, min_requests, failures, blind_limit) = numbers;
         MeasuringChanges {
@@ -102,7 +104,7 @@ fn trigger() -> impl Strategy<Value = RollbackTrigger> {
         bound,
         limit,
     });
-    (when, window(), select(&TriggerAction::ALL[..]))
+    (when, window(), select(Vec::from_iter(TriggerAction::iter())))
         .prop_map(|(when, window, action)| RollbackTrigger { when, window, action })
 }
 

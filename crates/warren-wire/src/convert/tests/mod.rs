@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 use warren_core::assignment::{Assignment, Want};
 use warren_core::converge::TaskStatus;
 use warren_core::id::{NodeId, RevisionNumber, ServiceId, Slot, TaskId};
@@ -166,7 +167,9 @@ fn view() -> impl Strategy<Value = TrafficView> {
                 drain: Duration::from_millis(drain_ms.into()),
                 routes,
                 virtual_address,
-                address_mode: warren_core::spec::AddressMode::ALL[drain_ms as usize % 3],
+                address_mode: warren_core::spec::AddressMode::iter()
+                    .nth(drain_ms as usize % 3)
+                    .unwrap(),
                 split: split.map(Arc::new),
                 is_set_here: live,
                 incoming_was_public: !live,
@@ -193,7 +196,7 @@ fn view() -> impl Strategy<Value = TrafficView> {
 
 fn published() -> impl Strategy<Value = PublishedTraffic> {
     let target = (1..3_u32, 1..=u16::MAX).prop_map(|(v, port)| (RevisionNumber(v), port));
-    let app = proptest::sample::select(&AppProtocol::ALL[..]);
+    let app = proptest::sample::select(Vec::from_iter(AppProtocol::iter()));
     (strategies::published_port(), app, prop::collection::vec(target, 0..3))
         .prop_map(|(port, app, targets)| PublishedTraffic { port: Arc::new(port), app, targets })
 }

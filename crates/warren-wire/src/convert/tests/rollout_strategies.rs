@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::option::of;
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 use warren_core::spec::{
     ApprovalRule, HOOK_TIMEOUT_MAX, Hook, HookFormat, HookKey, HookPoint, HookUrl, OnUpdate,
     ProfileName, Quantity, Ramp, RoleName, RuleSource, RuleValue, SPAN_MAX, Step, StepAnalysis,
@@ -121,7 +122,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 fn hooks() -> impl Strategy<Value = Vec<Hook>> {
     let key = of("[a-z0-9]{1,64}".prop_map(HookKey));
     let timeout = span_from(Duration::from_millis(1)).prop_map(|span| span.min(HOOK_TIMEOUT_MAX));
-    let hook = (proptest::sample::select(&HookPoint::ALL[..]), timeout, any::<bool>(), key);
+    let hook =
+        (proptest::sample::select(Vec::from_iter(HookPoint::iter())), timeout, any::<bool>(), key);
     vec(hook, 0..5).prop_map(|drawn| {
         let hooks = drawn.into_iter().enumerate().map(|(i, (on, timeout, slack, key))| {
             let url = HookUrl::parse(&format!("https://hook/{i}")).unwrap();

@@ -9,6 +9,7 @@ use proptest::sample::select;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
+use strum::IntoEnumIterator as _;
 use warren_core::spec::{
     AddressMode, AppProtocol, CPU_LIMIT_MIN, FILE_MODE_MAX, FailureAction, FileKind, FileName,
     FileRef, FileVersion, HealthCheck, INTERVAL_MIN, Image, IngressRoute, LabelKey,
@@ -28,7 +29,7 @@ pub(super) fn service_spec() -> impl Strategy<Value = ServiceSpec> {
         (0..=REPLICAS_MAX).prop_map(|replicas| Mode::Replicated { replicas }),
         Just(Mode::Global)
     ];
-    let address = select(&AddressMode::ALL[..]);
+    let address = select(Vec::from_iter(AddressMode::iter()));
     let own = (service_name(), mode, labels(), vec(published_port(), 0..3), vec(route(), 0..3));
     (own, address, template().boxed(), placement(), restart(), update().boxed()).prop_filter_map(
         "fields that cannot be together",
@@ -64,8 +65,9 @@ pub(super) fn published_port() -> impl Strategy<Value = PublishedPort> {
     let address = of(any::<IpAddr>().prop_map(|address| address.to_canonical()));
     let first = || 1..=u16::MAX - 9;
     let network = any::<IpAddr>().prop_map(IpNet::from);
-    let more = (of(any::<u64>()), vec(network, 0..3), select(&ProxyProtocol::ALL[..]));
-    let app = of(select(&AppProtocol::ALL[..]));
+    let more =
+        (of(any::<u64>()), vec(network, 0..3), select(Vec::from_iter(ProxyProtocol::iter())));
+    let app = of(select(Vec::from_iter(AppProtocol::iter())));
     (address, (first(), first(), 1..=10_u16), app, any::<bool>(), more).prop_map(
         |(address, (port, to, count), app, retries, (max_body, trusted_proxies, proxies))| {
             let has_requests = app.is_some_and(AppProtocol::has_requests);
