@@ -25,11 +25,23 @@ fn files_fit_the_length_limit() {
     let offences: Vec<String> = tree::rust_files()
         .iter()
         .filter(|file| !file.is_test() || file.path.starts_with("test/"))
-        .map(|file| (file.lines_before_tests(), file))
+        .map(|file| (lines_of_code(file), file))
         .filter(|(lines, _)| *lines > FILE_LINES_MAX)
-        .map(|(lines, file)| format!("{}: {lines} lines before its tests", file.path))
+        .map(|(lines, file)| format!("{}: {lines} lines of code before its tests", file.path))
         .collect();
     refuse("a file is longer than 500 lines", "split it by subject, not by size", &offences);
+}
+
+/// Comments and blank lines don't count, or the limit would reward leaving them out.
+fn lines_of_code(file: &tree::File) -> usize {
+    let lines = file.text.lines().take(file.lines_before_tests()).map(str::trim);
+    lines.filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
+#[test]
+fn comments_and_blank_lines_are_not_code() {
+    let text = "//! A file.\n\nfn one() {\n    // Why.\n    two(); // Why.\n}\n".to_owned();
+    assert_eq!(lines_of_code(&tree::File { path: "one.rs".to_owned(), text }), 3);
 }
 
 #[test]
