@@ -31,6 +31,7 @@ jobs:
           WARREN_RELEASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
         run: |
           git config --global --add safe.directory "$PWD"
+          grep -E "^## ${GITHUB_REF_NAME#v} \([0-9-]+\)$" CHANGELOG.md
           make dist
           test "$(target/dist/warren --version | cut -d' ' -f2)" = "${GITHUB_REF_NAME#v}"
       - uses: actions/upload-artifact@v4

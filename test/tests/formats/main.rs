@@ -30,10 +30,7 @@ fn log_and_snapshot_replay_to_the_golden_state() {
 /// `released` has a copy of the three files from each release. Nothing ever rewrites those.
 #[test]
 fn released_logs_and_snapshots_replay_as_they_did() {
-    let releases: Vec<_> = std::fs::read_dir(path("released")).unwrap().collect();
-    assert!(!releases.is_empty());
-    for release in releases {
-        let directory = release.unwrap().path();
+    for directory in releases() {
         let read = |name| std::fs::read(directory.join(name)).unwrap();
         let state = final_state(&read("log.msgpack"), &read("snapshot.msgpack"));
         assert!(
@@ -48,8 +45,8 @@ fn released_logs_and_snapshots_replay_as_they_did() {
 /// would disagree about whether an update creates one.
 #[test]
 fn unchanged_specs_keep_their_released_revisions() {
-    for release in std::fs::read_dir(path("released")).unwrap() {
-        let snapshot = std::fs::read(release.unwrap().path().join("snapshot.msgpack")).unwrap();
+    for directory in releases().into_iter().chain([path(".")]) {
+        let snapshot = std::fs::read(directory.join("snapshot.msgpack")).unwrap();
         let stored: State = codec::decode(&snapshot).unwrap();
         let mut accepted = 0;
         for service in stored.services() {
@@ -101,6 +98,12 @@ fn unknown_fields_are_rejected_everywhere() {
     let mut tolerant = tolerant_maps::<State>(&value(&snapshot));
     tolerant.extend(value(&log).as_array().unwrap().iter().flat_map(tolerant_maps::<Entry>));
     assert!(tolerant.is_empty(), "add #[serde(deny_unknown_fields)] to the types at {tolerant:#?}");
+}
+
+/// The directories with the frozen files of each release. `tidy/release.rs` checks that a release has one.
+fn releases() -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(path("released")) else { return Vec::new() };
+    entries.map(|entry| entry.unwrap().path()).collect()
 }
 
 fn is_update() -> bool {

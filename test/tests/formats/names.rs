@@ -18,8 +18,8 @@ fn released_names_are_kept() {
         }
     }
     // Writing the list on every change would add a file to every new option, so it's only written for a release.
-    for release in std::fs::read_dir(super::path("released")).unwrap() {
-        let path = release.unwrap().path().join("names.txt");
+    for release in super::releases() {
+        let path = release.join("names.txt");
         if super::is_update() && !path.exists() {
             std::fs::write(&path, format(&names)).unwrap();
         }

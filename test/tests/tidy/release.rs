@@ -8,6 +8,10 @@ fn version_has_release_notes_and_frozen_formats() {
     let version = env!("CARGO_PKG_VERSION");
     let changelog = std::fs::read_to_string(tree::root().join("CHANGELOG.md")).unwrap();
     assert!(changelog.contains(&format!("\n## {version} (")), "CHANGELOG.md lacks {version}");
+    if changelog.contains(&format!("\n## {version} (unreleased)")) {
+        return;
+    }
+
     let frozen = tree::root().join("test/tests/formats/released").join(version);
     assert!(frozen.is_dir(), "copy the golden log, snapshot and state to {}", frozen.display());
 }
