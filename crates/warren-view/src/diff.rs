@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 /// The time after which the rest of a comparison counts as replaced. The worst case is quadratic, and users choose the
 /// input.
 const DEADLINE: Duration = Duration::from_millis(200);
+/// Up to this many lines, even the worst case is quick, so the result needn't depend on how busy the machine is.
+const SMALL_LINES_MAX: usize = 1_000;
 
 /// A line of the diff.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -20,7 +22,8 @@ pub struct DiffLine {
 /// Compares two lists of lines with Myers' algorithm.
 #[must_use]
 pub fn compare(old: &[String], new: &[String]) -> Vec<DiffLine> {
-    let deadline = Some(Instant::now() + DEADLINE);
+    let is_large = old.len() + new.len() > SMALL_LINES_MAX;
+    let deadline = is_large.then(|| Instant::now() + DEADLINE);
     let operations = similar::capture_diff_slices_deadline(Algorithm::Myers, old, new, deadline);
     let changes = operations.iter().flat_map(|operation| operation.iter_changes(old, new));
     let lines = changes.map(|change| {
