@@ -37,6 +37,24 @@ async fn node_is_installed_upgraded_killed_and_uninstalled() {
     taken_away(&machine, &tasks).await.unwrap();
 }
 
+/// A container can't have modules of its own, so this checks how systemd calls `modprobe`.
+#[tokio::test]
+async fn unit_loads_the_bridge_filter_with_full_privileges() -> anyhow::Result<()> {
+    let name = "unit_loads_the_bridge_filter_with_full_privileges";
+    let Some(machine) = machine(name).await else { return Ok(()) };
+    // It fails, because that must not keep the node from starting.
+    let spy = "#!/bin/sh\n{ echo $1; grep CapBnd /proc/self/status; } >/tmp/modprobe; exit 1";
+    let install_spy = r#"echo "$0" | install -D /dev/stdin /usr/local/sbin/modprobe"#;
+    machine.ok(&["sh", "-c", install_spy, spy]).await?;
+
+    machine.ok(&["/opt/warren", "install", "--runtime", "process"]).await?;
+
+    let unrestricted = machine.ok(&["grep", "CapBnd", "/proc/1/status"]).await?;
+    let call = machine.ok(&["cat", "/tmp/modprobe"]).await?;
+    ensure!(call == format!("br_netfilter\n{unrestricted}"), "{call}");
+    Ok(())
+}
+
 async fn installed(machine: &Machine) -> anyhow::Result<Vec<String>> {
     let said = machine.run(&["/opt/warren", "install", "--runtime", "quantum"]).await?;
     ensure!(said.code == Some(2) && said.talk.contains("--runtime"), "{said:?}");

@@ -79,7 +79,7 @@ async fn restore(input: &str) -> Result<(), NetworkError> {
     run("iptables-restore", &["-w", LOCK_S_MAX, "--noflush"], input).await.map(drop)
 }
 
-/// Runs `iptables` or `nft` with `input` and returns its output.
+/// Runs `iptables`, `nft` or `modprobe` with `input` and returns its output.
 pub(super) async fn run(
     program: &str,
     arguments: &[&str],
@@ -92,7 +92,11 @@ pub(super) async fn run(
         .map_err(|_| NetworkError::Timeout { what: what.clone(), after: COMMAND_TIMEOUT })?
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => {
-                let what = if program == "nft" { "nftables" } else { "iptables" };
+                let what = match program {
+                    "nft" => "nftables",
+                    "modprobe" => "kmod",
+                    _ => "iptables",
+                };
                 let way_out = format!("install it (apt install {what})");
                 NetworkError::Unsupported { what: what.into(), way_out }
             }

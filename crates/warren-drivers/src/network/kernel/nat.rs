@@ -74,12 +74,15 @@ impl Nat {
         match tokio::fs::read(SWITCH).await {
             Ok(value) if value.starts_with(b"1") => return Ok(()),
             Ok(_) => {}
-            // If this fails, so does the write below.
-            Err(_) => drop(run("modprobe", &["br_netfilter"], "").await),
+            Err(_) => load_bridge_filter().await?,
         }
-        tokio::fs::write(SWITCH, "1").await.map_err(|_| NetworkError::Unsupported {
-            what: "br_netfilter".into(),
-            way_out: "load the kernel module, and set net.bridge.bridge-nf-call-iptables=1".into(),
+
+        tokio::fs::write(SWITCH, "1").await.map_err(|error| NetworkError::Unsupported {
+            what: "filtering of bridged packets".into(),
+            way_out: format!(
+                "Warren couldn't turn it on ({error}). Run `sudo sysctl net.bridge.bridge-nf-call-iptables=1` on \
+                 this node"
+            ),
         })
     }
 
@@ -247,6 +250,19 @@ impl Nat {
             let _ = writeln!(script, "add element {table} services {{ {} }}", added.join(", "));
         }
         script
+    }
+}
+
+/// Loads `br_netfilter`. Under systemd the node lacks `CAP_SYS_MODULE`, so its unit does that first.
+async fn load_bridge_filter() -> Result<(), NetworkError> {
+    match run("modprobe", &["br_netfilter"], "").await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(NetworkError::Unsupported {
+            what: "br_netfilter".into(),
+            way_out: format!(
+                "Warren couldn't load that kernel module ({error}). Run `sudo modprobe br_netfilter` on this node"
+            ),
+        }),
     }
 }
 
