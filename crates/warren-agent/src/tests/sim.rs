@@ -120,7 +120,8 @@ impl Sim {
             let at = unix_nanos(world.now());
             let container =
                 world.containers.values_mut().find(|c| c.listed.labels.task == task).unwrap();
-            let exit = Exit { at, code: Some(code), out_of_memory: code == 137 };
+            let exit =
+                Exit { at, code: Some(code), out_of_memory: code == 137, interrupted: false };
             container.listed.state = ContainerState::Exited(exit);
         });
         if event {
@@ -170,7 +171,7 @@ impl World {
         let at = unix_nanos(self.now());
         let container = self.get(id)?;
         if is_running(&container.listed) {
-            let exit = Exit { at, code: Some(code), out_of_memory: false };
+            let exit = Exit { at, code: Some(code), out_of_memory: false, interrupted: false };
             container.listed.state = ContainerState::Exited(exit);
         }
         Ok(())

@@ -44,6 +44,9 @@ pub struct Exit {
     pub code: Option<i32>,
     /// Whether the container was OOM-killed.
     pub out_of_memory: bool,
+    /// Whether an exit code of 0 doesn't show that the work is done, because the container was told to stop, or may
+    /// have been: by a reboot, a restart of the runtime or `docker stop`. Most servers exit with 0 on SIGTERM.
+    pub interrupted: bool,
 }
 
 /// The current state of a container.

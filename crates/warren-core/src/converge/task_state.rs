@@ -364,13 +364,19 @@ impl TaskState {
             (true, _, _) if self.detail.is_empty() => "unhealthy".to_owned(),
             (true, _, _) => format!("unhealthy: {}", self.detail),
             (_, true, _) => "killed for using more memory than its limit".to_owned(),
+            _ if exit.interrupted => {
+                "exit code 0, but it may have been interrupted: Docker stopped it, or has restarted since".to_owned()
+            }
             (_, _, Some(code)) => code_message(code),
             (_, _, None) => "exited with an unknown code".to_owned(),
         };
         Cause {
             code: exit.code,
             out_of_memory: exit.out_of_memory,
-            failed: self.unhealthy || exit.out_of_memory || exit.code != Some(0),
+            failed: self.unhealthy
+                || exit.out_of_memory
+                || exit.interrupted
+                || exit.code != Some(0),
             message,
         }
     }

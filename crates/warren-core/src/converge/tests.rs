@@ -147,7 +147,12 @@ impl Node {
             RuntimeStep::Stop(key, _) | RuntimeStep::Kill(key) => {
                 let index = listed(key, self);
                 if self.containers[index].is_running() {
-                    let exit = Exit { at: wall, code: Some(143), out_of_memory: false };
+                    let exit = Exit {
+                        at: wall,
+                        code: Some(143),
+                        out_of_memory: false,
+                        interrupted: false,
+                    };
                     self.containers[index].state = ContainerState::Exited(exit);
                 }
             }
@@ -173,7 +178,7 @@ impl Node {
         if let Some(container) = self.container(task)
             && container.is_running()
         {
-            let exit = Exit { at, code: Some(code), out_of_memory: false };
+            let exit = Exit { at, code: Some(code), out_of_memory: false, interrupted: false };
             container.state = ContainerState::Exited(exit);
         }
     }
@@ -419,7 +424,7 @@ fn oom_kill_is_reported_even_if_a_probe_fails_first() {
         node.settle();
         node.unhealthy(1);
         if is_main_process {
-            let exit = Exit { at: 1, code: Some(137), out_of_memory: true };
+            let exit = Exit { at: 1, code: Some(137), out_of_memory: true, interrupted: false };
             node.container(1).unwrap().state = ContainerState::Exited(exit);
         } else {
             node.container(1).unwrap().oom_kills = 1;

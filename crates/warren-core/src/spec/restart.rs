@@ -17,7 +17,7 @@ use strum::{Display, EnumString, VariantNames};
 pub enum RestartCondition {
     /// Always. The default.
     Any,
-    /// After an exit code other than 0, a signal or a failed health check.
+    /// After an exit code other than 0, a signal, a failed health check, or an interruption such as a reboot.
     OnFailure,
     /// Never. The task stays Completed or Failed.
     Never,

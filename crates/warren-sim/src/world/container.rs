@@ -49,8 +49,12 @@ impl Container {
     fn exit(&mut self, code: i32, now: u64) {
         self.fail(now);
         self.next = 0;
-        self.listed.state =
-            ContainerState::Exited(Exit { at: now, code: Some(code), out_of_memory: false });
+        self.listed.state = ContainerState::Exited(Exit {
+            at: now,
+            code: Some(code),
+            out_of_memory: false,
+            interrupted: false,
+        });
     }
 
     fn fail(&mut self, now: u64) {

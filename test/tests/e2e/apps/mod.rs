@@ -4,6 +4,7 @@ mod deploy;
 mod docker_run;
 mod engines;
 mod images;
+mod interruptions;
 mod isolation;
 mod jobs;
 mod pipeline;

@@ -1,9 +1,10 @@
 //! Runs commands inside running containers.
 
 use crate::runtime::docker::client::{CHANGE, Client, READ};
+use crate::runtime::docker::interruptions::EventLog;
 use crate::runtime::{
     ContainerKey, ExecControl, ExecSession, ExecSpec, OutputChunk, OutputStream, RuntimeError,
-    TtySize,
+    TtySize, unix_nanos,
 };
 use async_trait::async_trait;
 use bollard::container::{AttachContainerResults, LogOutput};
@@ -112,7 +113,16 @@ struct Attached {
     what: String,
 }
 
+/// The exit code of a process that SIGTERM has killed. An interrupted run gets it in place of 0, so that a script
+/// doesn't carry on as if it had finished.
+const TERMINATED: i32 = 143;
+
 impl Attached {
+    async fn was_interrupted(&self, state: &ContainerState) -> Result<bool, RuntimeError> {
+        let exited_at = unix_nanos(super::read::time(state.finished_at.as_deref()));
+        Ok(EventLog::read(&self.client).await?.was_interrupted(&self.id, exited_at))
+    }
+
     async fn state(&self) -> Result<ContainerState, RuntimeError> {
         let call =
             self.client.docker.inspect_container(&self.id.0, None::<InspectContainerOptions>);
@@ -134,6 +144,9 @@ impl ExecControl for Attached {
         loop {
             let state = self.state().await?;
             if let (Some(code), Some(false) | None) = (state.exit_code, state.running) {
+                if code == 0 && self.was_interrupted(&state).await? {
+                    return Ok(TERMINATED);
+                }
                 return Ok(i32::try_from(code).unwrap_or(i32::MAX));
             }
             tokio::time::sleep(pause).await;

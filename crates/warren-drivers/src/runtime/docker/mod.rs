@@ -10,6 +10,7 @@ mod container;
 mod exec;
 mod health;
 mod image;
+mod interruptions;
 mod loopback;
 mod network;
 mod options;
@@ -20,6 +21,7 @@ mod stream;
 mod volume;
 
 use self::client::Client;
+use self::interruptions::Interruptions;
 use crate::runtime::instrumented::Instrumented;
 use crate::runtime::{
     BoxStream, Container, ContainerKey, ContainerRuntime, ContainerSpec, ExecSession, ExecSpec,
@@ -72,6 +74,7 @@ pub struct Docker {
     options: DockerOptions,
     /// Held while a volume is measured, so that a hung disk only blocks a single thread.
     measuring: Arc<Semaphore>,
+    interruptions: Arc<Interruptions>,
 }
 
 impl Docker {
@@ -81,7 +84,12 @@ impl Docker {
     /// [`RuntimeError::Unavailable`] if no engine responds, [`RuntimeError::Refused`] if it is too old.
     pub async fn open(options: DockerOptions) -> Result<Self, RuntimeError> {
         let client = Client::connect(&options.endpoint).await?;
-        Ok(Self { client, options, measuring: Arc::new(Semaphore::new(1)) })
+        Ok(Self {
+            client,
+            options,
+            measuring: Arc::new(Semaphore::new(1)),
+            interruptions: Arc::default(),
+        })
     }
 }
 
@@ -185,11 +193,16 @@ impl ContainerRuntime for Docker {
     }
 
     async fn list(&self) -> Result<Vec<Container>, RuntimeError> {
-        read::list(&self.client, &self.options.scope).await
+        let mut containers = read::list(&self.client, &self.options.scope).await?;
+        self.interruptions.retain(&containers).await;
+        self.interruptions.mark(&self.client, &mut containers).await?;
+        Ok(containers)
     }
 
     async fn inspect(&self, container: &ContainerKey) -> Result<Container, RuntimeError> {
-        read::inspect(&self.client, container).await
+        let mut container = read::inspect(&self.client, container).await?;
+        self.interruptions.mark(&self.client, std::slice::from_mut(&mut container)).await?;
+        Ok(container)
     }
 
     async fn logs(

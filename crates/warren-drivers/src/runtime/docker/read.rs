@@ -94,6 +94,8 @@ fn state(state: models::ContainerState) -> ContainerState {
             at: unix_nanos(time(state.finished_at.as_deref())),
             code: state.exit_code.and_then(|code| i32::try_from(code).ok()),
             out_of_memory: state.oom_killed.unwrap_or_default(),
+            // Only the event log can tell: see `interruptions.rs`.
+            interrupted: false,
         }),
     }
 }

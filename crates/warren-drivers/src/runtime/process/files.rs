@@ -171,14 +171,17 @@ impl TaskDir {
         }
         // Read this after checking the processes, to catch an exit that was recorded in between.
         let exit = match self.exit_of(&run)? {
-            Some(exit) => {
-                Exit { at: nanos(exit.at_ms), code: Some(exit.code), out_of_memory: exit.oom }
-            }
+            Some(exit) => Exit {
+                at: nanos(exit.at_ms),
+                code: Some(exit.code),
+                out_of_memory: exit.oom,
+                interrupted: false,
+            },
             // The supervisor was killed too. The log's mtime is the best estimate of when the task exited.
             None => {
                 let log = std::fs::metadata(self.file("log")).and_then(|log| log.modified());
                 let at = log.map_or_else(|_| nanos(run.since_ms), unix_nanos);
-                Exit { at, code: None, out_of_memory: false }
+                Exit { at, code: None, out_of_memory: false, interrupted: false }
             }
         };
         Ok(ContainerState::Exited(exit))
