@@ -230,7 +230,7 @@ impl Log {
         let member = |name, after| {
             let mut spec = *spec(name, "pg:17");
             (spec.publish, spec.routes) = (Vec::new(), Vec::new());
-            Member { spec, after, runs: false, keeps_replicas: true }
+            Member { spec, after, runs: false, keeps_replicas: true, external_volumes: Vec::new() }
         };
         let after_db = vec![(parse("shop-db"), Condition::Ready)];
         let members = vec![member("shop-db", Vec::new()), member("shop-web", after_db)];
@@ -318,6 +318,7 @@ impl Log {
             after: Vec::new(),
             runs: false,
             keeps_replicas: false,
+            external_volumes: Vec::new(),
         };
         let (seq, declaration) =
             (self.state.sources().next().unwrap().seq, Declaration { commit, hashes, digest });

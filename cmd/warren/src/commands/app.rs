@@ -206,7 +206,7 @@ impl Run for Rollback {
 pub struct Rm {
     /// Name of the app
     name: String,
-    /// Also delete its volumes with all their data
+    /// Also delete the volumes that it created, with all their data; external, adopted and shared ones stay
     #[arg(long, conflicts_with = "detach")]
     volumes: bool,
     /// Don't ask for confirmation
@@ -220,12 +220,15 @@ impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let app = release::get(&client, &self.name).await?;
-        // It may also have been the first to use an external volume.
-        let name: warren_core::spec::AppName = app.name.parse().map_err(Error::usage)?;
-        let is_own =
-            |volume: &String| volume.parse().is_ok_and(|volume| name.is_prefix_of(&volume));
-        let (doomed, kept): (Vec<_>, Vec<_>) =
-            app.volumes.into_iter().partition(|it| self.volumes && is_own(it));
+
+        let mut kept = app.other_volumes;
+        let mut doomed = Vec::new();
+        if self.volumes {
+            doomed = app.volumes;
+        } else {
+            kept.extend(app.volumes);
+        }
+
         let data = if doomed.is_empty() {
             String::new()
         } else {
@@ -249,8 +252,9 @@ impl Run for Rm {
             format!("; kept the volumes {}", kept.join(", "))
         };
         output::say(format_args!(
-            "{} {name}{kept}",
-            if wait.detach { "deleting" } else { "deleted" }
+            "{} {}{kept}",
+            if wait.detach { "deleting" } else { "deleted" },
+            self.name
         ));
         Ok(())
     }

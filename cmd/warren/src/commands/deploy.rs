@@ -209,7 +209,12 @@ fn request_of(plan: &Plan) -> v1::ReleaseRequest {
         spec.replicas = spec.replicas.filter(|_| member.has_replicas);
         let after =
             member.after.iter().map(|(name, condition)| (name.clone(), condition.to_string()));
-        v1::Member { spec: Some(spec), after: after.collect(), runs: member.runs }
+        v1::Member {
+            spec: Some(spec),
+            after: after.collect(),
+            runs: member.runs,
+            external_volumes: member.external_volumes.clone(),
+        }
     });
     v1::ReleaseRequest { app: plan.app.clone(), members: members.collect(), ..Default::default() }
 }

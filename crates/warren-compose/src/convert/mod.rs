@@ -96,6 +96,8 @@ pub struct Member {
     pub runs: bool,
     /// The members that a release waits for before it rolls this one out.
     pub after: Vec<(String, Condition)>,
+    /// The names of the volumes that the project marks as `external`.
+    pub external_volumes: Vec<String>,
     /// How to build its image, if it has no ready one.
     pub build: Option<Build>,
 }

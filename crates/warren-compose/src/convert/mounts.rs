@@ -7,6 +7,7 @@ use crate::long_form::bytes;
 use crate::node::{Node, child, join};
 use serde_json::{Value as Json, json};
 use std::path::Path;
+use warren_core::spec::VolumeName;
 
 impl Converter<'_> {
     /// Returns whether the service writes to something that outlives its tasks.
@@ -71,6 +72,17 @@ impl Converter<'_> {
         }
         let is_lasting = |mount: &Json| mount.get("tmpfs").is_none() && mount["read_only"] != true;
         manifest["mounts"].as_array().is_some_and(|all| all.iter().any(is_lasting))
+    }
+
+    /// The names of the project's external volumes. One that nothing mounts any more still needs its protection.
+    pub(super) fn external_volumes(&self) -> Vec<String> {
+        let declared = self.project.root.entries("volumes").map(|(_, volume)| volume);
+        declared
+            .filter(|volume| volume.is_true("external"))
+            .filter_map(|volume| volume.str_at("name"))
+            .filter(|name| name.parse::<VolumeName>().is_ok())
+            .map(str::to_owned)
+            .collect()
     }
 
     fn anonymous(&self, service: &str, target: &str) -> Json {

@@ -153,8 +153,10 @@ impl Converter<'_> {
             };
             (self.service_name(other), condition)
         });
+        let spec = with_named_protocols(service, spec.ok()?);
         Some(Member {
-            spec: with_named_protocols(service, spec.ok()?),
+            external_volumes: self.external_volumes(),
+            spec,
             key: path.to_owned(),
             has_replicas,
             runs,

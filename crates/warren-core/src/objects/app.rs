@@ -2,7 +2,7 @@
 
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
-use crate::spec::{AppName, HostName, ServiceName, ServiceSpec};
+use crate::spec::{AppName, HostName, ServiceName, ServiceSpec, VolumeName};
 use crate::time::{ClusterTime, WallTime};
 use crate::variants::unknown_variant;
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,9 @@ pub struct Member {
     pub runs: bool,
     /// Whether an existing service keeps its number of replicas.
     pub keeps_replicas: bool,
+    /// Volumes that the app doesn't own, and that aren't deleted with it. Those that it mounts must exist.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub external_volumes: Vec<VolumeName>,
 }
 
 /// When a dependency counts.
@@ -253,10 +256,23 @@ impl Release {
                 let keeps_replicas = new.keeps_replicas || new.spec.autoscale.is_some();
                 let mode = if keeps_replicas { new.spec.mode } else { old.spec.mode };
                 let spec = ServiceSpec { mode, advance: new.spec.advance, ..old.spec.clone() };
-                spec == new.spec && old.after == new.after
+                spec == new.spec
+                    && old.after == new.after
+                    && old.external_volumes == new.external_volumes
             })
         };
         self.steps.len() == old.steps.len() && self.steps.iter().all(is_same)
+    }
+
+    /// The volumes that any of its members marks as external.
+    pub fn external_volumes(&self) -> impl Iterator<Item = &VolumeName> {
+        self.steps.iter().flat_map(|step| &step.member.external_volumes)
+    }
+
+    /// Whether any of its members marks this volume as external.
+    #[must_use]
+    pub fn is_external(&self, volume: &VolumeName) -> bool {
+        self.external_volumes().any(|external| external == volume)
     }
 
     /// The step of a service, with its index.

@@ -20,7 +20,8 @@ pub struct Volume {
     pub node: Option<NodeId>,
     /// The service whose task created it. Absent if a user did.
     pub service: Option<ServiceName>,
-    /// The app that used it first.
+    /// The app that owns it, which is the one that created it. Absent if a user created or adopted it, or if the app
+    /// has since marked it as external.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<AppName>,
     /// When it was created, by the leader's wall clock.

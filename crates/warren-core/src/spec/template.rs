@@ -219,6 +219,12 @@ impl Template {
         self.mounts.iter().filter_map(move |mount| mount.kind.volume(slot))
     }
 
+    /// Whether a task in any slot would mount this volume.
+    #[must_use]
+    pub fn may_mount(&self, volume: &VolumeName) -> bool {
+        self.mounts.iter().any(|mount| mount.kind.may_be(volume))
+    }
+
     /// A volume that has a single writer in a service of `replicas` tasks, so a task must exit before its replacement
     /// starts. `None` if there is no such volume. Tasks that share a volume are assumed to support concurrent writers.
     #[must_use]

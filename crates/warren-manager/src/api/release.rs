@@ -16,6 +16,7 @@ use warren_core::objects::source::{Declaration, SourceChange};
 use warren_core::scheduler::check_constraints;
 use warren_core::spec::{
     AppName, FileKind, FileName, FileVersion, HostName, Mode, MountKind, ServiceSpec, Template,
+    VolumeName,
 };
 use warren_wire::convert::{file, text, words};
 use warren_wire::status::{ApiError, Code};
@@ -27,6 +28,8 @@ const LOOKUPS_AT_ONCE: usize = 8;
 const FIND_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of files in a release.
 const UPLOADS_MAX: usize = 500;
+/// The maximum number of external volumes that a member names. Each release stores them.
+const EXTERNAL_VOLUMES_MAX: usize = 100;
 
 /// A release that the cluster would accept.
 pub(super) struct Prepared {
@@ -335,9 +338,27 @@ fn parse(member: &v1::Member, versions: &Versions) -> Result<Member, ApiError> {
             .iter()
             .map(|(name, when)| Ok((text("after", name)?, text("after", when)?)));
         let after = after.collect::<Result<_, ApiError>>()?;
-        Ok(Member { spec, after, runs: member.runs, keeps_replicas: given.replicas.is_none() })
+        let external_volumes = parse_external_volumes(&member.external_volumes)?;
+        Ok(Member {
+            spec,
+            after,
+            external_volumes,
+            runs: member.runs,
+            keeps_replicas: given.replicas.is_none(),
+        })
     };
     parsed().map_err(|error| of_member(&given.name, error))
+}
+
+/// Returns the names sorted, and each only once.
+fn parse_external_volumes(names: &[String]) -> Result<Vec<VolumeName>, ApiError> {
+    Rejection::limit("external volumes", names.len(), EXTERNAL_VOLUMES_MAX)?;
+
+    let mut volumes = BTreeSet::new();
+    for name in names {
+        volumes.insert(text("external_volumes", name)?);
+    }
+    Ok(volumes.into_iter().collect())
 }
 
 /// If a service has kept a revision with this template, takes that one's digest and versions of secrets. So a commit

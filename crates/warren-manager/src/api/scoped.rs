@@ -123,7 +123,12 @@ fn check_volume(state: &State, app: &AppName, kind: &MountKind) -> Result<(), Ap
     let (MountKind::Volume(name) | MountKind::VolumePerTask(name)) = kind else {
         return require(matches!(kind, MountKind::Tmpfs { .. }), "mount directories of the node");
     };
+
     let mut existing = state.volumes().filter(|volume| kind.may_be(&volume.name));
-    let is_own = app.is_prefix_of(name) && existing.all(|volume| volume.app.as_ref() == Some(app));
-    require(is_own, format_args!("use the volume {name}"))
+    let may_use_all = existing.all(|volume| match &volume.app {
+        Some(owner) => owner == app,
+        // Somebody with more permissions has given the app an adopted or external volume.
+        None => state.services_of(app).any(|service| service.spec.template.may_mount(&volume.name)),
+    });
+    require(app.is_prefix_of(name) && may_use_all, format_args!("use the volume {name}"))
 }

@@ -15,7 +15,13 @@ fn member(mut manifest: Value, image: u32, after: &[(&str, Condition)]) -> Membe
     manifest["image"] = format!("{}:{image}", manifest["image"].as_str().unwrap()).into();
     let runs = manifest["mode"] == "job";
     let after = after.iter().map(|(name, condition)| (name.parse().unwrap(), *condition)).collect();
-    Member { spec: warren_manifest::parse(manifest).unwrap(), after, runs, keeps_replicas: true }
+    Member {
+        spec: warren_manifest::parse(manifest).unwrap(),
+        after,
+        runs,
+        keeps_replicas: true,
+        external_volumes: Vec::new(),
+    }
 }
 
 /// A database, a migration, a web server and a worker, with these image tags. The migration of 13 fails.

@@ -11,7 +11,13 @@ impl Sources<'_> {
     #[must_use]
     pub fn app(&self, app: &App, releases: usize) -> v1::App {
         let services: Vec<_> = self.state.services_of(&app.name).collect();
-        let volumes = self.state.volumes().filter(|volume| volume.app.as_ref() == Some(&app.name));
+
+        let volumes: Vec<_> = self.state.exclusive_volumes(&app.name).collect();
+        let other_volumes = self.state.volumes().map(|volume| &volume.name).filter(|name| {
+            services.iter().any(|service| service.spec.template.may_mount(name))
+                && !volumes.contains(name)
+        });
+
         let routes: Vec<_> = services.iter().flat_map(|service| &service.spec.routes).collect();
         let url = |route: &&IngressRoute| {
             let mut of_host = routes.iter().filter(|other| other.host == route.host);
@@ -24,7 +30,8 @@ impl Sources<'_> {
             node: app.node.as_ref().map(ToString::to_string).unwrap_or_default(),
             releases: app.releases[skipped..].iter().map(|release| self.release(release)).collect(),
             services: services.iter().map(|service| service.spec.name.to_string()).collect(),
-            volumes: volumes.map(|volume| volume.name.to_string()).collect(),
+            volumes: volumes.iter().map(ToString::to_string).collect(),
+            other_volumes: other_volumes.map(ToString::to_string).collect(),
             urls: routes.iter().filter(|route| route.rules.redirect.is_none()).map(url).collect(),
         }
     }

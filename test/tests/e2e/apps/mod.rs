@@ -15,6 +15,7 @@ mod routes;
 mod shop;
 mod short_names;
 mod sources;
+mod volumes;
 
 use anyhow::Context as _;
 use warren_test::fleet::Fleet;

@@ -256,7 +256,11 @@ impl State {
             });
         }
         self.check_writers(name, &release)?;
-        self.claim_volumes(now, name, &release)?;
+        self.check_volumes(name, &release)?;
+
+        self.disown_external_volumes(name, &release);
+        self.create_linked_volumes(now, name, &release);
+
         if self.app(name).is_ok_and(|app| app.live().is_some()) {
             self.end_release(now, name, Outcome::Superseded);
         }

@@ -5,14 +5,14 @@ use crate::id::Slot;
 use crate::objects::app::Release;
 use crate::objects::service::Actor;
 use crate::scheduler::wants;
-use crate::spec::{AppName, Mode, Mount, MountKind, ServiceSpec, VolumeName};
+use crate::spec::{AppName, Mode, Mount, MountKind, ServiceName, ServiceSpec, VolumeName};
 use crate::state::{Now, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl AppName {
-    /// Whether a volume's name says that it's this app's. That's only a hint: `shop_admin_data` fits both `shop` and
-    /// `shop-admin`, whose compose project may be called `shop_admin`.
+    /// Whether a volume's name is in this app's namespace. That says nothing about who owns it: the volume may be
+    /// external, and `shop_admin_data` fits both `shop` and `shop-admin`.
     #[must_use]
     pub fn is_prefix_of(&self, volume: &VolumeName) -> bool {
         let name = volume.as_str().replace(['_', '.'], "-");
@@ -21,45 +21,97 @@ impl AppName {
 }
 
 impl State {
-    /// Marks the existing volumes with the app's prefix as its own, and creates those that several services link on one
-    /// node. Left to their first tasks, they could land on different nodes, and a service with both could never start.
-    pub(super) fn claim_volumes(
-        &mut self,
-        now: Now,
-        app: &AppName,
-        release: &Release,
-    ) -> Result<(), Rejection> {
-        let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
-        let first = specs.iter().flat_map(|spec| spec.template.volumes(Slot(1)));
-        let names: BTreeSet<_> = first.filter(|name| app.is_prefix_of(name)).collect();
-        for name in &names {
-            let owner = self.volume(name).and_then(|volume| volume.app.as_ref());
-            let owner = owner.or_else(|| self.claimant(name, app));
+    /// The volumes that may be deleted with an app: those that it owns, unless a service outside it mounts them too,
+    /// now or after a rollback.
+    pub fn exclusive_volumes<'s>(
+        &'s self,
+        app: &'s AppName,
+    ) -> impl Iterator<Item = &'s VolumeName> {
+        let owned = self.volumes().filter(move |volume| volume.app.as_ref() == Some(app));
+        owned.map(|volume| &volume.name).filter(move |name| {
+            let others = self.services().filter(|service| service.app.as_ref() != Some(app));
+            let mut templates = others.flat_map(|service| {
+                let kept = service.revisions.values().map(|revision| &revision.template);
+                kept.chain([&service.spec.template])
+            });
+            !templates.any(|template| template.may_mount(name))
+        })
+    }
+
+    /// The app that owns a new volume if a task of this service creates it.
+    pub(in crate::state) fn owner_of_new_volume(
+        &self,
+        service: &ServiceName,
+        volume: &VolumeName,
+    ) -> Option<AppName> {
+        let app = self.app(self.service_named(service)?.app.as_ref()?).ok()?;
+        let is_external = app.releases.last().is_some_and(|release| release.is_external(volume));
+        (!is_external).then(|| app.name.clone())
+    }
+
+    /// Refuses a release whose external volumes are missing, or whose own ones collide with those of another app.
+    pub(super) fn check_volumes(&self, app: &AppName, release: &Release) -> Result<(), Rejection> {
+        let mounted =
+            release.steps.iter().flat_map(|step| step.member.spec.template.volumes(Slot(1)));
+        let (external, own): (Vec<_>, Vec<_>) = mounted.partition(|name| release.is_external(name));
+
+        if let Some(name) = external.iter().find(|name| self.volume(name).is_none()) {
+            return Err(Rejection::NotNow(format!(
+                "the external volume {name} doesn't exist. Check its name against `warren volume ls`, or create an \
+                 empty one with `warren volume create {name} --node NODE`"
+            )));
+        }
+
+        for name in own.into_iter().filter(|name| app.is_prefix_of(name)) {
+            let owner = self.volume(&name).and_then(|volume| volume.app.as_ref());
+            let owner = owner.or_else(|| self.claimant(&name, app));
             if let Some(other) = owner.filter(|owner| *owner != app) {
                 return Err(Rejection::NotNow(format!(
                     "volume {name} belongs to the app {other}: give it another name in this one"
                 )));
             }
         }
+        Ok(())
+    }
+
+    /// Gives up the app's volumes that the release marks as external, which is how Compose users protect their data.
+    pub(super) fn disown_external_volumes(&mut self, app: &AppName, release: &Release) {
+        for name in release.external_volumes() {
+            if self.volume(name).is_some_and(|volume| volume.app.as_ref() == Some(app)) {
+                self.set_owner(name, None);
+            }
+        }
+    }
+
+    /// Creates the volumes that several services link on one node. Left to their first tasks, they could land on
+    /// different nodes, and a service with both could never start.
+    pub(super) fn create_linked_volumes(&mut self, now: Now, app: &AppName, release: &Release) {
+        let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
         for (volumes, users) in linked(&specs).into_iter().filter(|(_, users)| users.len() > 1) {
             let home = volumes.iter().find_map(|name| self.volume(name)?.node).or_else(|| {
                 let nodes =
                     self.nodes().filter(|node| node.is_open() && node.facts.has_containers());
-                let fit = nodes.filter(|node| users.iter().all(|it| wants(&it.placement, node)));
+                let fit =
+                    nodes.filter(|node| users.iter().all(|user| wants(&user.placement, node)));
                 fit.map(|node| node.id).min_by_key(|node| self.tasks_on(*node).count())
             });
-            for name in volumes.iter().filter(|_| home.is_some()) {
+            if home.is_none() {
+                continue;
+            }
+
+            for name in &volumes {
                 if self.volume(name).is_none() {
                     self.add_volume(now, name, home, Some(users[0].name.clone()), Actor::warren());
+                    self.set_owner(name, Some(app.clone()));
                 }
             }
         }
-        for name in names {
-            if let Some(volume) = self.stored.volumes.get_mut(&name).filter(|it| it.app.is_none()) {
-                Arc::make_mut(volume).app = Some(app.clone());
-            }
+    }
+
+    fn set_owner(&mut self, name: &VolumeName, app: Option<AppName>) {
+        if let Some(volume) = self.stored.volumes.get_mut(name) {
+            Arc::make_mut(volume).app = app;
         }
-        Ok(())
     }
 
     /// An app other than `app` that would mount a volume as its own, now or after a rollback.
@@ -67,8 +119,9 @@ impl State {
         let mut others =
             self.apps().filter(|other| other.name != *app && other.name.is_prefix_of(name));
         let other = others.find(|other| {
-            let steps = other.releases.iter().flat_map(|release| &release.steps);
-            steps.flat_map(|step| &step.member.spec.template.mounts).any(|it| it.kind.may_be(name))
+            let releases = other.releases.iter().filter(|release| !release.is_external(name));
+            let mut steps = releases.flat_map(|release| &release.steps);
+            steps.any(|step| step.member.spec.template.may_mount(name))
         });
         other.map(|other| &other.name)
     }

@@ -246,7 +246,9 @@ impl State {
             VolumeChange::Adopted(node) => {
                 self.change_volume(now, name.clone(), VolumeChange::Created(Some(node)), by)?;
                 if let Some(volume) = self.stored.volumes.get_mut(&name) {
-                    Arc::make_mut(volume).used = Some(now.wall);
+                    let volume = Arc::make_mut(volume);
+                    volume.used = Some(now.wall);
+                    volume.app = None;
                 }
             }
             VolumeChange::Forgotten | VolumeChange::Deleted => {
@@ -286,8 +288,7 @@ impl State {
         let (name, created) = (name.clone(), now.wall);
         // If it was known before, its data must be on the new node.
         let used = self.volume(&name).and_then(|known| known.used);
-        let creator = service.as_ref().and_then(|name| self.service_named(name));
-        let app = creator.and_then(|creator| creator.app.clone());
+        let app = service.as_ref().and_then(|service| self.owner_of_new_volume(service, &name));
         let app = app.or_else(|| self.volume(&name)?.app.clone());
         let volume = Volume { name: name.clone(), node, service, app, created, used, size: None };
         self.stored.volumes.insert(name.clone(), Arc::new(volume));

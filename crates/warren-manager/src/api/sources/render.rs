@@ -136,6 +136,7 @@ impl<'r> Tree<'r> {
                 spec: Some(convert::spec::render(&member.spec)),
                 after: after.collect(),
                 runs: member.runs,
+                external_volumes: member.external_volumes.clone(),
             }
         });
         Ok(v1::ReleaseRequest {
