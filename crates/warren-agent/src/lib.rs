@@ -23,6 +23,7 @@ mod relay;
 mod runtime;
 mod scope_gate;
 mod session;
+mod stall;
 mod started;
 mod status_reporter;
 mod task_files;

@@ -2,6 +2,7 @@
 //! which is aborted when the task leaves the target list.
 
 use crate::runtime::unix_nanos;
+use crate::stall;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::pin::pin;
@@ -135,13 +136,19 @@ impl Watch {
         let mut last_detail = String::new();
         loop {
             let Ok(permit) = self.permits.acquire().await else { return };
-            let mut running = pin!(self.probe_once());
+            let mut running = pin!(stall::measure(self.probe_once()));
             let soon = timeout(SLOW, &mut running).await;
             drop(permit);
-            let outcome = match soon {
-                Ok(outcome) => outcome,
+            let (outcome, stalled) = match soon {
+                Ok(measured) => measured,
                 Err(_) => running.await,
             };
+
+            if !outcome.passed() && fold.try_excuse(check, stalled) {
+                tracing::warn!(task = %self.task, ?stalled, "repeating a probe, because this node was stalled");
+                continue;
+            }
+
             let now = tick();
             let status = fold.observe(check, started, now, outcome.passed());
             let detail = match outcome {
@@ -204,5 +211,29 @@ mod tests {
         let mut prober = Prober::new(probed);
         prober.set_targets(targets, &runtime);
         assert_eq!(results.recv().await.unwrap().task, TaskId(last));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn probe_is_repeated_if_the_agent_was_stalled() {
+        let silent_server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = silent_server.local_addr().unwrap().port();
+        let probe = Probe::Http { port, path: "/".to_owned(), headers: BTreeMap::new() };
+        let check = HealthCheck { retries: 1, ..HealthCheck::new(probe) };
+        let limit = check.timeout;
+        let container = ContainerKey("web".to_owned());
+        let target = ProbeTarget { check, run: 1, address: Ipv4Addr::LOCALHOST, container };
+
+        let runtime: Arc<dyn ContainerRuntime> = Arc::new(Sim::new());
+        let (probed, mut results) = mpsc::channel(PROBED_QUEUED);
+        let mut prober = Prober::new(probed);
+        prober.set_targets([((TaskId(1), Check::Health), target)].into(), &runtime);
+
+        // The clock jumps past the timeout while the probe is under way.
+        tokio::time::sleep(limit / 10).await;
+        tokio::time::advance(limit * 2).await;
+        let resumed = Instant::now();
+
+        assert_eq!(results.recv().await.unwrap().status, Some(HealthStatus::Unhealthy));
+        assert!(resumed.elapsed() >= limit, "the task didn't get another chance");
     }
 }

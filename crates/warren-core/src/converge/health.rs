@@ -10,6 +10,9 @@ pub const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval right after the start. It grows with the age of the task, so that a task which starts fast gets traffic
 /// fast.
 const START_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// How many probes in a row a stall of the agent may excuse. Without a limit, a node that's always overloaded would
+/// keep a hung task in traffic for ever.
+const EXCUSED_MAX: u32 = 10;
 
 /// The health of a task according to one check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -42,6 +45,8 @@ pub struct HealthFold {
     failures: u32,
     /// When the last of them was observed.
     failed: Tick,
+    /// The number of probes that were excused since the last one that counted.
+    excused: u32,
 }
 
 impl HealthFold {
@@ -49,6 +54,16 @@ impl HealthFold {
     #[must_use]
     pub const fn status(&self) -> HealthStatus {
         self.status
+    }
+
+    /// Decides whether to repeat a failed probe instead of counting it, because the agent itself was `stalled` for more
+    /// than a quarter of its timeout. The task may then have responded in time, or never have got the request.
+    pub fn try_excuse(&mut self, check: &HealthCheck, stalled: Duration) -> bool {
+        if stalled <= check.timeout / 4 || self.excused >= EXCUSED_MAX {
+            return false;
+        }
+        self.excused += 1;
+        true
     }
 
     /// Adds the result of a probe that ended at `now`, for a task that has been running since `started`. Returns the
@@ -61,6 +76,7 @@ impl HealthFold {
         pass: bool,
     ) -> Option<HealthStatus> {
         let before = self.status;
+        self.excused = 0;
         if pass {
             (self.passes, self.failures) = (self.passes.saturating_add(1), 0);
             if self.passes >= check.successes {
@@ -111,6 +127,21 @@ mod tests {
     use super::*;
     use crate::spec::Probe;
     use proptest::prelude::*;
+
+    #[test]
+    fn stalls_excuse_a_limited_number_of_failures_in_a_row() {
+        let check = HealthCheck::new(Probe::Tcp { port: 1 });
+        let mut fold = HealthFold::default();
+        assert!(!fold.try_excuse(&check, check.timeout / 10));
+
+        for _ in 0..EXCUSED_MAX {
+            assert!(fold.try_excuse(&check, check.timeout));
+        }
+        assert!(!fold.try_excuse(&check, check.timeout));
+
+        fold.observe(&check, Tick::default(), Tick::default(), true);
+        assert!(fold.try_excuse(&check, check.timeout));
+    }
 
     prop_compose! {
         fn checks()(
