@@ -13,6 +13,7 @@ pub mod files;
 pub mod gpu;
 pub mod metrics;
 pub mod network;
+pub mod priority;
 pub mod private;
 pub mod probe;
 pub mod remove;

@@ -31,6 +31,7 @@ mod listen;
 mod logging;
 mod manager;
 mod network;
+mod priority;
 mod runtime;
 mod server;
 mod status;
@@ -45,6 +46,7 @@ pub use data_plane::{end_data_plane, set_traffic};
 pub use identity::{Member, NodeFiles, managers_of};
 pub use logging::start as start_logging;
 pub use network::clear_network;
+pub use priority::raise_priority;
 pub use runtime::tasks_dir;
 
 /// The socket in the data directory for the command line.

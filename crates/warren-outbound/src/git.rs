@@ -21,8 +21,10 @@ use warren_core::objects::source::SourceSettings;
 /// The time for everything that's done with one repository.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Limits the fetched pack to 256 MiB and each process to 4 GiB of address space. `timeout` kills the whole process
-/// group, even if the manager has died by then.
-const LIMITS: &str = r#"ulimit -f 524288 && ulimit -v 4194304 && exec timeout --signal=KILL "$@""#;
+/// group, even if the manager has died by then. Git doesn't keep the node's CPU and OOM priority, because others decide
+/// how much work a repository is.
+const LIMITS: &str = r#"echo 1000 >/proc/self/oom_score_adj
+ulimit -f 524288 && ulimit -v 4194304 && exec nice -n 10 timeout --signal=KILL "$@""#;
 /// The maximum output of one command, and so the maximum size of a file.
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// The manager's settings that Git gets.

@@ -37,8 +37,6 @@ pub const PORT: u16 = 8080;
 const TIMINGS: &str = if cfg!(feature = "tools") { "standard" } else { "short" };
 /// The argument of `warren up` for a test of how long things take, or of the judge. Other clusters have short timings.
 pub const REAL_TIMINGS: &str = "--timings=standard";
-/// The `nice` value of a node in a testbed, which gives it priority over other processes on this machine.
-const AHEAD: &str = "-5";
 /// A node's startup timeout. A single-node cluster needs less than a second, but longer on a busy machine.
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 /// A node's shutdown timeout. Warren itself stops within 20s or forces an exit.
@@ -190,16 +188,7 @@ impl Node {
             (None, None) => pool::lasting().to_string(),
         };
         let clock = seat.and_then(|seat| seat.clock.as_ref());
-        let mut warren = match seat {
-            Some(_) => {
-                // Real machines don't compete for a CPU, but processes on one host do, so testbed nodes get a higher
-                // priority.
-                let mut nice = Command::new("nice");
-                nice.args(["-n", AHEAD]).arg(self.program()?);
-                nice
-            }
-            None => Command::new(self.program()?),
-        };
+        let mut warren = Command::new(self.program()?);
         warren
             .arg("up")
             .arg("--data-dir")
@@ -323,6 +312,14 @@ impl Node {
     pub fn hang(&self, hangs: bool) -> anyhow::Result<()> {
         let child = self.child.as_ref().context("it does not run")?;
         crate::testbed::processes::hang(child.0.id(), hangs)
+    }
+
+    /// The ID of the node's process.
+    ///
+    /// # Errors
+    /// The node is not running.
+    pub fn pid(&self) -> anyhow::Result<u32> {
+        Ok(self.child.as_ref().context("it does not run")?.0.id())
     }
 
     /// Whether the node was started and has exited by itself. It can then be resumed.

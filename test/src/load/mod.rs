@@ -22,8 +22,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, ensure};
 use hickory_proto::rr::{RData, RecordType};
 use nix::sched::CloneFlags;
-use rustix::process::setpriority_process;
-use rustix::thread::gettid;
 use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -39,9 +37,6 @@ const PACE: Duration = Duration::from_millis(40);
 /// The shortest time between two requests of all clients of a [`Load`] together. Each costs a connection and a thread
 /// of the workload, so a test of many services would otherwise saturate a core.
 const TOTAL_PACE: Duration = Duration::from_millis(10);
-/// The nice value of the clients' threads, which gives them three times the usual share of the CPU. At -20 they would
-/// get 87 times as much, and stall the nodes under test for seconds on a busy machine.
-const PRIORITY: i32 = -5;
 /// How many failures are kept as text. The others are only counted.
 const WORDS_MAX: usize = 8;
 /// The timeout for the first response, and for a response from an expected version.
@@ -322,10 +317,6 @@ pub(crate) fn run_apart(
     let stopped = stop.clone();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::spawn(move || {
-        // Linux shares the CPU equally among containers, while all of a test's threads split one share with any
-        // compiler in the same terminal. That can starve clients until they miss their own timeouts. Only root may
-        // raise a priority.
-        let _ = setpriority_process(Some(gettid()), PRIORITY);
         if let Some(network) = network
             && let Err(error) = nix::sched::setns(network, CloneFlags::CLONE_NEWNET)
         {

@@ -92,6 +92,8 @@ impl Up {
             let _ = nix::unistd::setsid();
         }
         warren_node::start_logging(&config)?;
+        warren_node::raise_priority();
+
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.map_err(Error::from)?;
         let outcome = runtime.block_on(warren_node::run(config));

@@ -169,8 +169,15 @@ fn is_gone(error: &io::Error) -> bool {
 pub(super) async fn start(data_dir: &Path, child: &mut Option<Child>) -> Result<Running, String> {
     let (path, process) =
         spawn(data_dir).map_err(|error| format!("its process does not start: {error}"))?;
+    let pid = process.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     *child = Some(process);
-    connect_or_kill(&path, child).await
+    let running = connect_or_kill(&path, child).await?;
+
+    // It has started a session of its own by now, and lacks the privilege to raise that one's priority.
+    if let Some(pid) = pid {
+        warren_drivers::priority::extend_to_session(pid);
+    }
+    Ok(running)
 }
 
 /// Connects to the data plane at `path`, killing it if it doesn't respond. `child` is its process, unless an earlier

@@ -8,6 +8,7 @@
 //! web get URL                 print the answer; exit 1 unless it is a 2xx
 //! web resolve NAME            print the addresses that the resolver of this container gives
 //! web sleep [SECONDS]         wait, or until SIGTERM
+//! web spin                    keep every core busy until SIGTERM
 //! web exit CODE               end at once with this code
 //! web env [NAME]              print the environment, or one value of it
 //! web cat PATH                print a file that this task has: a secret, a config
@@ -71,6 +72,7 @@ fn run(words: &[&str]) -> Result<ExitCode, Failure> {
         ["resolve", name] => resolve(name),
         ["sleep"] => Ok(sleep(None)),
         ["sleep", seconds] => Ok(sleep(Some(seconds_of(seconds)?))),
+        ["spin"] => Ok(spin()),
         ["exit", code] => {
             let code: u8 =
                 code.parse().map_err(|_| usage(format!("`{code}` is no exit code 0-255")))?;
@@ -84,7 +86,7 @@ fn run(words: &[&str]) -> Result<ExitCode, Failure> {
         ["cat", path] => cat(path),
         _ => Err(usage(
             "unknown command; there are: serve [--version V], get URL, resolve NAME, \
-             sleep [SECONDS], exit CODE, env [NAME], cat PATH",
+             sleep [SECONDS], spin, exit CODE, env [NAME], cat PATH",
         )),
     }
 }
@@ -93,6 +95,18 @@ fn serve(version: Option<&str>) -> Result<ExitCode, Failure> {
     let options = serve::Options::from_environment(version, |name| std::env::var(name).ok())
         .map_err(usage)?;
     Ok(serve::run(options)?)
+}
+
+fn spin() -> ExitCode {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    for _ in 0..cores {
+        std::thread::spawn(|| {
+            loop {
+                std::hint::black_box(());
+            }
+        });
+    }
+    sleep(None)
 }
 
 fn get(url: &str) -> Result<ExitCode, Failure> {

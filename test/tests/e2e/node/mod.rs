@@ -5,6 +5,7 @@
 mod api;
 mod apply;
 mod autoscaling;
+mod busy;
 mod checks;
 mod clock;
 mod commands;

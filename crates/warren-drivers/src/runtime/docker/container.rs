@@ -299,6 +299,7 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
         // down.
         memory_swap: memory,
         nano_cpus: cpus.map(|cpu| i64::from(cpu.0) * 1_000_000),
+        oom_score_adj: Some(crate::priority::task_oom_score_adj().into()),
         pids_limit: pids.map(i64::from),
         shm_size: shm_size.map(size),
         mounts: Some(mounts.chain(files(spec)).collect()),

@@ -61,8 +61,10 @@ pub(super) fn close_inherited() {
 }
 
 /// Sets `no_new_privs`, so that child processes can't gain privileges, for example through `sudo`. Also resets the
-/// umask to the usual one: with Warren's own, a task's helpers might not be able to read its files.
+/// umask to the usual one: with Warren's own, a task's helpers might not be able to read its files. And it gives up
+/// the node's priority.
 pub(super) fn restrict() -> io::Result<()> {
+    crate::priority::lower_to_task()?;
     umask(Mode::from_bits_truncate(0o022));
     Ok(nix::sys::prctl::set_no_new_privs()?)
 }
