@@ -1,6 +1,7 @@
-//! A cluster's fixed timeouts and delays, in one value so that tests can shorten them.
+//! A cluster's fixed timeouts and delays, and their presets.
 
 use serde::{Deserialize, Serialize};
+use std::str::FromStr;
 use std::time::Duration;
 
 /// How long a cluster waits for DNS caches, for silent nodes and for evidence about a new revision.
@@ -14,6 +15,8 @@ pub struct Timings {
     pub ttl: Duration,
     /// How long a node of a small cluster may be silent.
     pub leases: Leases,
+    /// How long the Raft leader may be silent before the other managers prepare to replace it.
+    pub election: Duration,
     /// How long the first new task of a rolling update gets a small traffic weight. A version that always fails is
     /// caught in about 10s.
     pub trial: Duration,
@@ -33,6 +36,7 @@ impl Timings {
     pub const STANDARD: Self = Self {
         ttl: Duration::from_secs(5),
         leases: LEASES,
+        election: Duration::from_millis(600),
         trial: Duration::from_secs(20),
         compare: Duration::from_secs(180),
         warm_up: Duration::from_secs(120),
@@ -45,12 +49,46 @@ impl Timings {
         ttl: Duration::from_secs(1),
         // Any shorter, and nodes on a busy test machine would miss their heartbeats.
         leases: Leases { lease: Duration::from_secs(2), ..LEASES },
+        election: Self::STANDARD.election,
         trial: Duration::from_secs(3),
         compare: Duration::ZERO,
         warm_up: Duration::ZERO,
         watch: Duration::from_secs(3),
         autoscale: Duration::from_secs(12),
     };
+
+    /// These timings with slower failure detection, for machines that stall for seconds at a time. A lost leader is
+    /// replaced in about 4s, and a node is down after 30s.
+    #[must_use]
+    pub const fn relaxed(self) -> Self {
+        Self {
+            leases: Leases { lease: Duration::from_secs(10), ..LEASES },
+            election: Duration::from_secs(2),
+            ..self
+        }
+    }
+
+    /// Whether rollouts skip the comparison of revisions, which is only safe in tests.
+    #[must_use]
+    pub const fn is_short(&self) -> bool {
+        self.compare.is_zero()
+    }
+}
+
+impl FromStr for Timings {
+    type Err = String;
+
+    fn from_str(preset: &str) -> Result<Self, String> {
+        match preset {
+            "standard" => Ok(Self::STANDARD),
+            "relaxed" => Ok(Self::STANDARD.relaxed()),
+            "short" => Ok(Self::SHORT),
+            "short-relaxed" => Ok(Self::SHORT.relaxed()),
+            _ => Err(format!(
+                "{preset:?} is not valid: write standard or relaxed, or for automated tests short or short-relaxed"
+            )),
+        }
+    }
 }
 
 /// How long a node may be silent.
@@ -77,7 +115,9 @@ impl Leases {
     /// The leases of a cluster with this many nodes.
     #[must_use]
     pub fn for_nodes(self, nodes: usize) -> Self {
-        Self { lease: self.lease.saturating_mul(factor(nodes)), ..self }
+        // A lease that's relaxed already doesn't grow beyond the standard one of that size.
+        let scaled = self.lease.min(LEASES.lease).saturating_mul(factor(nodes));
+        Self { lease: self.lease.max(scaled), ..self }
     }
 }
 

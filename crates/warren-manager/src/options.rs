@@ -1,7 +1,7 @@
 //! The settings of a manager.
 
 use std::time::Duration;
-use warren_core::timings;
+use warren_core::timings::{LEASES, Leases};
 
 /// The settings of a manager.
 #[derive(Clone, Debug)]
@@ -9,16 +9,17 @@ pub struct Options {
     /// Maximum interval between planning rounds, even when nothing happens. Must be nonzero.
     pub slow: Duration,
     /// How long a new leader waits before publishing a traffic view, unless every live node reports its tasks sooner.
-    /// Until then, DNS servers keep using the last view they got. Like leases, it's scaled up in large clusters.
+    /// Until then, DNS servers keep using the last view they got. It grows with the cluster's leases.
     pub warm_up: Duration,
     /// The backoff between attempts to call a hook. There's one more attempt than there are entries.
     pub hook_back_off: &'static [Duration],
 }
 
 impl Options {
-    /// The warm-up of a new leader in a cluster of this size.
-    pub(crate) fn warm_up_for(&self, nodes: usize) -> Duration {
-        self.warm_up.saturating_mul(timings::factor(nodes))
+    /// The warm-up of a new leader in a cluster with these leases.
+    pub(crate) fn warm_up_for(&self, leases: Leases) -> Duration {
+        let factor = leases.lease.div_duration_f64(LEASES.lease);
+        self.warm_up.mul_f64(factor.max(1.0))
     }
 
     /// The default settings.
@@ -35,15 +36,18 @@ impl Options {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_core::timings::Timings;
 
     #[test]
     fn warm_up_outlasts_the_lease_grace_period_at_any_cluster_size() {
         let options = Options::DEFAULT;
         for nodes in [0, 1, 3, 1_000, 1_001, 5_000, 100_000] {
-            let leases = timings::LEASES.for_nodes(nodes);
-            let listens = options.warm_up_for(nodes);
-            assert!(listens > leases.lease * leases.grace, "{nodes} nodes: {listens:?}");
+            for timings in [Timings::STANDARD, Timings::STANDARD.relaxed()] {
+                let leases = timings.leases.for_nodes(nodes);
+                let listens = options.warm_up_for(leases);
+                assert!(listens > leases.lease * leases.grace, "{nodes} nodes: {listens:?}");
+            }
         }
-        assert_eq!(options.warm_up_for(3), Duration::from_secs(10));
+        assert_eq!(options.warm_up_for(LEASES), Duration::from_secs(10));
     }
 }

@@ -141,6 +141,7 @@ mod tests {
             cluster: "0000000000000007".to_owned(),
             pool: config.pool,
             managers: vec![manager(1), manager(2)],
+            election: warren_raft::TIMERS.election_min,
             had_log: true,
             token: String::new(),
         };

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_core::id::NodeId;
+use warren_core::timings::Timings;
 
 /// The options for [`crate::start`].
 #[derive(Clone)]
@@ -109,7 +110,7 @@ impl Timers {
 /// a minute).
 pub const TIMERS: Timers = Timers {
     heartbeat: Duration::from_millis(200),
-    election_min: Duration::from_millis(600),
+    election_min: Timings::STANDARD.election,
     propose: Duration::from_secs(10),
 };
 

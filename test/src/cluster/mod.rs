@@ -34,8 +34,12 @@ pub const WIDE_POOL: &str = "10.210.0.0/16";
 /// The port of the demo workload.
 pub const PORT: u16 = 8080;
 /// Benchmarks and the demo have to show the timings that users get.
-const TIMINGS: &str = if cfg!(feature = "tools") { "standard" } else { "short" };
-/// The argument of `warren up` for a test of how long things take, or of the judge. Other clusters have short timings.
+const TIMINGS: &str = if cfg!(feature = "tools") { "standard" } else { "short-relaxed" };
+/// The argument of `warren up` for a test of the judge or of DNS caches. Other clusters cut those waits short.
+pub const REAL_WAITS: &str = "--timings=relaxed";
+/// The argument for a test of failure detection. Other clusters have relaxed elections and leases.
+pub const QUICK_DETECTION: &str = "--timings=short";
+/// The argument for a test that needs both, exactly as users get them.
 pub const REAL_TIMINGS: &str = "--timings=standard";
 /// A node's startup timeout. A single-node cluster needs less than a second, but longer on a busy machine.
 const READY_TIME_MAX: Duration = Duration::from_secs(60);

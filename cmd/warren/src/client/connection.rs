@@ -23,8 +23,9 @@ use warren_wire::status::ApiError;
 /// How long a command that waits, or that changes something, tries to reach a manager. This is enough for several
 /// elections, each of which takes one or two seconds, and for the restart of the only manager.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// How long other requests are retried while there is no leader. An election takes about a second.
-pub const ELECTION_MAX: Duration = Duration::from_secs(3);
+/// How long other requests are retried while there is no leader. An election takes about a second, or four with
+/// relaxed timings.
+pub const ELECTION_MAX: Duration = Duration::from_secs(5);
 /// The initial retry delay, which doubles with each attempt.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The maximum retry delay.

@@ -95,9 +95,10 @@ pub const KEYS: &[Key] = &[
          must not overlap with a network that this machine can reach, and you cannot change it later. Tasks of the \
          process runtime use loopback addresses instead."),
     key("timings", "TIMINGS", "standard",
-        "Fixed waits of a new cluster: standard, or short for automated tests. `short` cuts the DNS TTL, node leases \
-         and the time for which a rolling update is monitored, so a bad version can be accepted. You cannot change \
-         this later."),
+        "How quickly a new cluster detects failures: standard, or relaxed for servers that stall. With `relaxed`, a \
+         silent leader is replaced after about 4s instead of 1s, and a silent node is down after 30s instead of 9s. \
+         `short` and `short-relaxed` are for automated tests: they also cut the DNS TTL and the time for which an \
+         update is monitored, so a bad version can be accepted. You cannot change this later."),
     key("process_subnet", "CIDR", "",
         "Loopback addresses for the tasks of a new node with the process runtime, as a /22 in 127.64.0.0/10. By \
          default, the node picks one that no running node uses. You cannot change it later. Set it if several nodes \

@@ -71,8 +71,7 @@ pub fn node_config(settings: &Settings) -> Result<NodeConfig> {
         store: read.one_of("store", &[("redb", StoreChoice::Redb), ("sled", StoreChoice::Sled)])?,
         zone: read.with("zone", zone)?,
         pool: read.with("pool", pool)?,
-        timings: read
-            .one_of("timings", &[("standard", Timings::STANDARD), ("short", Timings::SHORT)])?,
+        timings: read.with("timings", str::parse::<Timings>)?,
         process_subnet: read.with("process_subnet", process_subnet)?,
         network: read.with("network", Backend::from_str)?,
         wireguard_port: read.with("wireguard_port", wireguard_port)?,

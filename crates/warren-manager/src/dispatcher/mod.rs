@@ -194,7 +194,7 @@ impl Dispatcher {
         let states = raft.state();
         let state = Arc::clone(&states.borrow());
         let since = raft.now();
-        let warm_up = options.warm_up_for(state.nodes().len());
+        let warm_up = options.warm_up_for(state.leases());
         let observer = Observer::new(since, since.after(warm_up));
         // The other loops start after this, and need to know when the leader started listening.
         outputs.observed.send_replace(observer.observed().clone());

@@ -286,6 +286,7 @@ impl NodeCa {
             cluster_id: cluster.id.0,
             epoch: cluster.epoch,
             zone: cluster.zone.clone(),
+            election_ms: warren_core::time::millis(cluster.timings.election),
             pool: cluster.pool.to_string(),
             managers: managers.iter().map(render).collect(),
             seal_key: self.seal_for(role),

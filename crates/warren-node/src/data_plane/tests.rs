@@ -12,6 +12,7 @@ fn containers_of_a_joined_node_are_known_by_the_pool_of_its_cluster() {
         cluster: "0000000000000007".to_owned(),
         pool: "10.50.0.0/16".parse().unwrap(),
         managers: Vec::new(),
+        election: warren_raft::TIMERS.election_min,
         had_log: false,
         token: String::new(),
     };

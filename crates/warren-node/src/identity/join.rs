@@ -162,6 +162,7 @@ fn member_of(joined: &internal::JoinResponse, secret: &TokenSecret) -> Result<Me
         cluster: ClusterId(joined.cluster_id).to_string(),
         pool: joined.pool.parse().map_err(|_| invalid_response("pool"))?,
         managers: parse(&joined.managers).map_err(|_| invalid_response("list of managers"))?,
+        election: Duration::from_millis(joined.election_ms),
         had_log: false,
         token: hex(&secret.hash()),
     })

@@ -40,6 +40,8 @@ pub struct Member {
     pub cluster: String,
     /// The address pool that the nodes get their subnets from.
     pub pool: Ipv4Net,
+    /// The cluster's Raft election timeout, which Raft needs before it has the log. Workers store it for a promotion.
+    pub election: std::time::Duration,
     /// The managers that the node trusts.
     pub managers: Vec<KnownManager>,
     /// Whether this node has had a log since it became a manager. If so, it does not start without one.

@@ -66,11 +66,13 @@ pub(crate) async fn create(
     let key = identity.fingerprint().to_string();
     let itself = KnownManager { node: FIRST_NODE, address: address.to_owned(), key, votes: true };
     let pool = raft.state().borrow().cluster().map_or(config.pool, |cluster| cluster.pool);
+    let election = raft.state().borrow().timings().election;
     let member = Member {
         node: FIRST_NODE,
         role: Role::Manager,
         cluster,
         pool,
+        election,
         managers: vec![itself.clone()],
         had_log: true,
         token: String::new(),
@@ -188,11 +190,11 @@ fn check(cluster: &warren_core::Cluster, config: &NodeConfig) -> Result {
             "ignoring the configured zone, because the cluster has another one"
         );
     }
-    if cluster.timings != Timings::STANDARD {
+    if cluster.timings.is_short() {
         tracing::warn!("the cluster was created with short timings, which are only safe for tests");
-    } else if config.timings != Timings::STANDARD {
+    } else if config.timings != Timings::STANDARD && config.timings != cluster.timings {
         tracing::warn!(
-            "ignoring the configured timings, because the cluster has the standard ones"
+            "ignoring the configured timings, because the cluster was created with others"
         );
     }
     if cluster.pool != config.pool {

@@ -29,7 +29,7 @@ use warren_manager::{Blobs, Manager, ManagerHandle, NodeCa, RaftService, RaftTra
 use warren_outbound::acme::{Acme, AcmeOptions, Lookup};
 use warren_outbound::hook::HttpHooks;
 use warren_outbound::metric_server::HttpMetricServers;
-use warren_raft::{Proposer, Raft, SNAPSHOTS, StoreKind, TIMERS, TransferError};
+use warren_raft::{Proposer, Raft, SNAPSHOTS, StoreKind, TIMERS, Timers, TransferError};
 use warren_wire::channel;
 use warren_wire::pki::IsNode;
 
@@ -77,6 +77,8 @@ impl ManagerPart {
         let sessions = listen_unix(dir, AGENT_SOCKET).await?;
         let peers = RaftTransport::new(identity.dialer());
         let epoch = peers.left_behind();
+        // All managers need the same one, or a leader's lease could outlast its followers' promise not to vote.
+        let election_min = member.map_or(config.timings.election, |member| member.election);
         let options = warren_raft::Options {
             data_dir: config.data_dir.clone(),
             store: match config.store {
@@ -86,7 +88,7 @@ impl ManagerPart {
             node: member.map_or(cluster::FIRST_NODE, |member| member.node),
             had_log: member.is_some_and(|member| member.had_log),
             address: address.clone(),
-            timers: TIMERS,
+            timers: Timers { election_min, ..TIMERS },
             snapshots: SNAPSHOTS,
             transport: Arc::clone(&peers) as Arc<dyn warren_raft::Transport>,
         };

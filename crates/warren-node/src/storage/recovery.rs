@@ -150,7 +150,8 @@ fn cluster_of(state: &State) -> Result<Cluster> {
 fn member(node: NodeId, cluster: &Cluster) -> Member {
     let (role, pool) = (Role::Manager, cluster.pool);
     let (managers, token, had_log) = (Vec::new(), String::new(), true);
-    Member { node, role, cluster: cluster.id.to_string(), pool, managers, had_log, token }
+    let election = cluster.timings.election;
+    Member { node, role, cluster: cluster.id.to_string(), pool, election, managers, had_log, token }
 }
 
 /// The node that the machine becomes: the named manager, or the one that provided the backup.

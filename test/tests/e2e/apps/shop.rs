@@ -1,14 +1,14 @@
 //! A Django shop behind nginx, with PostgreSQL, Redis and a worker, on three machines that pull from a private
 //! registry.
 //!
-//! The cluster has Warren's default timings. With the default settings too, the healthy update waits for 600 requests,
+//! The cluster has Warren's default waits. With the default settings too, the healthy update waits for 600 requests,
 //! which takes three to ten minutes, so only the nightly variant does that.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
-use warren_test::cluster::{Node, REAL_TIMINGS, Said};
+use warren_test::cluster::{Node, REAL_WAITS, Said};
 use warren_test::fleet::Fleet;
 use warren_test::http::Site;
 use warren_test::images::{Image, Registry};
@@ -54,7 +54,7 @@ async fn run(healthy_update: &[&str]) -> anyhow::Result<()> {
         images.push(Image::build(name).await?);
     }
     let plan = Plan { engines: Engines::Plain, ..Plan::machines(3) };
-    let fleet = Fleet::build(plan, 3, &[REAL_TIMINGS]).await?;
+    let fleet = Fleet::build(plan, 3, &[REAL_WAITS]).await?;
     let shop = Shop { registry: Registry::start().await?, fleet };
     let pushed = images.iter().map(|image| shop.registry.push(image));
     let pushed = pushed.collect::<anyhow::Result<Vec<_>>>()?;

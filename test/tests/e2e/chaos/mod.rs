@@ -12,6 +12,7 @@ mod volumes;
 mod workers;
 
 use anyhow::ensure;
+use warren_test::cluster::QUICK_DETECTION;
 use warren_test::fleet::{Fleet, Runs};
 use warren_test::load::{Load, Tally};
 use warren_test::rollout::Web;
@@ -24,13 +25,13 @@ fn or_skip(test: &str, built: anyhow::Result<Fleet>) -> Option<Fleet> {
 
 /// Machines whose tasks are processes, which other machines can't reach.
 async fn of_processes(test: &str, machines: usize, managers: usize) -> Option<Fleet> {
-    or_skip(test, Fleet::build(Plan::machines(machines), managers, &[]).await)
+    or_skip(test, Fleet::build(Plan::machines(machines), managers, &[QUICK_DETECTION]).await)
 }
 
 /// Machines with an engine each.
 async fn of_containers(test: &str, machines: usize, managers: usize) -> Option<Fleet> {
     let plan = Plan { engines: Engines::LiveRestore, ..Plan::machines(machines) };
-    or_skip(test, Fleet::build(plan, managers, &[]).await)
+    or_skip(test, Fleet::build(plan, managers, &[QUICK_DETECTION]).await)
 }
 
 /// Creates a service with this many tasks and waits for the cluster to settle.

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use serde_json::Value;
-use warren_test::cluster::{Node, Runtime};
+use warren_test::cluster::{Node, QUICK_DETECTION, Runtime};
 use warren_test::wait;
 
 use super::disaster::pids;
@@ -28,7 +28,8 @@ async fn worker_without_managers_fences_at_most_once_tasks() {
 }
 
 async fn managers_are_gone() -> anyhow::Result<()> {
-    let mut manager = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;
+    let mut manager =
+        Node::start_with(Runtime::Process, &["--hostname", "m1", QUICK_DETECTION]).await?;
     let worker = joined(&manager, "worker", "w1").await?;
     service(&manager, "kept", "keep").await?;
     let kept = pids(&worker)?;

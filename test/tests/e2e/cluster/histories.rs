@@ -2,9 +2,10 @@
 //! watcher receives every change.
 
 use anyhow::ensure;
+use warren_test::cluster::QUICK_DETECTION;
 use warren_test::history::story::Story;
 
-use super::{leader, three_managers};
+use super::{leader, three_managers_with};
 
 /// Checks that a new write is acknowledged through every manager.
 async fn all_go_on(story: &Story) -> anyhow::Result<()> {
@@ -15,7 +16,7 @@ async fn all_go_on(story: &Story) -> anyhow::Result<()> {
 }
 
 async fn killed_and_hung() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let story = Story::begin(&managers.iter().collect::<Vec<_>>()).await?;
     all_go_on(&story).await?;
     for hung in [false, true, false, true] {

@@ -1,10 +1,10 @@
 //! Multiple managers: who votes, what happens when one is lost, and that all of them serve requests.
 
 use anyhow::{Context as _, ensure};
-use warren_test::cluster::{Node, Runtime};
+use warren_test::cluster::{Node, QUICK_DETECTION, Runtime};
 use warren_test::wait;
 
-use super::{SOON, joined, leader, node_named, three_managers, voters};
+use super::{SOON, joined, leader, node_named, three_managers_with, voters};
 
 /// Waits until `manager` sees this many managers up, and returns what it reports about the votes.
 async fn votes(manager: &Node, up: &str) -> anyhow::Result<String> {
@@ -23,7 +23,7 @@ async fn three_managers_tolerate_losing_one() {
 }
 
 async fn lose_a_leader() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     for (number, manager) in managers.iter().enumerate() {
         // Each one responds, whichever is the leader.
         let label = format!("asked=m{}", number + 1);
@@ -56,7 +56,7 @@ async fn a_leader_hands_over_before_it_is_demoted() {
 }
 
 async fn demote_the_leader() -> anyhow::Result<()> {
-    let managers = three_managers().await?;
+    let managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let place = leader(&managers, 0).await?;
     managers[place].ok(&["node", "demote", &format!("m{}", place + 1)]).await?;
     // Otherwise, the others refuse its messages, and elect another leader when they notice that it is silent.
@@ -87,7 +87,7 @@ async fn manager_joins_after_the_founder_is_gone() -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn returning_manager_follows_a_leader_that_joined_while_it_was_away() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let mut away = managers.remove(2);
     away.crash()?;
     managers.push(joined(&managers[0], "manager", "m4").await?);
@@ -126,7 +126,7 @@ async fn voter_count_stays_odd_and_roles_change_while_tasks_run() {
 }
 
 async fn promote_and_demote() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let worker = joined(&managers[1], "worker", "w1").await?;
     let image = Runtime::Process.web_image("v1").await?;
     let create = ["service", "create", "web", "--image", &image, "--replicas", "4"];

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use warren_test::cluster::{Node, Runtime};
+use warren_test::cluster::{Node, QUICK_DETECTION, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{thief, wait};
 use warren_wire::pki::is_signed_by;
@@ -145,7 +145,8 @@ async fn in_a_small_cluster_an_operator_confirms_the_new_ca() {
 }
 
 async fn confirmed() -> anyhow::Result<()> {
-    let manager = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;
+    let manager =
+        Node::start_with(Runtime::Process, &["--hostname", "m1", QUICK_DETECTION]).await?;
     let mut worker = joined(&manager, "worker", "w1").await?;
     let create = ["service", "create", "web", "--image", "/bin/sleep", "--min-ready", "0s"];
     let there = ["--constraint", "node.hostname == w1", "--", "86400"];

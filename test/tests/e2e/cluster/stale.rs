@@ -7,11 +7,12 @@ use anyhow::{Context as _, ensure};
 use tonic::Request;
 use warren_test::api::Api;
 use warren_test::cluster::Node;
+use warren_test::cluster::QUICK_DETECTION;
 use warren_test::wait;
 use warren_wire::status::{AGE, STALE};
 use warren_wire::v1::ListServicesRequest;
 
-use super::{SOON, leader, node_named, three_managers};
+use super::{SOON, leader, node_named, three_managers_with};
 
 /// Ages are in whole milliseconds, and each message between two managers takes some time too.
 const ROUNDING: Duration = Duration::from_millis(10);
@@ -37,7 +38,7 @@ async fn isolated_manager_serves_stale_reads_on_request() {
 }
 
 async fn left_alone() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     managers[0].ok(&["node", "label", "m1", "written=before"]).await?;
     let last = managers.pop().context("three managers")?;
     // It may lag a step, so poll until it catches up. A follower responds from its own state.
@@ -119,7 +120,7 @@ async fn follower_reads_are_linearizable_by_default() {
 }
 
 async fn newest_by_default() -> anyhow::Result<()> {
-    let managers = three_managers().await?;
+    let managers = three_managers_with(&[QUICK_DETECTION]).await?;
     for number in 0..10 {
         let (written, read) = (&managers[number % 3], &managers[(number + 1) % 3]);
         written.ok(&["node", "label", "m1", &format!("number={number}")]).await?;

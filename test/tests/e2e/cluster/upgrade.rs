@@ -37,7 +37,7 @@ mod nightly {
     #[tokio::test]
     async fn rolling_upgrade_fails_no_request_and_restarts_no_task() -> anyhow::Result<()> {
         let (old, new) = (binary::warren()?, next_release()?);
-        let mut nodes = three_managers_with(&[warren_test::cluster::REAL_TIMINGS]).await?;
+        let mut nodes = three_managers_with(&[warren_test::cluster::REAL_WAITS]).await?;
         nodes.push(joined(&nodes[0], "worker", "w1").await?);
         Web::create_published(&nodes[0], Runtime::Process, "web", 4, PORT).await?;
         Web::create(&nodes[0], Runtime::Process, "probe", 1).await?;

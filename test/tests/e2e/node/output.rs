@@ -42,7 +42,7 @@ impl Session<'_> {
         shell
             .env("WARREN_DOCKER_SOCKET", &socket)
             .env("DOCKER_HOST", format!("unix://{}", socket.display()));
-        shell.envs([("WARREN_HOSTNAME", "berlin"), ("WARREN_TIMINGS", "short")]);
+        shell.envs([("WARREN_HOSTNAME", "berlin"), ("WARREN_TIMINGS", "short-relaxed")]);
         let output = {
             let _inside = self.machine.namespace.enter()?;
             shell.stdin(std::process::Stdio::null()).kill_on_drop(true).output()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use warren_test::cluster::{Node, REAL_TIMINGS, Runtime};
+use warren_test::cluster::{Node, REAL_WAITS, Runtime};
 use warren_test::load::PortLoad;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Web};
@@ -17,7 +17,7 @@ async fn healthy_version_that_returns_errors_is_rolled_back() {
 }
 
 async fn errors() -> anyhow::Result<()> {
-    let node = Node::start_with(Runtime::Process, &[REAL_TIMINGS]).await?;
+    let node = Node::start_with(Runtime::Process, &[REAL_WAITS]).await?;
     let prometheus = Prometheus::of(node.http_address()?).await?;
     let web = Web::create_published(&node, Runtime::Process, "web", 2, PORT).await?;
     let load = PortLoad::start("web", &[node.published(PORT)], 0, Duration::ZERO).await?;

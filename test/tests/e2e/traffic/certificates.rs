@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, ensure};
 use hyper::Request;
 use warren_test::acme::Acme;
-use warren_test::cluster::{Node, REAL_TIMINGS, Runtime};
+use warren_test::cluster::{Node, REAL_WAITS, Runtime};
 use warren_test::http::{self, Client, Site};
 use warren_test::tls::{Certificate, trusting};
 use warren_test::{pool, wait};
@@ -35,7 +35,7 @@ pub(super) async fn acme_at(test: &str, ip: Ipv4Addr) -> anyhow::Result<Option<A
 /// The first manager of a cluster that orders its certificates from `acme`.
 pub(super) async fn manager(runtime: Runtime, acme: Option<&Acme>) -> anyhow::Result<Node> {
     let ordering = acme.map(Acme::arguments);
-    let mut arguments = vec!["--hostname", "m1", REAL_TIMINGS];
+    let mut arguments = vec!["--hostname", "m1", REAL_WAITS];
     arguments.extend(ordering.iter().flatten().map(String::as_str));
     Node::start_with(runtime, &arguments).await
 }

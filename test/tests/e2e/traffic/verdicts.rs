@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use warren_test::cluster::{Node, REAL_TIMINGS, Runtime, Said};
+use warren_test::cluster::{Node, REAL_WAITS, Runtime, Said};
 use warren_test::http;
 
 use super::PORT;
@@ -22,7 +22,7 @@ struct Shop(Node);
 
 impl Shop {
     async fn start(program: &str, flags: &[&str]) -> anyhow::Result<Self> {
-        let node = Node::start_with(Runtime::Process, &[REAL_TIMINGS]).await?;
+        let node = Node::start_with(Runtime::Process, &[REAL_WAITS]).await?;
         let path = node.scratch("shop");
         std::fs::write(&path, program)?;
         std::fs::set_permissions(&path, Permissions::from_mode(0o755))?;

@@ -1,7 +1,7 @@
 //! Root can override a node's traffic while no manager is reachable.
 
 use anyhow::{Context as _, ensure};
-use warren_test::cluster::{Node, Runtime};
+use warren_test::cluster::{Node, QUICK_DETECTION, Runtime};
 use warren_test::{http, wait};
 
 use super::{PORT, leads_to, responds};
@@ -15,7 +15,8 @@ async fn root_can_roll_back_a_node_until_a_leader_returns() {
 }
 
 async fn by_hand() -> anyhow::Result<()> {
-    let mut manager = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;
+    let mut manager =
+        Node::start_with(Runtime::Process, &["--hostname", "m1", QUICK_DETECTION]).await?;
     let worker = joined(&manager, "worker", "w1").await?;
     let publish = format!("--publish={PORT}:http");
     let place = "--constraint=node.role==worker";

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
-use warren_test::cluster::{Node, Runtime};
+use warren_test::cluster::{Node, QUICK_DETECTION, Runtime};
 use warren_test::testbed::disk::Disk;
 use warren_test::{tree, wait};
 
-use super::super::{SOON, joined, node_named, three_managers, voters};
+use super::super::{SOON, joined, node_named, three_managers_with, voters};
 use super::{create_web, pids, ready, text, up, write, written};
 
 const PAGE: &str = "docs/guides/disaster-recovery.md";
@@ -157,7 +157,10 @@ fn fresh() -> anyhow::Result<Node> {
 }
 
 async fn three() -> anyhow::Result<[Node; 3]> {
-    three_managers().await?.try_into().map_err(|_| anyhow::anyhow!("three managers"))
+    three_managers_with(&[QUICK_DETECTION])
+        .await?
+        .try_into()
+        .map_err(|_| anyhow::anyhow!("three managers"))
 }
 
 #[tokio::test]

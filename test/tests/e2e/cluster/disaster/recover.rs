@@ -1,10 +1,10 @@
 //! Two of three managers are lost: the third continues alone, and the others do no harm when they come back.
 
 use anyhow::ensure;
-use warren_test::cluster::Node;
+use warren_test::cluster::{Node, QUICK_DETECTION};
 use warren_test::wait;
 
-use super::super::{SOON, joined, node_named, three_managers, voters};
+use super::super::{SOON, joined, node_named, three_managers_with, voters};
 use super::{create_web, pids, ready, up, write, written};
 
 #[tokio::test]
@@ -13,7 +13,7 @@ async fn survivor_recovers_and_returning_managers_are_harmless() {
 }
 
 async fn two_lost() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let worker = joined(&managers[0], "worker", "w1").await?;
     create_web(&managers[0], "2").await?;
     let known = ready(&managers[0], 2).await?;
@@ -95,7 +95,7 @@ async fn lost_manager_is_replaced_without_downtime() {
 }
 
 async fn one_lost() -> anyhow::Result<()> {
-    let mut managers = three_managers().await?;
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let mut lost = managers.remove(2);
     lost.lose()?;
     drop(lost);

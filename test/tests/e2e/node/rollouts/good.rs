@@ -1,7 +1,7 @@
 //! Every strategy rolls out a good version.
 
 use anyhow::ensure;
-use warren_test::cluster::{REAL_TIMINGS, Runtime};
+use warren_test::cluster::{REAL_WAITS, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Step};
 
@@ -14,7 +14,7 @@ on_each_runtime!(no_strategy_but_recreate_loses_a_request);
 async fn no_strategy_but_recreate_loses_a_request(runtime: Runtime) -> anyhow::Result<()> {
     // With the real TTL, clients still have records cached from before the rollout.
     let stage =
-        Stage::set_with(runtime, 4, &["rolling", "canary", "blue", "recreate"], &[REAL_TIMINGS])
+        Stage::set_with(runtime, 4, &["rolling", "canary", "blue", "recreate"], &[REAL_WAITS])
             .await?;
     let [rolling, canary, blue, recreate] = &stage.webs[..] else { unreachable!() };
     tokio::try_join!(

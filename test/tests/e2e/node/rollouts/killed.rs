@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use futures::future::try_join_all;
-use warren_test::cluster::{REAL_TIMINGS, Runtime};
+use warren_test::cluster::{REAL_WAITS, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::wait;
 use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Rollout};
@@ -37,7 +37,7 @@ const CLOCK_STEP_MS: u64 = 1500;
 // req: A27, B33, B43, C31, C32
 async fn rollout_resumes_after_a_manager_kill_in_any_phase(runtime: Runtime) -> anyhow::Result<()> {
     let mut stage =
-        Stage::set_with(runtime, 2, &["rolling", "canary", "blue", "bad"], &[REAL_TIMINGS]).await?;
+        Stage::set_with(runtime, 2, &["rolling", "canary", "blue", "bad"], &[REAL_WAITS]).await?;
     let mut killed = BTreeSet::new();
     // A short phase can pass while the manager restarts after the previous kill. The next update then aims at it alone.
     for (revision, version) in (2..).zip(["v2", "v3", "v4", "v5"]) {
