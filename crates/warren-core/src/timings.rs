@@ -112,6 +112,12 @@ pub const NODES_PER_LEASE: usize = 1_000;
 pub const LEASE_FACTOR_MAX: usize = 5;
 
 impl Leases {
+    /// The silence after which a node is down.
+    #[must_use]
+    pub const fn down_after(self) -> Duration {
+        self.lease.saturating_mul(self.grace)
+    }
+
     /// The leases of a cluster with this many nodes.
     #[must_use]
     pub fn for_nodes(self, nodes: usize) -> Self {

@@ -13,6 +13,8 @@ const HEAD: &str =
 
 /// The keys that are not kept: a node joins once, and the data directory has the file.
 const NOT_KEPT: [&str; 3] = ["data_dir", "join", "token"];
+/// The keys that only apply when a cluster is created.
+const FIXED: [&str; 3] = ["pool", "timings", "zone"];
 
 /// The file of the node with these settings.
 fn path(settings: &Settings) -> PathBuf {
@@ -72,7 +74,12 @@ pub fn setting_changes(settings: &Settings) -> Result<Vec<String>> {
     let (mut kept, mut lines) = (Vec::new(), Vec::new());
     for (key, before) in read(settings)? {
         let Some(now) = settings.get(key) else { continue };
-        if now.value != before.value {
+        if now.value != before.value && FIXED.contains(&key) {
+            lines.push(format!(
+                "{key} {:?} only applies to a new cluster: an existing one keeps its own",
+                now.value
+            ));
+        } else if now.value != before.value {
             lines.push(format!("{key} is {:?} now, and was {:?} before", now.value, before.value));
         } else if now.source == before.source {
             kept.push(format!("{key} {:?}", now.value));

@@ -15,9 +15,9 @@ use std::time::Duration;
 /// The number of restarts in place after which a service is reported as crash-looping instead of starting.
 const CRASH_LOOP_RESTARTS: u32 = 2;
 
-/// How long a new leader waits for reports about running tasks. This is as long as the longest lease, after which
-/// silent nodes count as down anyway.
-const LISTEN_MAX: Duration = Duration::from_secs(15);
+/// How long a new leader waits for reports about running tasks: the longest lease, or until silent nodes are down if
+/// the cluster's timings are relaxed.
+const LISTEN: Duration = Duration::from_secs(15);
 
 /// Plans one service. `tasks` contains all of its tasks.
 pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &[TaskView<'a>]) {
@@ -57,7 +57,8 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
 /// Until when a new leader waits for reports about running tasks before it plans their service. Absent if it has all
 /// reports. A task without a report may well be ready.
 fn blind_until(planner: &Planner<'_>, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
-    let until = planner.observed.since.after(LISTEN_MAX);
+    let listen = LISTEN.max(planner.state.timings().leases.down_after());
+    let until = planner.observed.since.after(listen);
     let up = |node| planner.node(node).is_some_and(|node| node.up);
     let unheard = |task: &TaskView<'_>| task.serves() && task.heard.is_none() && up(task.node);
     (until > planner.now && tasks.iter().any(unheard)).then_some(until)

@@ -18,10 +18,6 @@ use warren_wire::status::ApiError;
 /// How often the leader checks the members. Changes follow when a node joins or dies, which is rare and not urgent.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a manager may be unresponsive before a learner can replace it. A silent node is marked down after the same
-/// time.
-const LOST_AFTER: Duration = Duration::from_secs(9);
-
 pub(crate) struct RaftMembership {
     pub(crate) raft: Raft,
 }
@@ -132,8 +128,9 @@ fn candidates(state: &State, status: &Status) -> Vec<VoterCandidate> {
             (_, _) => told,
         };
         let silence = status.silent.get(&node.id).map(|silence| silence.lasts);
+        let lost_after = state.timings().leases.down_after();
         // A manager that has moved will respond again once Raft has its new address.
-        let is_lost = silence >= Some(LOST_AFTER) && known == Some(&address);
+        let is_lost = silence >= Some(lost_after) && known == Some(&address);
         let is_lost = is_lost && node.role == Role::Manager;
         let up = node.up && !is_lost && !is_in_doubt(state, status, node.id);
         Some(VoterCandidate { node: node.id, address, up, role: node.role })
@@ -226,7 +223,7 @@ mod tests {
             assert_eq!(quorum_ahead(&state, &status).may_fail(), may_fail, "after {secs}s");
             assert_eq!(lost(&status), *expected, "after {secs}s");
         }
-        let mut moved = status(LOST_AFTER);
+        let mut moved = status(state.leases().down_after());
         moved.voters.insert(NodeId(3), "10.0.0.9:7400".to_owned());
         assert!(lost(&moved).is_empty(), "Raft calls the former address");
     }

@@ -22,6 +22,10 @@ async fn relaxed_cluster_sits_out_stalls() -> anyhow::Result<()> {
         voters(manager, 3).await?;
     }
 
+    let manifest = "{name: web, image: /bin/true, restart: {on_disconnect: stop-after=10s}}";
+    let said = managers[0].command_with_input(&["apply", "--file=-"], manifest).await?;
+    ensure!(said.talk.contains("at least stop-after=30s"), "{said:?}");
+
     // With standard timings, the others campaign after 1.2s at the latest.
     let before = leader(&managers, 0).await?;
     managers[before].hang(true)?;
