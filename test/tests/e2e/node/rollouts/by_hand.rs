@@ -4,11 +4,11 @@ use anyhow::ensure;
 use futures::future::try_join_all;
 use warren_test::cluster::Runtime;
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_test::wait;
 use warren_wire::v1::{ApprovalRule, DeploymentStrategy};
 
 use super::Stage;
-use crate::node::{SOON, on_each_runtime};
+use crate::cluster::joined;
+use crate::node::on_each_runtime;
 
 on_each_runtime!(
     nightly:
@@ -109,37 +109,31 @@ async fn rolled_back(stage: &Stage, web: &Web, case: &Case) -> anyhow::Result<()
     Ok(())
 }
 
-/// The number of rollouts to try. On one node, traffic moves within milliseconds, so the test does not always hit it.
-const ATTEMPTS: u32 = 10;
-
 // req: B33, C31
 async fn a_rollout_can_be_rolled_back_while_traffic_moves(runtime: Runtime) -> anyhow::Result<()> {
     let stage = Stage::set(runtime, 2, &["shifting"]).await?;
     let [web] = &stage.webs[..] else { unreachable!() };
-    // A hundred weights with no hold, so traffic is shifting almost all the time.
-    let shares: Vec<(u32, u64)> = (1..=100).map(|percent| (percent, 0)).collect();
-    for attempt in 1..=ATTEMPTS {
-        let config = Settings { steps: steps(&shares), ..Settings::default() };
-        let strategy = DeploymentStrategy::Canary;
-        web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
-        wait::until("traffic moves", SOON, async || {
-            let seen = web.rollout().await?;
-            ensure!(seen.weight_per_mille() > 100, "{}", seen.phase);
-            Ok(())
-        })
-        .await?;
-        web.roll_back().await?;
-        let ended = web.end().await?;
-        web.runs_only(1).await?;
-        stage.load.served_by(&web.name, "v1").await?;
-        stage.load.all_succeeded(&web.name, "rolled back while traffic moves")?;
-        ensure!(ended.outcome == "rolled-back", "too late: {}", ended.outcome);
-        let turn = ended.timeline.iter().position(|moment| moment.action == "aborted");
-        let before = turn.and_then(|turn| ended.timeline[..turn].last());
-        if before.is_some_and(|moment| moment.action == "shifting") {
-            warren_test::say(&format!("met while shifting at attempt {attempt}"));
-            return Ok(());
-        }
-    }
-    anyhow::bail!("none of {ATTEMPTS} rollouts was rolled back while it moved traffic")
+
+    // Traffic normally moves within milliseconds. A node that doesn't acknowledge the new weights makes that last.
+    let silent = joined(&stage.node, "worker", "silent").await?;
+    stage.node.ok(&["node", "drain", "silent"]).await?;
+    silent.hang(true)?;
+
+    let config = Settings { steps: steps(&[(50, 0), (100, 0)]), ..Settings::default() };
+    let strategy = DeploymentStrategy::Canary;
+    web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
+    web.reach("shifting").await?;
+    web.roll_back().await?;
+    silent.hang(false)?;
+
+    let ended = web.end().await?;
+    ensure!(ended.outcome == "rolled-back", "too late: {}", ended.outcome);
+    let turn = ended.timeline.iter().position(|moment| moment.action == "aborted");
+    let before = turn.and_then(|turn| ended.timeline[..turn].last());
+    ensure!(before.is_some_and(|moment| moment.action == "shifting"), "{:#?}", ended.timeline);
+
+    web.runs_only(1).await?;
+    stage.load.served_by(&web.name, "v1").await?;
+    stage.load.all_succeeded(&web.name, "rolled back while traffic moves")?;
+    Ok(())
 }
