@@ -24,6 +24,13 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     wait::until("status says that the engine does not respond", SOON, async || {
         let status = fleet.node(0).ok(&["status"]).await?;
         ensure!(status.contains("m2: cannot use the container runtime"), "{status}");
+
+        // Its tasks say so first. The scheduler goes by the node's own report, which comes with the next heartbeat.
+        let node = fleet.seen(0, HUNG).await?;
+        ensure!(
+            node["problems"].to_string().contains("cannot use the container runtime"),
+            "{node}"
+        );
         Ok(())
     })
     .await?;
