@@ -76,13 +76,9 @@ impl Converter<'_> {
 
     /// The names of the project's external volumes. One that nothing mounts any more still needs its protection.
     pub(super) fn external_volumes(&self) -> Vec<String> {
-        let declared = self.project.root.entries("volumes").map(|(_, volume)| volume);
-        declared
-            .filter(|volume| volume.is_true("external"))
-            .filter_map(|volume| volume.str_at("name"))
-            .filter(|name| name.parse::<VolumeName>().is_ok())
-            .map(str::to_owned)
-            .collect()
+        // The cluster can't have a volume with an invalid name, and mounting one is an error of its own.
+        let names = self.project.external_volumes.iter();
+        names.filter(|name| name.parse::<VolumeName>().is_ok()).cloned().collect()
     }
 
     fn anonymous(&self, service: &str, target: &str) -> Json {

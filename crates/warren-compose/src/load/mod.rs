@@ -53,6 +53,8 @@ pub struct Project {
     /// Every file that was read, in order.
     pub files: Vec<PathBuf>,
     pub(crate) root: Node,
+    /// The names of all external volumes. `root` lacks those that no enabled service mounts.
+    pub(crate) external_volumes: Vec<String>,
     pub(crate) variables: Variables,
 }
 
@@ -132,12 +134,21 @@ impl Loader<'_> {
         let listed = variables.get("COMPOSE_PROFILES").into_iter().flat_map(|list| list.split(','));
         let listed: Vec<_> = listed.map(|profile| profile.trim().to_owned()).collect();
         let profiles = if options.profiles.is_empty() { &listed } else { &options.profiles };
+        let external_volumes = resolve::external_volumes(&root);
+
         // If a file is missing or broken, every reference into it would be reported too.
         let is_whole = self.problems.iter().all(|problem| !problem.key.is_empty());
         if is_whole {
             resolve::resolve(self, &mut root, profiles, &variables);
         }
-        Some(Project { name, directory, files: std::mem::take(&mut self.files), root, variables })
+        Some(Project {
+            name,
+            directory,
+            files: std::mem::take(&mut self.files),
+            root,
+            external_volumes,
+            variables,
+        })
     }
 
     fn default_files(&mut self, variables: &Variables) -> Option<Vec<PathBuf>> {

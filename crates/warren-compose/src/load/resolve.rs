@@ -270,3 +270,9 @@ fn keep_used(root: &mut Node, kind: &str, services: &Map, problems: &mut Vec<Pro
         resource.or_insert("name", name.as_str());
     }
 }
+
+/// The names of the volumes that are declared as external. Call this before [`resolve`] removes the unused ones.
+pub(super) fn external_volumes(root: &Node) -> Vec<String> {
+    let external = root.entries("volumes").filter(|(_, volume)| volume.is_true("external"));
+    external.map(|(key, volume)| volume.str_at("name").unwrap_or(key).to_owned()).collect()
+}
