@@ -75,7 +75,13 @@ async fn compare() -> anyhow::Result<()> {
         docker(&fleet, 0, &["rm", "--force", theirs])?;
         node.ok(&["service", "rm", "app", "--yes"]).await?;
     }
-    let documented = documented()?;
+
+    let mut documented = documented()?;
+    let node_oom_score = std::fs::read_to_string(format!("/proc/{}/oom_score_adj", node.pid()?))?;
+    if node_oom_score.starts_with('-') {
+        documented.remove("HostConfig.OomScoreAdj");
+    }
+
     compare_options(&fleet).await?;
     ensure!(
         different == documented,
