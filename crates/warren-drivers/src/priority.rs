@@ -5,7 +5,7 @@
 //! A nice value only ranks the threads of one scheduling group. The groups themselves are ranked by `CPUWeight` in the
 //! systemd unit or, outside of any CPU cgroup, by the nice value of each session's autogroup (see sched(7)).
 
-use rustix::process::{Pid, getpid, getpriority_process, getsid, setpriority_process};
+use rustix::process::{Pid, getpid, getpriority_process, setpriority_process};
 use std::io;
 
 /// About nine times the CPU share of a task. Tasks still make progress while the proxy is flooded.
@@ -32,13 +32,20 @@ pub fn raise_cpu_priority() -> io::Result<()> {
 /// Gives this thread's CPU priority to the session that `leader` has started. Does nothing if it's in another process's
 /// session, such as a shell's.
 pub fn extend_to_session(leader: Pid) {
-    if getsid(Some(leader)) == Ok(leader)
+    if is_session_leader(leader)
         && let Ok(nice) = getpriority_process(None)
     {
         // A kernel without autogroups has no such file, and needs none.
         let _ =
             std::fs::write(format!("/proc/{}/autogroup", leader.as_raw_pid()), nice.to_string());
     }
+}
+
+fn is_session_leader(process: Pid) -> bool {
+    // The session ID is 0 if the leader is outside of this PID namespace, or if init never started a session. The
+    // `getsid` of rustix assumes that it's positive.
+    let process = nix::unistd::Pid::from_raw(process.as_raw_pid());
+    nix::unistd::getsid(Some(process)) == Ok(process)
 }
 
 /// Makes the OOM killer pick this process and its future children last. A value that the operator has set stays.

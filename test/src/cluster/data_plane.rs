@@ -110,6 +110,14 @@ impl Node {
         Ok(())
     }
 
+    /// Runs the node in a PID namespace of its own, from the next start on. This needs root.
+    ///
+    /// # Errors
+    /// The wrapper script cannot be written.
+    pub fn use_pid_namespace(&mut self) -> anyhow::Result<()> {
+        self.start_through("unshare --pid --kill-child --mount-proc")
+    }
+
     /// Replaces a tool that the node runs with a script, from the next start on.
     ///
     /// # Errors

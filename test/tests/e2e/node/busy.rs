@@ -11,7 +11,7 @@ use warren_test::load::PortLoad;
 use warren_test::sweep;
 use warren_test::testbed::{Engines, Plan};
 
-use super::{create_of, on_each_runtime, tasks, text};
+use super::{create_of, create_web, on_each_runtime, tasks, text};
 
 on_each_runtime!(node_and_data_plane_outrank_tasks, canary_passes_while_tasks_saturate_every_core);
 
@@ -33,6 +33,23 @@ async fn node_and_data_plane_outrank_tasks(runtime: Runtime) -> anyhow::Result<(
         ensure!(autogroup.contains("nice -"), "{autogroup}");
     }
     Ok(())
+}
+
+/// The node looks up its session to raise its priority. In a new PID namespace, the IDs of its session, process group
+/// and parent are all 0.
+#[tokio::test]
+async fn node_runs_without_a_session_leader() -> anyhow::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        let name = concat!(module_path!(), "::node_runs_without_a_session_leader");
+        warren_test::skip(name, "it needs root");
+        return Ok(());
+    }
+
+    let mut node = Node::stopped(Runtime::Process, &[])?;
+    node.use_pid_namespace()?;
+    node.resume().await?;
+
+    create_web(&node, Runtime::Process, "web", &[]).await
 }
 
 /// The timings, the health check and the analysis are the defaults.
