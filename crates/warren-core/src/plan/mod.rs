@@ -5,6 +5,7 @@
 
 mod autoscale;
 mod drain;
+mod health;
 mod release;
 mod replace;
 mod rollout;
