@@ -13,6 +13,7 @@ mod info;
 mod instrumented;
 mod labels;
 pub mod process;
+mod sockets;
 mod stream;
 
 pub use container::{Container, ContainerSpec, Dns, FileSet, Stats, unix_nanos};
