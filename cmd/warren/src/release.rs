@@ -109,7 +109,7 @@ async fn watch(
     }
 }
 
-/// The services whose new version is being tried with traffic, each with its stage.
+/// The services whose new version is being tested, each with its stage.
 ///
 /// # Errors
 /// A rollout has paused because of `failure_action: pause`. Nobody may be there to resume it.
@@ -124,6 +124,9 @@ async fn traffic_stages(client: &Client, release: &v1::Release) -> Result<Vec<(S
             return Err(Error::new(Exit::Unfinished, format!("{name} is paused {pause}")).hint(format!(
                 "deploy a fix, or run `warren rollout resume {name}` or `warren service rollback {name}`"
             )));
+        }
+        if let Some(problem) = rollout::smoke_problem(&rollout) {
+            stages.push((step.service.clone(), problem));
         }
         let is_trial = matches!(rollout.phase.as_str(), "holding" | "gating" | "monitoring");
         stages
@@ -184,7 +187,7 @@ async fn result(client: &Client, step: &v1::ReleaseStep) -> Option<String> {
         "completed" => "completed".to_owned(),
         _ => format!("{}/{} ready", service.ready?.min(service.desired), service.desired),
     };
-    if step.old_image.is_empty() || step.rollout_id.is_empty() {
+    if step.rollout_id.is_empty() {
         return Some(ready);
     }
     let latest = rollout::one(client, &step.service).await.ok()?;

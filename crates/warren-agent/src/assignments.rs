@@ -136,6 +136,7 @@ pub(crate) mod tests {
     pub(crate) fn task(id: u64, want: Want) -> Assignment {
         Assignment {
             is_scoped: false,
+            smoke: Default::default(),
             task: TaskId(id),
             service: ServiceId(1),
             name: ServiceName::parse("web").unwrap(),

@@ -124,10 +124,9 @@ mod tests {
             restarts,
             waiting: false,
             unseen: false,
-            is_suspect: false,
-            oom_kills: 0,
             detail: String::new(),
             end: None,
+            ..TaskStatus::default()
         }
     }
 

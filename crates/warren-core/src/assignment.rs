@@ -1,8 +1,10 @@
 //! Assignments: the tasks that a node must run.
 
+use crate::codec;
 use crate::id::{RevisionNumber, ServiceId, Slot, TaskId};
 use crate::objects::node::Node;
 use crate::objects::task::{Desired, Task};
+use crate::smoke::SmokeTest;
 use crate::spec::{RestartCondition, RestartPolicy, ServiceName, Template, VolumeName};
 use crate::state::State;
 use crate::time::millis;
@@ -44,6 +46,8 @@ pub struct Assignment {
     pub restart: RestartPolicy,
     /// How long it may take to become healthy, if its check has no start period.
     pub healthy_deadline: Duration,
+    /// What it must do after each start to be ready, besides passing its own checks.
+    pub smoke: SmokeTest,
     /// Its address.
     pub address: Ipv4Addr,
     /// What the node must do with it.
@@ -94,6 +98,12 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
     let service = state.service(task.service)?;
     let run = service.runs.of_task(task.id);
     let once = || RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
+    let smoke = if task.slot.is_run() {
+        SmokeTest::default()
+    } else {
+        service.smoke_test(task.revision, state.timings())
+    };
+
     Some(Assignment {
         task: task.id,
         service: task.service,
@@ -103,6 +113,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         template: service.template_of(task)?.into_owned(),
         restart: if run.is_some() { once() } else { service.spec.restart.clone() },
         healthy_deadline: service.spec.update.healthy_deadline,
+        smoke,
         address: task.address,
         want: want(task),
         existing: state.existing_volumes(task),
@@ -111,8 +122,8 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
     })
 }
 
-/// A digest of the task, revision, restart policy, [`Want`] and existing volumes of all assignments. If the digests of
-/// manager and node differ, the two have diverged. The rest of an assignment never changes while its task lives.
+/// A digest of the task, revision, restart policy, checks, [`Want`] and existing volumes of all assignments. If the
+/// digests of manager and node differ, the two have diverged. The rest of an assignment never changes.
 ///
 /// It's the XOR of a SHA-256 per assignment, so that the leader can update it with [`toggle`]. That detects accidents,
 /// not forgery.
@@ -135,6 +146,7 @@ pub fn toggle(digest: [u8; 32], assignment: &Assignment) -> [u8; 32] {
     hash.update([u8::from(assignment.is_scoped)]);
     hash_restart(&mut hash, &assignment.restart);
     hash.update(millis(assignment.healthy_deadline).to_le_bytes());
+    hash.update(codec::encode(&assignment.smoke).unwrap_or_default());
     for name in &assignment.existing {
         hash.update(name.as_str());
         hash.update([0]);
@@ -206,6 +218,7 @@ mod tests {
             want,
             run: None,
             is_scoped: false,
+            smoke: Default::default(),
             existing: Vec::new(),
         };
         (TaskId(id), assignment)

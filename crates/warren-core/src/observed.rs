@@ -6,6 +6,7 @@ use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{Comparison, Evidence, Trigger};
+use crate::smoke::SmokeStatus;
 use crate::time::ClusterTime;
 use crate::units::{Bytes, MilliCpu};
 use imbl::{OrdMap, OrdSet};
@@ -137,6 +138,8 @@ pub struct TaskObserved {
     pub oom_kills: u32,
     /// Whether its health check passes. Absent without a check, or before its first result.
     pub healthy: Option<bool>,
+    /// How far its smoke test is.
+    pub smoke: SmokeStatus,
     /// Restarts in place within the policy's window.
     pub restarts: u32,
     /// How often it has stopped being ready, as far as this leader knows.

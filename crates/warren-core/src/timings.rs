@@ -17,6 +17,8 @@ pub struct Timings {
     pub leases: Leases,
     /// How long the Raft leader may be silent before the other managers prepare to replace it.
     pub election: Duration,
+    /// How long the pages of a new task may fail its smoke test.
+    pub smoke: Duration,
     /// How long the first new task of a rolling update gets a small traffic weight. A version that always fails is
     /// caught in about 10s.
     pub trial: Duration,
@@ -37,6 +39,7 @@ impl Timings {
         ttl: Duration::from_secs(5),
         leases: LEASES,
         election: Duration::from_millis(600),
+        smoke: Duration::from_secs(60),
         trial: Duration::from_secs(20),
         compare: Duration::from_secs(180),
         warm_up: Duration::from_secs(120),
@@ -50,6 +53,7 @@ impl Timings {
         // Any shorter, and nodes on a busy test machine would miss their heartbeats.
         leases: Leases { lease: Duration::from_secs(2), ..LEASES },
         election: Self::STANDARD.election,
+        smoke: Duration::from_secs(8),
         trial: Duration::from_secs(3),
         compare: Duration::ZERO,
         warm_up: Duration::ZERO,

@@ -19,3 +19,4 @@ pub mod probe;
 pub mod remove;
 pub mod runtime;
 pub mod scrape;
+pub mod smoke;

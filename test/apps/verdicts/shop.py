@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """A shop whose faults are set by environment variables, for tests/e2e/traffic/verdicts.rs.
 
-STATUS    the status of every response but the health check's
+STATUS    the status of every response but the smoke test's, so that the request analysis has to find the fault
 AFTER     the seconds from the first request until STATUS applies
 CHECKOUT  "broken": /checkout raises an exception
 """
@@ -27,6 +27,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def handle_path(self):
         global first_request
+        if self.headers["user-agent"] == "warren-smoke-test":
+            return 200
         first_request = first_request or time.monotonic()
         if self.path == "/boom":
             return 500

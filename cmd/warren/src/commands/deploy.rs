@@ -282,9 +282,9 @@ fn how(old: &warren_core::spec::ServiceSpec, new: &warren_core::spec::ServiceSpe
         has_http || !new.routes.is_empty() || (new.publish.is_empty() && new.is_proxied());
     let judge = match (has_requests, order) {
         (true, _) if new.is_analysed() => "judged by its requests",
-        (true, _) | (false, Order::StopFirst) => "health checks only",
+        (true, _) | (false, Order::StopFirst) => "checked at startup",
         (false, Order::StartFirst) => {
-            "health checks only; to judge requests, add `x-warren: {ports: [{name: http, container: PORT}]}`"
+            "checked at startup; to judge requests, add `x-warren: {ports: [{name: http, container: PORT}]}`"
         }
     };
     format!("{} update, {order}, {judge}", new.update.strategy)

@@ -15,15 +15,18 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What follows `v2 is live` on the last line of an accepted update.
 pub fn acceptance(rollout: &v1::Rollout) -> String {
-    let flags = rollout
-        .analysis
-        .iter()
-        .flat_map(|seen| &seen.flags)
-        .map(|flag| format!("; flagged: {flag}"));
-    match rollout.verdict.as_str() {
-        "" => String::new(),
-        verdict => format!("; {verdict}{}", flags.collect::<String>()),
+    let mut text = String::new();
+    if !rollout.smoke_test.is_empty() && rollout.trigger.is_empty() {
+        text += &format!("; {}", rollout.smoke_test);
     }
+
+    if !rollout.verdict.is_empty() {
+        text += &format!("; {}", rollout.verdict);
+        for flag in rollout.analysis.iter().flat_map(|seen| &seen.flags) {
+            text += &format!("; flagged: {flag}");
+        }
+    }
+    text
 }
 
 /// A table of both versions' requests, if they caused a rollback.

@@ -10,7 +10,7 @@ mod view;
 pub use follow::{AwaitedRollout, Show, follow, number, one};
 pub use page::page;
 pub use requests::requests;
-pub use view::{bar, notes, queued, stage, status, told};
+pub use view::{bar, notes, queued, smoke_problem, stage, status, told};
 pub use warren_view::format::{share, way};
 
 use crate::output;

@@ -12,7 +12,7 @@ pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
         return Vec::new();
     };
     if seen.new_requests == 0 && seen.finding.is_empty() {
-        return vec!["none to the new version, so only its health checks count".to_owned()];
+        return vec!["none to the new version, so there is nothing to compare".to_owned()];
     }
     let said = std::iter::once(counts(seen)).chain(evidence(seen, is_verbose));
     let said = said.chain(seen.outlier_tasks.iter().cloned());
@@ -111,7 +111,7 @@ pub mod tests {
     fn unknown_values_are_omitted() {
         assert!(requests(&canary()).is_empty(), "requests are not compared");
         let unused = with(|seen| seen.new_requests = 0);
-        assert_eq!(unused, ["none to the new version, so only its health checks count"]);
+        assert_eq!(unused, ["none to the new version, so there is nothing to compare"]);
         let ended = with(|seen| {
             seen.stable_requests = 0;
             seen.evidence = None;

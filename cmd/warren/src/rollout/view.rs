@@ -10,6 +10,8 @@ use warren_wire::v1;
 
 /// How long a phase may take, in milliseconds, before its reasons are shown.
 const SLOW_MS: u64 = 30_000;
+/// How long a task may listen on no port, in milliseconds, before that's worth a line.
+const STARTUP_MS: u64 = 5_000;
 /// The maximum number of reasons shown. `rollout status` shows all.
 const WAITS_MAX: usize = 4;
 /// The length of the traffic bar in characters. Each character stands for 5% of the traffic.
@@ -77,7 +79,14 @@ pub fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let waits = waits.take(WAITS_MAX).map(|wait| format!("waiting: {wait}"));
     let analysis = if is_verbose { requests(rollout, true) } else { Vec::new() };
     let analysis = analysis.iter().map(|text| format!("requests: {text}"));
-    trouble.into_iter().chain(waits).chain(analysis).collect()
+    trouble.into_iter().chain(smoke_problem(rollout)).chain(waits).chain(analysis).collect()
+}
+
+/// Why a new task hasn't passed its smoke test, unless it has only just started.
+pub fn smoke_problem(rollout: &v1::Rollout) -> Option<String> {
+    let problem = &rollout.smoke_problem;
+    let is_usual = problem.contains("nothing listens") && rollout.phase_for_ms < STARTUP_MS;
+    (!problem.is_empty() && !is_usual).then(|| problem.clone())
 }
 
 /// The display for a CI log: one line per change of state, however many tasks there are.

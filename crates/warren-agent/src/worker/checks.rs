@@ -1,5 +1,6 @@
-//! The health and readiness probes of running tasks.
+//! The probes and smoke tests of running tasks.
 
+use super::smoke;
 use crate::prober::ProbeTarget;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{Check, TaskState};
@@ -23,4 +24,22 @@ pub(super) fn checks(
         ((assignment.task, kind), ProbeTarget { check, run, address, container })
     };
     memory.checks(assignment).into_iter().map(target).collect()
+}
+
+pub(super) fn smoke_target(
+    assignment: &Assignment,
+    container: &Container,
+    memory: &TaskState,
+) -> Option<smoke::Target> {
+    if !memory.needs_smoke_test(assignment) {
+        return None;
+    }
+    Some(smoke::Target {
+        service: assignment.service,
+        run: memory.run()?,
+        container: container.id.clone(),
+        address: assignment.address,
+        rollout: assignment.smoke.rollout,
+        pages: assignment.smoke.pages.clone(),
+    })
 }

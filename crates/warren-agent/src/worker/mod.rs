@@ -7,12 +7,14 @@ mod disconnect;
 mod file_gc;
 mod jobs;
 mod runtime_link;
+mod smoke;
 
-use self::checks::checks;
+use self::checks::{checks, smoke_target};
 pub(super) use self::desired::DesiredState;
 use self::jobs::JobKind;
 pub(super) use self::runtime_link::NOT_ASKED;
 use self::runtime_link::{Link, REOPEN_AFTER, RESUBSCRIBE_AFTER, limited, wait_for_event};
+use self::smoke::{Attempt, SmokeTester};
 use crate::cache::Cached;
 use crate::image_gc;
 use crate::metrics;
@@ -57,6 +59,7 @@ pub(super) enum Work {
     Cleaned(Result<Vec<PinnedImage>, RuntimeError>),
     /// Files of finished tasks were removed.
     Swept(std::io::Result<bool>),
+    SmokeTested(Attempt),
     /// A child task panicked.
     Broken,
 }
@@ -106,6 +109,7 @@ pub(super) struct Worker {
     work: JoinSet<Work>,
     news: mpsc::Sender<Progress>,
     prober: Prober,
+    smoke: SmokeTester,
     resolved: BTreeMap<TaskId, PinnedImage>,
     wake_at: Option<Tick>,
     cleaned_for: Option<(Arc<Assignments>, usize)>,
@@ -146,6 +150,7 @@ impl Worker {
             work: JoinSet::new(),
             news,
             prober: Prober::new(probed),
+            smoke: SmokeTester::default(),
             resolved: BTreeMap::new(),
             wake_at: None,
             cleaned_for: None,
@@ -206,10 +211,11 @@ impl Worker {
 
     /// Waits for the next child task to finish.
     pub(super) async fn next(&mut self) -> Work {
-        let Self { jobs, work, .. } = self;
+        let Self { jobs, work, smoke, .. } = self;
         tokio::select! {
             Some(done) = jobs.join_next() => done.map_or(Work::Broken, Work::Done),
             Some(work) = work.join_next() => work.unwrap_or(Work::Broken),
+            Some(attempt) = smoke.next() => Work::SmokeTested(attempt),
             else => std::future::pending().await,
         }
     }
@@ -308,6 +314,11 @@ impl Worker {
                 }
             }
             Work::Swept(swept) => self.swept(swept),
+            Work::SmokeTested(Attempt { task, run, report }) => {
+                if let (Some(memory), Some(report)) = (self.memories.get_mut(&task), report) {
+                    memory.smoke_tested(run, report);
+                }
+            }
             Work::Broken => self.restart_children(now),
         }
     }
@@ -408,6 +419,7 @@ impl Worker {
             return;
         };
         let mut targets = ProbeTargets::new();
+        let mut smoke_targets = BTreeMap::new();
         for (task, container) in &listing.running {
             let Some(assignment) = assignments.get(task).filter(|a| a.want == Want::Run) else {
                 continue;
@@ -417,8 +429,12 @@ impl Worker {
             }
             let Some(memory) = self.memories.get(task) else { continue };
             targets.extend(checks(assignment, container, memory));
+            if let Some(target) = smoke_target(assignment, container, memory) {
+                smoke_targets.insert(*task, target);
+            }
         }
         self.prober.set_targets(targets, &runtime);
+        self.smoke.set_targets(smoke_targets, &runtime);
     }
 
     /// Removes unused images, some time after the tasks changed or a service was deleted.

@@ -361,6 +361,7 @@ fn moved(to: &Transition, live: Option<&Rollout>) -> Option<String> {
         | Transition::Available(_)
         | Transition::Learn(_)
         | Transition::Measure(_)
+        | Transition::SmokeTested { .. }
         | Transition::Alert { .. } => return None,
     })
 }

@@ -136,6 +136,11 @@ impl Results {
         }
     }
 
+    /// Whether the task has a health or readiness check of its own.
+    pub(super) fn has_own(&self, template: &Template) -> bool {
+        self.health_check(template).is_some() || probing(template.readiness.as_ref()).is_some()
+    }
+
     /// Whether the task would be ready but for failed health probes that aren't enough for a restart.
     pub(super) fn is_suspect(&self, template: &Template) -> bool {
         template.readiness.is_none() && self.health == Some(true) && self.failing

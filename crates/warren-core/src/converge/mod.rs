@@ -9,6 +9,7 @@ mod cause;
 mod checks;
 mod failure;
 pub mod health;
+mod smoke;
 mod task_state;
 
 pub use checks::Check;

@@ -3,10 +3,12 @@
 use super::cause::{Cause, code_message, removed_cause};
 use super::checks::{Check, Results};
 use super::failure::{Failure, FailureKind};
+use super::smoke::SmokeGate;
 use super::{Container, ContainerKey, ContainerState, Exit, RuntimeStep};
 use crate::assignment::{Assignment, Want};
 use crate::objects::task::{TaskEnd, TaskPhase};
-use crate::spec::{HealthCheck, RestartCondition, Stop};
+use crate::smoke::{self, Report, SmokeStatus};
+use crate::spec::{HealthCheck, RestartCondition, Stop, Template};
 use crate::time::Tick;
 use crate::units::Span;
 use std::collections::VecDeque;
@@ -35,6 +37,8 @@ pub struct TaskStatus {
     pub is_suspect: bool,
     /// Whether the last health probe succeeded. Absent without a health check, or before its first result.
     pub healthy: Option<bool>,
+    /// How far its smoke test is.
+    pub smoke: SmokeStatus,
     /// How many of its processes were OOM-killed, as far as this agent knows.
     pub oom_kills: u32,
     /// The number of restarts in place within the policy's window.
@@ -69,6 +73,7 @@ pub struct TaskState {
     /// The number of processes that were OOM-killed in earlier runs, and in the current one.
     killed: (u32, u32),
     checks: Results,
+    smoke: SmokeGate,
     /// Whether the current run is being stopped because it is unhealthy.
     unhealthy: bool,
     /// When the task has to stop, if it belongs to a run with a timeout.
@@ -96,6 +101,7 @@ impl TaskState {
             open: true,
             run: Some(run),
             checks: Results::ready(),
+            smoke: SmokeGate::adopted(),
             ..Self::default()
         }
     }
@@ -217,6 +223,21 @@ impl TaskState {
         self.checks.needed(&assignment.template, assignment.healthy_deadline)
     }
 
+    /// Whether the current run needs another attempt of its smoke test.
+    #[must_use]
+    pub fn needs_smoke_test(&self, assignment: &Assignment) -> bool {
+        self.run.is_some()
+            && assignment.want == Want::Run
+            && self.smoke.needs_attempt(&assignment.smoke)
+    }
+
+    /// Records an attempt of the smoke test in the run that started at `run`. Those of earlier runs are ignored.
+    pub fn smoke_tested(&mut self, run: u64, report: Report) {
+        if self.run == Some(run) {
+            self.smoke.record(report);
+        }
+    }
+
     /// Records the result of a check of the run that started at `run`. Results of earlier runs are ignored.
     pub fn checked(&mut self, run: u64, check: Check, passes: bool, detail: String) {
         if self.run != Some(run) || self.phase.is_final() {
@@ -330,6 +351,7 @@ impl TaskState {
         }
         self.run = Some(run);
         self.checks.clear();
+        self.smoke = SmokeGate::default();
         self.unhealthy = false;
         if !self.phase.is_final() {
             self.advance(TaskPhase::Running);
@@ -382,7 +404,12 @@ impl TaskState {
     }
 
     /// Decides what follows when the task's container exits on its own: a restart, or the final phase.
-    fn count_end(&mut self, assignment: &Assignment, cause: Cause, now: Tick) {
+    fn count_end(&mut self, assignment: &Assignment, mut cause: Cause, now: Tick) {
+        if !cause.failed && assignment.smoke.expects_server() {
+            cause.failed = true;
+            cause.message += ", but a server must keep running in the foreground";
+        }
+
         let policy = &assignment.restart;
         self.unhealthy = false;
         self.forget_restarts(policy.window, now);
@@ -474,18 +501,28 @@ impl TaskState {
         self.forget_restarts(assignment.restart.window, now);
         let template = &assignment.template;
         let up = self.run.is_some() && self.phase == TaskPhase::Running;
-        let detail = if up && self.detail.is_empty() && !self.restarts.is_empty() {
-            format!("restarted: {}", self.last_end)
-        } else {
-            self.detail.clone()
-        };
-        let may_serve = assignment.want == Want::Run && up && !self.unhealthy;
+
+        let passes_checks = self.checks.is_ready(template);
+        let mut smoke = SmokeStatus::default();
+        if up {
+            self.smoke.update(
+                &assignment.smoke,
+                passes_checks && self.checks.has_own(template),
+                now,
+            );
+            smoke = self.smoke.status(&assignment.smoke);
+        }
+
+        let detail = if up { self.running_detail(template) } else { self.detail.clone() };
+        let may_serve =
+            assignment.want == Want::Run && up && !self.unhealthy && self.smoke.is_open();
         let ended = !self.phase.is_final() && self.run.is_none() && !self.restarts.is_empty();
         TaskStatus {
             phase: self.phase,
             waiting: assignment.want == Want::Run && ended,
             unseen: false,
-            ready: may_serve && self.checks.is_ready(template),
+            ready: may_serve && passes_checks,
+            smoke,
             is_suspect: may_serve && self.checks.is_suspect(template),
             oom_kills: self.killed.0 + self.killed.1,
             healthy: self.checks.healthy(template).filter(|_| up),
@@ -493,5 +530,19 @@ impl TaskState {
             detail,
             end: self.end.clone(),
         }
+    }
+
+    /// What's wrong with a running task, if anything.
+    fn running_detail(&self, template: &Template) -> String {
+        if self.detail.is_empty() && !self.restarts.is_empty() {
+            return format!("restarted: {}", self.last_end);
+        }
+
+        let Some(problem) = self.smoke.problem() else { return self.detail.clone() };
+        // Without a check of the user's, the other detail would only repeat that a port is closed.
+        if self.detail.is_empty() || !self.checks.has_own(template) {
+            return format!("{}{problem}", smoke::PREFIX);
+        }
+        format!("{}; {}{problem}", self.detail, smoke::PREFIX)
     }
 }

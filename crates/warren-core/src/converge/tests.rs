@@ -17,6 +17,7 @@ const ATTEMPTS: u32 = 3;
 fn assignment(task: u64) -> Assignment {
     Assignment {
         is_scoped: false,
+        smoke: Default::default(),
         task: TaskId(task),
         service: ServiceId(1),
         name: ServiceName::parse("web").unwrap(),

@@ -307,6 +307,7 @@ impl Observer {
             is_suspect: status.is_suspect,
             oom_kills: status.oom_kills,
             healthy: status.healthy,
+            smoke: status.smoke.clone(),
             restarts: status.restarts,
             unseen: status.unseen,
             detail: status.detail.clone(),

@@ -126,8 +126,7 @@ mod tests {
                 unseen: false,
                 is_suspect: false,
                 oom_kills: 0,
-                lapses: 0,
-                detail: String::new(),
+                ..TaskObserved::default()
             };
             observed.tasks.insert(task.id, ready);
         }

@@ -9,12 +9,13 @@ use crate::objects::run::Runs;
 use crate::objects::scaling::Scaling;
 use crate::objects::task::Task;
 use crate::rollout::{Back, Kind, Phase, ResolvedImage, Rollout};
+use crate::smoke::Report;
 use crate::spec::{Analysis, AppName, Autoscale, Mode, OnUpdate, RunSpec, ServiceSpec, Template};
 use crate::time::{ClusterTime, WallTime};
 use crate::units::Weight;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,10 @@ pub struct Revision {
     /// What the image policy found when the revision was rolled out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Arc<Verified>>,
+    /// What the smoke test last saw of one of its tasks: when it was rolled out, or when a successor was.
+    pub smoke: Option<Arc<Report>>,
+    /// The published ports that it didn't listen on when it was rolled out. Its successor needn't either.
+    pub unused_ports: BTreeSet<u16>,
 }
 
 /// The traffic split: each revision's traffic weight.
@@ -268,6 +273,20 @@ impl Service {
         let moves = phase > Phase::Queued && !phase.is_accepted() && !phase.is_back();
         let is_judged = live.kind != Kind::Deploy && live.settings.analysis.mode != Analysis::Off;
         (moves && is_judged).then_some(live)
+    }
+
+    /// Whether the smoke test's report about `revision` was stored during `rollout`.
+    pub(crate) fn has_report(&self, revision: RevisionNumber, rollout: RolloutId) -> bool {
+        let report = self.revisions.get(&revision).and_then(|revision| revision.smoke.as_ref());
+        report.is_some_and(|report| report.rollout == Some(rollout))
+    }
+
+    /// The current rollout, while its smoke test needs to know how the old revision responds.
+    pub(crate) fn lacks_baseline(&self) -> Option<&Arc<Rollout>> {
+        let live = self.rollout.as_ref()?;
+        let is_early = matches!(live.phase, Phase::Preparing | Phase::Updating) && live.step == 0;
+        (is_early && live.kind != Kind::Rollback && !self.has_report(live.from?, live.id))
+            .then_some(live)
     }
 
     /// The current rollout, or else the last one.

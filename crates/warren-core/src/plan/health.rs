@@ -6,6 +6,7 @@ use crate::id::Slot;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::rollout::Rollout;
+use crate::smoke::Verdict;
 use crate::time::ClusterTime;
 
 /// A new task that loses its readiness this often has failed. Warren refuses requests while none is ready, and no
@@ -74,8 +75,15 @@ fn failure(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHe
     if task.heard.is_some_and(|heard| heard.unseen) {
         return TaskHealth::Well;
     }
+
+    let smoke =
+        task.heard.map(|heard| &heard.smoke).filter(|smoke| smoke.report_for(live.id).is_some());
+    if smoke.is_some_and(|smoke| smoke.verdict == Verdict::Failed) && live.heeds_smoke_test() {
+        return TaskHealth::Failed(task.detail());
+    }
+
     let again = task.restarts() > 0;
-    match task.ready_since() {
+    match task.proven_since() {
         Some(since) if again && since >= live.attempt_at => TaskHealth::Failed(restarted(task)),
         Some(_) => TaskHealth::Well,
         None if again && failed_before_retry(live, task) => TaskHealth::Well,

@@ -12,6 +12,7 @@ mod rollout;
 mod runs;
 mod service;
 mod slots;
+mod smoke;
 mod start;
 mod task_view;
 mod wanted_slots;

@@ -4,6 +4,7 @@
 use super::Planner;
 use super::health::{failed_before_retry, failing};
 use super::slots::{Goal, SlotPlanner, is_done, to_u32};
+use super::smoke;
 use super::task_view::TaskView;
 use super::wanted_slots::WantedSlots;
 use crate::command::Command;
@@ -31,7 +32,11 @@ pub(super) fn plan<'a>(
 ) -> ServiceReport {
     let wanted = planner.wanted(service);
     let facts = facts(planner, service, live, tasks, &wanted);
-    let next = rollout::step(live, &facts);
+    let mut next = rollout::step(live, &facts);
+    if let Some(report) = smoke::new_report(service, live, tasks) {
+        next.transitions.insert(0, report);
+    }
+
     let mut report = ServiceReport { desired: wanted.count(), ..ServiceReport::default() };
     if let Some(at) = next.wake_at {
         planner.wake(at);
@@ -304,6 +309,8 @@ pub(super) fn facts<'a>(
         settled_at,
         unacked: unacked.into_iter().flatten().map(|node| planner.state.host(node)).collect(),
         pre_start: super::runs::pre_start(service, live),
+        baseline_until: smoke::baseline_deadline(service, tasks)
+            .filter(|until| *until > planner.now),
         advance: service.spec.advance,
         frozen: planner.state.freeze_of(service.id),
         is_analysed: analysed.is_some(),
@@ -339,7 +346,10 @@ impl Counter<'_, '_> {
         for task in tasks {
             let slot = self.wanted.index(task.slot);
             if !task.is_live() {
-                if is_done(self.service, revision, task) {
+                // Overruling a failure releases a version that runs, not one that has exited for good.
+                let is_dead =
+                    self.live.is_overruled && revision == self.live.to && task.end_was_failure();
+                if is_done(self.service, revision, task) && !is_dead {
                     done.extend(slot);
                 }
                 continue;
@@ -350,7 +360,7 @@ impl Counter<'_, '_> {
                 continue;
             }
             counts.ready += 1;
-            let at = task.ready_since().map(|since| since.after(self.live.min_ready()));
+            let at = task.proven_since().map(|since| since.after(self.live.min_ready()));
             if at.is_some_and(|at| at <= self.now) {
                 counts.available += 1;
                 done.extend(slot);

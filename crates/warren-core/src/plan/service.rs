@@ -160,7 +160,8 @@ fn status(
     };
     let updating = service.rollout.as_ref().is_some_and(|live| live.from.is_some());
     let done = report.completed + report.failed;
-    let short = report.ready + done < report.desired;
+    let proven = count(tasks, |task| task.serves() && task.proven_since().is_some());
+    let short = proven + done < report.desired;
     let nowhere = report.desired == 0 && service.spec.mode == Mode::Global;
     // A slot keeps its failures after it has recovered, and they don't explain why another one is empty.
     let is_down = |(_, slot): &(_, _)| !tasks.iter().any(|it| it.slot == *slot && it.is_serving());

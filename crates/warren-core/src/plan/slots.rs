@@ -208,7 +208,7 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
 
     /// When a task will have been ready for `min_ready`. Absent while it is not ready.
     pub(super) fn available_at(&self, task: &TaskView<'_>) -> Option<ClusterTime> {
-        let since = task.ready_since()?;
+        let since = task.proven_since()?;
         (task.phase == TaskPhase::Running).then(|| since.after(self.goal.min_ready))
     }
 
@@ -280,7 +280,7 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
                 let (node, detail) = (self.planner.state.host(seen.node), seen.detail());
                 let reason = WaitReason::Starting { task, node, phase, detail };
                 self.wait(slot, reason, since, None);
-            } else if !seen.is_ready() {
+            } else if seen.proven_since().is_none() {
                 let (restarts, detail) = (seen.restarts(), seen.detail());
                 self.wait(slot, WaitReason::NotReady { task, restarts, detail }, since, None);
             } else if !settled

@@ -29,6 +29,11 @@ impl TaskView<'_> {
         self.heard.and_then(|heard| heard.ready_since)
     }
 
+    /// Like [`Self::ready_since`], but absent for a task that only gets traffic because no other could take it.
+    pub(super) fn proven_since(&self) -> Option<ClusterTime> {
+        self.heard.filter(|heard| heard.smoke.is_clear())?.ready_since
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         self.ready_since().is_some()
     }

@@ -94,9 +94,9 @@ pub(super) fn pending(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWai
 #[must_use]
 pub fn unanalysed(settings: &UpdateSettings) -> &'static str {
     match (settings.analysis.mode, settings.analysis.metrics.is_empty()) {
-        (Analysis::Off, _) => "accepted on health checks only, because the analysis is off",
+        (Analysis::Off, _) => "requests not compared, because the analysis is off",
         (Analysis::On | Analysis::Observe, true) => {
-            "accepted on health checks only; to compare requests, declare an HTTP port or add a route"
+            "requests not compared; to compare them, declare an HTTP port or add a route"
         }
         (Analysis::On | Analysis::Observe, false) => {
             "accepted on health checks and your thresholds; to compare requests too, declare an HTTP port or add a route"

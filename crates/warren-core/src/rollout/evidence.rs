@@ -104,12 +104,12 @@ impl Evidence {
         let Comparison { new, stable, .. } = self.comparison;
         if new.requests + stable.requests == 0 {
             let paths = "a route, a published port or the service's short name";
-            return format!("accepted on health checks only: no requests came through {paths}");
+            return format!("requests not compared: no requests came through {paths}");
         }
         if new.requests.min(stable.requests) < REQUESTS_MIN {
             let (new, stable) = (counted(new.requests, "request"), stable.requests);
             return format!(
-                "accepted on health checks only: {new} to the new version and {stable} to the old one are too few to compare"
+                "requests not compared: {new} to the new version and {stable} to the old one are too few to compare"
             );
         }
         let [before, mut after] =

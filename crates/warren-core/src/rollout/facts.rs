@@ -63,6 +63,8 @@ pub struct Facts<'a> {
     pub unacked: Vec<String>,
     /// The progress of the `pre_start` steps.
     pub pre_start: PreStart,
+    /// Until when to wait for the smoke test of an old task. Absent if that isn't needed, or no longer.
+    pub baseline_until: Option<ClusterTime>,
     /// The declared position.
     pub advance: Advance,
     /// The freeze that currently holds rollouts.

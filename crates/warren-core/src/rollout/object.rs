@@ -7,7 +7,10 @@ use super::{
 use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
 use crate::objects::actor::Actor;
-use crate::spec::{HookPoint, Image, PinnedImage, RoleName, Step, Strategy, UpdateSettings};
+use crate::spec::{
+    Analysis, FailureAction, HookPoint, Image, PinnedImage, RoleName, Step, Strategy,
+    UpdateSettings,
+};
 use crate::time::{ClusterTime, WallTime};
 use crate::units::Weight;
 use serde::{Deserialize, Serialize};
@@ -164,6 +167,10 @@ pub struct Rollout {
     pub hook_responses: Vec<String>,
     /// What a user asked the rollout to skip.
     pub skip: Skip,
+    /// Whether a user has resumed it after a failure, which overrules the smoke test.
+    pub is_overruled: bool,
+    /// What the smoke test saw of the first new task that passed, in words.
+    pub smoke_summary: Option<String>,
     /// The evidence from the requests to the new revision so far. Absent before it gets some, and if requests are not
     /// analysed.
     pub evidence: Option<Evidence>,
@@ -219,6 +226,14 @@ impl Rollout {
         events.any(
             |what| matches!(what, RolloutEvent::Shifted { weight, .. } if *weight > Weight::ZERO),
         )
+    }
+
+    /// Whether new tasks have to pass the smoke test.
+    pub(crate) fn heeds_smoke_test(&self) -> bool {
+        self.kind != Kind::Rollback
+            && self.settings.analysis.mode == Analysis::On
+            && self.settings.failure_action != FailureAction::Continue
+            && !self.is_overruled
     }
 
     /// The measurements of its metrics in the current step.

@@ -40,6 +40,11 @@ fn keeps(rollout: &Rollout, facts: &Facts<'_>) -> bool {
 
 /// Until when the tasks of the failed revision are kept for inspection.
 fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<ClusterTime> {
+    // A rolling update only has a traffic split for its trial. If that never began, the next deploy needn't wait.
+    if rollout.strategy == Strategy::Rolling && !rollout.has_shifted() {
+        return None;
+    }
+
     let aborted = rollout.abort.as_ref().map_or(rollout.since, |abort| abort.at);
     let from = facts.settled_at.max(aborted);
     facts.share.map(|_| from.after(rollout.settings.scale_down_delay))

@@ -32,6 +32,7 @@ pub(crate) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
             Some(from) => TaskGoal::Settle { from, to: rollout.to },
             None => TaskGoal::Nothing,
         },
+        Phase::Updating if facts.baseline_until.is_some() => TaskGoal::Nothing,
         Phase::RollingBack | Phase::RollbackStalled => rollback::task_goal(rollout, facts),
         Phase::Updating
         | Phase::Scaling
@@ -134,6 +135,12 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     {
         return to_stable(rollout, facts, from);
     }
+
+    // This comes before `pre_start` steps, whose migrations may break the old revision.
+    if let (Some(revision), Some(until)) = (rollout.from, facts.baseline_until) {
+        return Next::default().wait(RolloutWait::Baseline { revision, until });
+    }
+
     match (rollout.phase, frozen) {
         (Phase::Queued, Some(wait)) => Next::default().wait(wait),
         (Phase::Queued, None) => Next::one(Transition::Enter(Phase::Preparing)),

@@ -3,10 +3,12 @@
 
 use super::{Back, Evidence, Pause, Phase, Trigger};
 use crate::analysis::checks::Measurements;
-use crate::id::Slot;
+use crate::id::{RevisionNumber, Slot};
+use crate::smoke::Report;
 use crate::spec::HookPoint;
 use crate::units::Weight;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// One change of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -80,6 +82,13 @@ pub enum Transition {
     },
     /// Store the evidence from the requests to the new revision so far.
     Learn(Box<Evidence>),
+    /// Store what the smoke test has seen of a task.
+    SmokeTested {
+        /// The task's revision: the old or the new one.
+        revision: RevisionNumber,
+        /// What its node reported.
+        report: Arc<Report>,
+    },
     /// Store new measurements of metrics.
     Measure(Box<Measurements>),
     /// Record that the accepted revision has gone wrong. This also applies to the latest rollout after its end.

@@ -81,6 +81,13 @@ pub enum RolloutWait {
         /// When there are enough counts.
         until: ClusterTime,
     },
+    /// The smoke test of an old task, which the new ones are compared with.
+    Baseline {
+        /// The old revision.
+        revision: RevisionNumber,
+        /// When the rollout continues without it.
+        until: ClusterTime,
+    },
     /// DNS servers must acknowledge the new traffic split.
     Acks {
         /// The names of the nodes whose DNS servers have not acknowledged it.
@@ -184,6 +191,9 @@ impl fmt::Display for RolloutWait {
             Self::Measured { revision, .. } => {
                 write!(f, "the requests to {revision} are counted first, for comparison")
             }
+            Self::Baseline { revision, .. } => {
+                write!(f, "the smoke test of {revision}, for comparison")
+            }
             Self::Acks { nodes, .. } if nodes.is_empty() => {
                 f.write_str("DNS servers haven't applied the new traffic weights yet")
             }
@@ -233,6 +243,7 @@ impl RolloutWait {
             | Self::StableTasks { .. }
             | Self::Leftovers { .. }
             | Self::Measured { .. }
+            | Self::Baseline { .. }
             | Self::Acks { .. }
             | Self::Hold { .. }
             | Self::Stopped { .. }
@@ -250,6 +261,7 @@ impl RolloutWait {
     pub fn until(&self) -> Option<ClusterTime> {
         match self {
             Self::Measured { until, .. }
+            | Self::Baseline { until, .. }
             | Self::Acks { until, .. }
             | Self::Signs { until, .. }
             | Self::Kept { until, .. }

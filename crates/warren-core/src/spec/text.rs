@@ -13,7 +13,7 @@ use super::{
 };
 use super::{
     Alias, AppName, Device, ExtraHost, Gpus, LinuxCapability, ModeName, NetworkName, Overlap,
-    PidMode, TokenName, Ulimit,
+    PidMode, Smoke, TokenName, Ulimit,
 };
 use crate::units::{Bytes, MilliCpu, Span, Weight};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -72,7 +72,7 @@ text! {
         PortName, PortRange, ProfileName, Quantity, Ratio, RoleName, RouteHost, RoutePath, RouteTls,
         RuleValue, ServiceName, Signal, Span, Sticky, TargetPort, TargetRange, TokenName,
         VolumeName, Weight, Device, ExtraHost, Gpus, LinuxCapability, Ulimit, Alias, AppName,
-        NetworkName
+        NetworkName, Smoke
 }
 
 /// Validates a string of a manifest. `format` is that of its JSON Schema.

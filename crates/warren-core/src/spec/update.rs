@@ -3,8 +3,8 @@
 use super::form::{As, Percent, Ratio, is_unset};
 use super::traffic_rule::Matches;
 use crate::spec::{
-    Analysis, AnalysisSettings, ApprovalRule, FailureAction, Hook, ProfileName, Quantity, Step,
-    Sticky, TrafficRule,
+    Analysis, AnalysisSettings, ApprovalRule, FailureAction, Hook, ProfileName, Quantity, Smoke,
+    Step, Sticky, TrafficRule,
 };
 use crate::units::Span;
 use crate::units::Weight;
@@ -88,6 +88,10 @@ pub struct UpdateSettings {
     pub progress_deadline: Duration,
     /// What happens when a rollout fails: `rollback`, `pause` or `continue`.
     pub failure_action: FailureAction,
+    /// Whether a new task must serve its front page as well as an old one before it gets traffic: `on`, `off`, or up
+    /// to 6 more paths that must work, as in `/login /cart`. By default `on`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub smoke: Smoke,
     /// The fraction of tasks that may fail, such as `0.25` or `25%`, rounded down. At 10%, none may fail in a service
     /// of fewer than 10 tasks.
     #[serde(rename = "max_failure_ratio", with = "As::<Ratio>")]
@@ -163,6 +167,7 @@ impl Default for UpdateSettings {
             healthy_deadline: Duration::from_secs(300),
             progress_deadline: Duration::from_secs(600),
             failure_action: FailureAction::Rollback,
+            smoke: Smoke::default(),
             max_failure_percent: 10,
             profile: None,
             on_update: OnUpdate::Replace,

@@ -1,17 +1,45 @@
-//! Stores the results of a rollout's request analysis and metrics in the state.
+//! Stores the results of a rollout's smoke test, request analysis and metrics in the state.
 
 use super::{Now, State};
 use crate::analysis::checks::{Measurements, Tallies, Tally, Verdict};
 use crate::command::{Applied, Rejection};
-use crate::id::{RolloutId, ServiceId};
+use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::service::{Actor, Service};
 use crate::rollout::{
     Back, Evidence, MetricFacts, Pause, Phase, Rollout, RolloutEvent, TimelineEntry,
 };
+use crate::smoke::{self, Report};
 use crate::spec::METRIC_SPAN_MIN;
 use std::sync::Arc;
 
 impl State {
+    /// Stores the smoke test's report about the old or the new revision of a rollout.
+    pub(super) fn store_report(
+        &mut self,
+        id: ServiceId,
+        live: &Rollout,
+        number: RevisionNumber,
+        report: Arc<Report>,
+    ) -> Result<(), Rejection> {
+        let service = self.service_mut(id)?;
+        let Some(revision) = service.revisions.get_mut(&number).map(Arc::make_mut) else {
+            return Err(Rejection::Stale(format!("{id} has no {number}")));
+        };
+        revision.smoke = Some(Arc::clone(&report));
+        if number != live.to {
+            return Ok(());
+        }
+
+        if let Some(sockets) = &report.sockets {
+            revision.unused_ports =
+                &smoke::served_ports(&service.spec, &revision.template) - &sockets.open;
+        }
+        let summary =
+            smoke::summary(&service.spec, &revision.template, &report, live.from.is_none());
+        self.edit(id, |rollout| rollout.smoke_summary = Some(summary));
+        Ok(())
+    }
+
     /// Stores the evidence, so that a new leader can continue from it. Each old task that was an outlier before the
     /// rollout is reported once.
     pub(super) fn learn(&mut self, now: Now, id: ServiceId, live: &Rollout, evidence: Evidence) {

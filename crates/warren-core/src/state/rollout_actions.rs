@@ -124,6 +124,7 @@ impl State {
         }
         self.edit(id, |rollout| {
             if rollout.pauses.contains_key(&Pause::FailureAction) {
+                rollout.is_overruled = true;
                 rollout.tolerated = u32::try_from(rollout.failed_slots.len()).unwrap_or(u32::MAX);
                 rollout.called = None;
             }
@@ -235,6 +236,7 @@ impl State {
             rollout.attempt_at = now.at;
             rollout.progress_at = now.at;
             rollout.failed_slots.clear();
+            rollout.is_overruled = false;
             rollout.tolerated = 0;
             rollout.pauses.clear();
             rollout.called = None;

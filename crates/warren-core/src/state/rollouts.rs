@@ -7,12 +7,12 @@ use crate::command::{Applied, Rejection};
 use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, Service, Split};
-use crate::objects::task::Task;
+use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{
     Abort, Back, Called, End, Kind, Outcome, Pause, Paused, Phase, ROLLOUTS_KEPT, Rollout,
     RolloutEvent, Skip, TimelineEntry, Transition, Trigger, steps_of, trial, watch,
 };
-use crate::spec::{Analysis, HookPoint, ServiceSpec, Strategy, UpdateSettings};
+use crate::spec::{Analysis, HookPoint, RestartCondition, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
 use crate::units::Weight;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +35,7 @@ impl State {
     pub(super) fn begin_rollout(&mut self, now: Now, id: ServiceId, mut begin: Begin) -> RolloutId {
         let rollout_id = begin.reserved.unwrap_or_else(|| RolloutId(self.next_id()));
         self.end_current(now, id, &begin);
+        self.forget_earlier_attempt(id, begin.to);
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
         let (is_settled, timings) = (self.wants_only_stable(id), self.timings());
         self.expand_templates(&mut begin.settings);
@@ -49,58 +50,41 @@ impl State {
             begin.kind != Kind::Rollback && service.next_step(begin.to).is_some();
         let phase = first_phase(service, &begin, compares, frozen);
         let phase = if awaits_pre_start { phase.min(Phase::Preparing) } else { phase };
+        if service.stable.is_none() {
+            steps.clear();
+        }
+
         let rollout = Rollout {
-            id: rollout_id,
-            kind: begin.kind,
-            attempt: 1,
-            attempt_at: now.at,
-            from: service.stable,
-            to: begin.to,
-            strategy: begin.settings.strategy,
-            steps: if service.stable.is_some() { steps } else { Vec::new() },
-            settings: begin.settings,
+            steps,
             phase,
-            since: now.at,
-            step: 0,
-            weight: Weight::ZERO,
-            retreated_from: Weight::ZERO,
-            seq: 0,
-            eligible_ms: 0,
-            eligible_since: None,
-            available: 0,
-            progress_at: now.at,
-            pauses: BTreeMap::new(),
-            failed_slots: BTreeMap::new(),
-            tolerated: 0,
             awaits_pre_start,
-            approvals: Vec::new(),
-            called: None,
-            hook_responses: Vec::new(),
-            skip: Skip::None,
-            evidence: None,
-            suspicion: None,
-            tallies: None,
-            accepted: None,
-            alert: None,
-            freeze_override: begin.freeze_override,
-            abort: None,
-            from_image: service.stable.and_then(|stable| service.image_of(stable)),
-            to_image: service.image_of(begin.to),
-            by: begin.by.clone(),
-            cause: begin.cause,
-            started: now.at,
-            started_wall: now.wall,
-            end: None,
-            timeline: Vec::new(),
+            ..new_rollout(rollout_id, service, begin, now)
         };
-        service.set_current(begin.to);
+        service.set_current(rollout.to);
         service.rollout = Some(Arc::new(rollout));
         self.stored.traffic_epoch += 1;
-        self.record_rollout(now, id, begin.by, RolloutEvent::Started);
+        self.record_rollout(now, id, by.clone(), RolloutEvent::Started);
         if let Some(reason) = overrides {
             self.record_rollout(now, id, by, RolloutEvent::FreezeOverridden { reason });
         }
         rollout_id
+    }
+
+    /// Drops the exited tasks of a revision that is rolled out again. If the restart policy doesn't replace them, their
+    /// slots would count as done, and the revision would be accepted without having run.
+    fn forget_earlier_attempt(&mut self, id: ServiceId, revision: RevisionNumber) {
+        let Some(service) = self.service(id) else { return };
+        if service.spec.is_one_off() || service.spec.restart.condition != RestartCondition::Never {
+            return;
+        }
+
+        let failed = self
+            .tasks_of(id)
+            .filter(|task| task.revision == revision && task.phase == TaskPhase::Failed);
+        let failed: Vec<_> = failed.map(|task| task.id).collect();
+        for task in failed {
+            self.drop_task(task);
+        }
     }
 
     /// Ends the current rollout because another one starts.
@@ -217,6 +201,9 @@ impl State {
             Transition::Hasten { reason } => self.hasten(now, id, &reason),
             Transition::Alert { text } => drop(self.alert(now, id, live.id, text)?),
             Transition::Measure(measured) => self.measure(now, id, live, *measured),
+            Transition::SmokeTested { revision, report } => {
+                self.store_report(id, live, revision, report)?
+            }
             Transition::Finish => self.finish(now, id, live)?,
             Transition::Suspect { reason } => self.suspect(now, id, live, reason),
             Transition::Learn(evidence) => self.learn(now, id, live, *evidence),
@@ -458,6 +445,56 @@ impl State {
         self.set_split(now, id, Vec::new())?;
         self.end_rollout(now, id, outcome, reason, &Actor::warren());
         Ok(())
+    }
+}
+
+/// The record of a rollout that has done nothing yet.
+fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: Now) -> Rollout {
+    Rollout {
+        id,
+        kind: begin.kind,
+        attempt: 1,
+        attempt_at: now.at,
+        from: service.stable,
+        to: begin.to,
+        strategy: begin.settings.strategy,
+        steps: Vec::new(),
+        settings: begin.settings,
+        phase: Phase::Queued,
+        since: now.at,
+        step: 0,
+        weight: Weight::ZERO,
+        retreated_from: Weight::ZERO,
+        seq: 0,
+        eligible_ms: 0,
+        eligible_since: None,
+        available: 0,
+        progress_at: now.at,
+        pauses: BTreeMap::new(),
+        failed_slots: BTreeMap::new(),
+        tolerated: 0,
+        awaits_pre_start: false,
+        approvals: Vec::new(),
+        called: None,
+        hook_responses: Vec::new(),
+        skip: Skip::None,
+        is_overruled: false,
+        smoke_summary: None,
+        evidence: None,
+        suspicion: None,
+        tallies: None,
+        accepted: None,
+        alert: None,
+        freeze_override: begin.freeze_override,
+        abort: None,
+        from_image: service.stable.and_then(|stable| service.image_of(stable)),
+        to_image: service.image_of(begin.to),
+        by: begin.by,
+        cause: begin.cause,
+        started: now.at,
+        started_wall: now.wall,
+        end: None,
+        timeline: Vec::new(),
     }
 }
 

@@ -343,6 +343,8 @@ fn revision(
         last_good: None,
         steps_done: 0,
         verified: None,
+        smoke: None,
+        unused_ports: BTreeSet::new(),
     })
 }
 

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use warren_core::objects::volume::VolumeSize;
+use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 
 /// A runtime whose calls are measured. For a stream, only the call that opens it is measured.
@@ -75,6 +76,7 @@ measured! {
     exec(container: &ContainerKey, spec: ExecSpec) -> ExecSession;
     stats(container: &ContainerKey) -> Stats;
     processes(container: &ContainerKey) -> Vec<u32>;
+    sockets(container: &ContainerKey) -> Option<Sockets>;
     events() -> BoxStream<()>;
     pin(image: &PinnedImage, name: &Image) -> ();
     cleanup(keep: &[PinnedImage]) -> Vec<PinnedImage>;

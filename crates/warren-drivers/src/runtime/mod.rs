@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use warren_core::objects::volume::VolumeSize;
+use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 
 /// Which runtime to open, and how.
@@ -259,6 +260,15 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::Conflict`] if the container is not running, [`RuntimeError::Refused`] if its processes run on
     /// another machine.
     async fn processes(&self, container: &ContainerKey) -> Result<Vec<u32>, RuntimeError>;
+
+    /// The TCP ports that a running container listens on, without connecting to any. `None` if this machine's kernel
+    /// doesn't know them.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Conflict`] if the container is not running.
+    async fn sockets(&self, _: &ContainerKey) -> Result<Option<Sockets>, RuntimeError> {
+        Ok(None)
+    }
 
     /// Hints that containers of this [`Scope`] have started or exited, so that the caller can call
     /// [`list`](Self::list). Hints can get lost and the stream can end.

@@ -1,6 +1,17 @@
 //! Reads listening sockets from `/proc`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use warren_core::smoke::Sockets;
+
+/// How much of a socket table is read: about 1,500 lines. Listening sockets come first.
+const TABLE_BYTES_MAX: u64 = 256 * 1024;
+/// The maximum number of a task's file descriptors that are inspected.
+const DESCRIPTORS_MAX: usize = 10_000;
+/// Docker's embedded DNS server listens here in every container.
+const DOCKER_DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// The `/proc/net` states of a listening TCP socket and of an unconnected UDP socket.
 const WAITING: [&str; 2] = ["0A", "07"];
@@ -11,6 +22,56 @@ pub(super) struct Listener {
     pub(super) address: SocketAddr,
     pub(super) uid: u32,
     pub(super) inode: u64,
+}
+
+/// What a container listens on, given one of its processes. It blocks.
+pub(super) fn of_container(pid: i64) -> io::Result<Sockets> {
+    let mut sockets = Sockets::default();
+    for Listener { address, .. } in tcp_listeners(&pid.to_string())? {
+        if !address.ip().to_canonical().is_loopback() {
+            sockets.open.insert(address.port());
+        } else if address.ip() != DOCKER_DNS {
+            sockets.loopback.insert(address.port());
+        }
+    }
+    Ok(sockets)
+}
+
+/// What a task listens on that shares this machine's network, given its processes and its address. It blocks.
+pub(super) fn of_processes(pids: &[u32], own_address: Ipv4Addr) -> io::Result<Sockets> {
+    let descriptors =
+        pids.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/fd"))).flatten();
+    let files: BTreeSet<_> = descriptors
+        .take(DESCRIPTORS_MAX)
+        .filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok())
+        .collect();
+
+    let mut sockets = Sockets::default();
+    for Listener { address, inode, .. } in tcp_listeners("self")? {
+        let is_own = files.contains(std::path::Path::new(&format!("socket:[{inode}]")));
+        let ip = address.ip().to_canonical();
+        if ip == own_address || (is_own && ip.is_unspecified()) {
+            sockets.open.insert(address.port());
+        } else if is_own && ip.is_loopback() {
+            sockets.loopback.insert(address.port());
+        }
+    }
+    Ok(sockets)
+}
+
+/// The listening TCP sockets in the network namespace of a process.
+fn tcp_listeners(process: &str) -> io::Result<Vec<Listener>> {
+    let read = |table: &str| -> io::Result<_> {
+        let mut text = String::new();
+        let file = File::open(format!("/proc/{process}/net/{table}"))?;
+        file.take(TABLE_BYTES_MAX).read_to_string(&mut text)?;
+        Ok(parse(&text))
+    };
+
+    let mut listeners = read("tcp")?;
+    // A machine without IPv6 lacks this one.
+    listeners.extend(read("tcp6").unwrap_or_default());
+    Ok(listeners)
 }
 
 /// Parses a `/proc/net` socket table.

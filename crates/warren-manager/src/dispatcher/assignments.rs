@@ -6,6 +6,7 @@ use warren_core::assignment::{self, Assignments, Want};
 use warren_core::converge::stop_limit;
 use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::service::Service;
+use warren_core::timings::Timings;
 use warren_core::{Changes, State};
 use warren_wire::convert;
 use warren_wire::internal;
@@ -50,7 +51,8 @@ pub(crate) fn affected(
     // A node must know which volumes have data.
     let with_volumes = changes.volumes.iter().flat_map(|node| new.tasks_on(*node));
     let services = changes.services.iter().filter(|id| {
-        old.service(**id).zip(new.service(**id)).is_none_or(|(old, new)| affects_tasks(old, new))
+        let both = old.service(**id).zip(new.service(**id));
+        both.is_none_or(|(before, after)| affects_tasks(before, after, new.timings()))
     });
     let others = with_volumes.chain(services.flat_map(|id| new.all_tasks_of(*id)));
     let others = others.map(|task| (task.node, task.id));
@@ -61,9 +63,17 @@ pub(crate) fn affected(
     affected
 }
 
-/// Whether anything differs that [`assignment::of`] reads from a service. A rollout's progress doesn't count.
-fn affects_tasks(old: &Service, new: &Service) -> bool {
-    old.spec != new.spec || old.runs != new.runs || !old.revisions.keys().eq(new.revisions.keys())
+/// Whether anything differs that [`assignment::of`] reads from a service. Most of a rollout's progress doesn't count.
+fn affects_tasks(old: &Service, new: &Service, timings: Timings) -> bool {
+    if old.spec != new.spec
+        || old.runs != new.runs
+        || !old.revisions.keys().eq(new.revisions.keys())
+    {
+        return true;
+    }
+    new.revisions
+        .keys()
+        .any(|&number| old.smoke_test(number, timings) != new.smoke_test(number, timings))
 }
 
 /// The change to the assignments of a node that is at `from` in `old`, given its [`affected`] tasks. `None` if they are

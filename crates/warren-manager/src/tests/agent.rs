@@ -240,10 +240,9 @@ pub(crate) fn status(phase: TaskPhase, ready: bool) -> TaskStatus {
         restarts: 0,
         waiting: false,
         unseen: false,
-        is_suspect: false,
-        oom_kills: 0,
         detail: String::new(),
         end: phase.is_final().then(TaskEnd::default),
+        ..TaskStatus::default()
     }
 }
 
@@ -256,6 +255,15 @@ impl Attached {
                     panic!("the session ended ({ended}) before: {what}");
                 }
             }
+        })
+        .await;
+    }
+
+    /// Handles messages until the node has tasks, and has heard that their revision is accepted.
+    pub(super) async fn until_accepted(&mut self) {
+        self.until("the smoke tests are over", |agent| {
+            !agent.assignments.is_empty()
+                && agent.assignments.values().all(|task| task.smoke.trial.is_none())
         })
         .await;
     }

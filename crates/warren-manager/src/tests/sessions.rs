@@ -50,6 +50,7 @@ async fn reconnecting_node_keeps_its_id_and_tasks_without_a_write() {
         state.service(web).is_some_and(|service| service.stable.is_some())
     });
     node.during("the revision is accepted", at_rest).await;
+    node.until_accepted().await;
     let (id, applied) = (node.welcome.node_id.clone(), site.state().applied());
 
     let mut node = node.cut().attach(&site).await;
@@ -77,7 +78,7 @@ async fn diverged_node_gets_a_full_snapshot() {
     let up = site
         .until("both run", |state| state.tasks_of(web).filter(|task| task.serves()).count() == 2);
     node.during("both run", up).await;
-    node.until("the chain is quiet", |agent| agent.assignments.len() == 2).await;
+    node.until_accepted().await;
 
     let lost = *node.agent.assignments.keys().next().unwrap();
     node.agent.assignments.remove(&lost);
@@ -96,6 +97,7 @@ async fn tasks_keep_running_across_a_manager_restart() {
         state.service(web).is_some_and(|service| service.stable.is_some())
     });
     node.during("the revision is accepted", at_rest).await;
+    node.until_accepted().await;
     node.until("both are in traffic", |agent| ready(agent) == 2).await;
     let tasks: Vec<_> = node.agent.assignments.keys().copied().collect();
     site.stop().await;

@@ -140,6 +140,7 @@ async fn readiness_reaches_resolvers_well_under_a_second_and_is_rarely_written()
         let service = agent.view.services.values().next();
         service.is_some_and(|web| web.endpoints.iter().any(|endpoint| endpoint.ready))
     };
+    node.until_accepted().await;
     node.until("it is in traffic", ready).await;
     let (task, applied) = (first_task(&site), site.state().applied());
     let mut slowest = Duration::ZERO;

@@ -482,6 +482,13 @@ fn assigned(state: &State, node: NodeId) -> Arc<Assignments> {
 
 /// Whether the assignments of a node differ from `known`. The rest of an assignment never changes.
 fn has_changed(state: &State, node: NodeId, known: &Assignments) -> bool {
+    for held in known.values().filter(|held| !held.slot.is_run()) {
+        let Some(service) = state.service(held.service) else { return true };
+        if service.smoke_test(held.revision, state.timings()) != held.smoke {
+            return true;
+        }
+    }
+
     // A run has no restart policy of its service.
     let now = state.tasks_on(node).map(|task| {
         let service = state.service(task.service).filter(|_| !task.slot.is_run());

@@ -7,6 +7,7 @@ pub(crate) mod container;
 pub(crate) mod metrics;
 pub(crate) mod requests;
 pub(crate) mod resolver;
+mod smoke;
 pub(crate) mod volume;
 pub(crate) mod worker;
 

@@ -13,6 +13,9 @@ use warren_core::id::{NodeId, TaskId};
 use warren_core::time::{Tick, millis};
 use warren_core::timings::LEASES;
 
+/// The pause between the attempts of a smoke test.
+const SMOKE_PAUSE_MS: u64 = 2_000;
+
 /// The part of an agent that runs the tasks of its node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Worker {
@@ -20,7 +23,7 @@ pub(crate) struct Worker {
     pub(crate) assignments: Arc<Assignments>,
     /// How many containers without an assignment may stop at once, as the leader last said.
     pub(crate) stop_allowance: Option<u32>,
-    memories: BTreeMap<TaskId, TaskState>,
+    pub(super) memories: BTreeMap<TaskId, TaskState>,
     jobs: BTreeMap<TaskId, Job>,
     pub(crate) statuses: BTreeMap<TaskId, TaskStatus>,
     /// The tasks whose status the agent still has to report.
@@ -55,6 +58,10 @@ impl World {
     /// Brings the containers of a node in line with its assignments. It may be called at any time.
     pub(crate) fn converge(&mut self, id: NodeId) {
         self.changes += 1;
+        if self.smoke_test(id) {
+            self.wake_later(id, Some(self.now + SMOKE_PAUSE_MS));
+        }
+
         loop {
             let of_node = self.containers.values().filter(|container| container.node == id);
             let containers: Vec<_> = of_node.map(|container| container.listed.clone()).collect();

@@ -17,5 +17,6 @@ mod profiles;
 mod releases;
 mod runs;
 mod scenarios;
+mod smoke;
 mod verdicts;
 mod volumes;

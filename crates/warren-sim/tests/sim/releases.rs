@@ -11,7 +11,7 @@ use warren_core::objects::service::Actor;
 use warren_core::split_mix::SplitMix;
 use warren_sim::{Behaviour, Cluster};
 
-fn member(mut manifest: Value, image: u32, after: &[(&str, Condition)]) -> Member {
+pub(crate) fn member(mut manifest: Value, image: u32, after: &[(&str, Condition)]) -> Member {
     manifest["image"] = format!("{}:{image}", manifest["image"].as_str().unwrap()).into();
     let runs = manifest["mode"] == "job";
     let after = after.iter().map(|(name, condition)| (name.parse().unwrap(), *condition)).collect();
@@ -44,15 +44,15 @@ fn shop(db: u32, app: u32) -> Vec<Member> {
     ]
 }
 
-fn change(change: AppChange) -> Command {
+pub(crate) fn change(change: AppChange) -> Command {
     Command::ChangeApp { name: "shop".parse().unwrap(), change, by: Actor::named("ann") }
 }
 
-fn deploy(members: Vec<Member>) -> Command {
+pub(crate) fn deploy(members: Vec<Member>) -> Command {
     change(AppChange::Release { members, node: None, prune: false, reason: String::new() })
 }
 
-fn last(cluster: &Cluster) -> Release {
+pub(crate) fn last(cluster: &Cluster) -> Release {
     Release::clone(cluster.state().apps().next().unwrap().releases.last().unwrap())
 }
 
@@ -62,7 +62,7 @@ fn images(cluster: &Cluster) -> [String; 3] {
         .map(|name| service(name).map(|it| it.spec.template.image.to_string()).unwrap_or_default())
 }
 
-fn finish(cluster: &mut Cluster) -> Outcome {
+pub(crate) fn finish(cluster: &mut Cluster) -> Outcome {
     for _ in 0..4_000 {
         if let Some(outcome) = last(cluster).outcome() {
             assert_eq!(cluster.broken(), None);

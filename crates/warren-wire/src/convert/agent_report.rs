@@ -306,10 +306,9 @@ mod tests {
             restarts: u32::MAX,
             waiting: true,
             unseen: true,
-            is_suspect: false,
-            oom_kills: 0,
             detail: text.clone(),
             end: Some(TaskEnd { message: text.clone(), ..TaskEnd::default() }),
+            ..TaskStatus::default()
         };
         let tasks = vec![task::render(TaskId(u64::MAX), &status); STATUSES_MAX];
         let problems = sentences(&vec![text; PROBLEMS_MAX + 1]);

@@ -1,11 +1,12 @@
 //! The status of tasks.
 
-use super::{sanitize, text};
+use super::{decode, encode, sanitize, text};
 use crate::{internal, v1};
 use warren_core::converge::TaskStatus;
 use warren_core::id::TaskId;
 use warren_core::objects::task::{END_MESSAGE_BYTES_MAX, TaskEnd, TaskPhase};
 use warren_core::observed::Usage;
+use warren_core::smoke::SmokeStatus;
 use warren_core::spec::FieldError;
 use warren_core::units::{Bytes, MilliCpu};
 
@@ -29,10 +30,12 @@ pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), Field
         return Err(FieldError::new("end", format!("a task that is {phase} has not ended")));
     }
     let task = text("task_id", &status.task_id)?;
+    let smoke = status.smoke.map(|bytes| decode::<SmokeStatus>("smoke", &bytes)).transpose()?;
     let status = TaskStatus {
         phase,
         ready: status.ready,
         healthy: health("health", &status.health)?,
+        smoke: smoke.unwrap_or_default().bounded(),
         restarts: status.restarts,
         waiting: status.waiting,
         unseen: status.unseen,
@@ -52,6 +55,7 @@ pub fn render(task: TaskId, status: &TaskStatus) -> internal::TaskStatus {
         phase: status.phase.to_string(),
         ready: status.ready,
         health: health_word(status.healthy).to_owned(),
+        smoke: Some(encode(&status.smoke.bounded())),
         restarts: status.restarts,
         waiting: status.waiting,
         unseen: status.unseen,

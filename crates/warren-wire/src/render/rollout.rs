@@ -128,10 +128,24 @@ impl Sources<'_> {
             expected_outcome: if live { self.expected(service, rollout) } else { String::new() },
             analysis: evidence.map(|evidence| analysis(self.observed, rollout, evidence)),
             verdict: verdict(service, rollout),
+            smoke_test: rollout.smoke_summary.clone().unwrap_or_default(),
+            smoke_problem: self.smoke_problem(service, rollout).unwrap_or_default(),
             metrics: self.metrics(service, rollout),
             action_needed: if live { self.action_needed(service) } else { String::new() },
             nodes_behind: if live { self.nodes_behind(service) } else { Vec::new() },
         }
+    }
+
+    fn smoke_problem(&self, service: &Service, rollout: &Rollout) -> Option<String> {
+        if rollout.end.is_some() || rollout.abort.is_some() {
+            return None;
+        }
+        let new = self
+            .state
+            .tasks_of(service.id)
+            .filter(|task| task.revision == rollout.to && task.serves());
+        let mut reports = new.filter_map(|task| self.observed.tasks.get(&task.id));
+        Some(reports.find(|heard| !heard.smoke.is_clear())?.detail.clone())
     }
 
     /// The evidence from requests to the new revision so far. The leader's in-memory evidence is newer than what's

@@ -11,6 +11,7 @@ mod pipeline;
 mod policy;
 mod project;
 mod pushed;
+mod releases;
 mod routes;
 mod shop;
 mod short_names;

@@ -93,13 +93,13 @@ async fn run(healthy_update: &[&str]) -> anyhow::Result<()> {
 
     // v4 passes its health check, but every page fails without its migration.
     let update = shop.update(v4, &["--set=pre_start="]).await?;
-    let during = customers.take();
+    let during = customers.nothing_lost("a forgotten migration")?;
     ensure!(update.code == Some(ROLLED_BACK), "{}", update.talk);
     warren_test::say(&update.talk);
     let logs = shop.node().command(&["service", "logs", "web", "--tail", "200"]).await?.talk;
     ensure!(logs.contains("UndefinedColumn"), "it failed for another reason: {logs}");
     warren_test::say(&format!("web: a forgotten migration: {during}"));
-    ensure!(during.failed > 0 && during.failed * 4 < during.requests, "{during}");
+    ensure!(during.of("v4") == 0, "{during}");
     customers.answered(100).await?;
     customers.nothing_lost("after the rollback")?;
     shop.runs_only(2).await?;

@@ -21,7 +21,8 @@ async fn errors() -> anyhow::Result<()> {
     let prometheus = Prometheus::of(node.http_address()?).await?;
     let web = Web::create_published(&node, Runtime::Process, "web", 2, PORT).await?;
     let load = PortLoad::start("web", &[node.published(PORT)], 0, Duration::ZERO).await?;
-    let faults = vec![("ERROR_RATE", "1")];
+    // The smoke test would reject a version that fails all of its requests.
+    let faults = vec![("ERROR_RATE", "0.5")];
     let ended = web.roll_out(&Change { version: "v2", faults, ..Change::default() }).await?;
     ensure!(ended.outcome == "rolled-back" && ended.trigger == "error_rate", "{ended:#?}");
     let seen = ended.analysis.as_ref().is_some_and(|seen| seen.new_errors > 0);

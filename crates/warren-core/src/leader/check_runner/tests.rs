@@ -78,10 +78,9 @@ impl Stage {
             restarts: 0,
             waiting: false,
             unseen: false,
-            is_suspect: false,
-            oom_kills: 0,
             detail: String::new(),
             end: None,
+            ..TaskStatus::default()
         };
         let (state, now) = (&self.feed.state, self.feed.state.time());
         assert!(self.observer.report(state, node, &(task, status), now));

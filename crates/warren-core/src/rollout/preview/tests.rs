@@ -76,8 +76,7 @@ fn a_plan_says_if_only_health_checks_decide() {
     let scene = Scene::stable();
     let seen =
         preview(&scene.feed.state, &scene.service(), &scene.next("web:v2", |_| {}), false, None);
-    let note =
-        "accepted on health checks only; to compare requests, declare an HTTP port or add a route";
+    let note = "requests not compared; to compare them, declare an HTTP port or add a route";
     assert_eq!(seen.unwrap().notes, [note]);
 }
 

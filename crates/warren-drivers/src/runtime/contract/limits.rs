@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use warren_core::smoke::Sockets;
 use warren_core::spec::LabelKey;
 use warren_core::units::Bytes;
 
@@ -61,7 +62,7 @@ pub async fn task_is_reachable_at_its_address(fixture: &dyn Fixture) -> Checked 
     let bench = Bench::new(fixture).await?;
     for task in [1, 2] {
         let spec = bench.spec(task, &["serve", "8080"]);
-        bench.run(&spec).await?;
+        let container = bench.run(&spec).await?;
         let target = SocketAddr::from((spec.address, 8080));
         let response = eventually("an answer", || async {
             let Ok(mut stream) = TcpStream::connect(target).await else { return Ok(None) };
@@ -71,6 +72,10 @@ pub async fn task_is_reachable_at_its_address(fixture: &dyn Fixture) -> Checked 
         })
         .await?;
         ensure!(response == format!("t{task}\n"), "{response:?}");
+
+        let sockets = bench.runtime.sockets(&container).await?;
+        let expected = Sockets { open: [8080].into(), ..Sockets::default() };
+        ensure!(sockets == Some(expected), "{sockets:?}");
     }
     Ok(())
 }

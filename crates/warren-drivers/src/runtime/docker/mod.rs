@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use warren_core::objects::volume::VolumeSize;
+use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 use warren_core::units::Bytes;
 
@@ -227,6 +228,10 @@ impl ContainerRuntime for Docker {
 
     async fn processes(&self, container: &ContainerKey) -> Result<Vec<u32>, RuntimeError> {
         read::processes(&self.client, container).await
+    }
+
+    async fn sockets(&self, container: &ContainerKey) -> Result<Option<Sockets>, RuntimeError> {
+        read::sockets(&self.client, container).await
     }
 
     async fn events(&self) -> Result<BoxStream<()>, RuntimeError> {

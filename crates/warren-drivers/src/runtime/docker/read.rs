@@ -2,6 +2,7 @@
 
 use crate::runtime::docker::cgroup::Cgroup;
 use crate::runtime::docker::client::{Client, READ, ours};
+use crate::runtime::sockets::of_container;
 use crate::runtime::{
     Container, ContainerKey, ContainerState, Exit, Labels, RuntimeError, Scope, Stats, label,
     unix_nanos,
@@ -13,6 +14,7 @@ use bollard::query_parameters::{ListContainersOptionsBuilder, StatsOptionsBuilde
 use futures::{StreamExt, TryStreamExt, stream};
 use std::net::Ipv4Addr;
 use std::time::{Duration, SystemTime};
+use warren_core::smoke::Sockets;
 use warren_core::units::Bytes;
 
 /// How many containers are inspected concurrently: enough to hide each call's latency, but not enough to slow down the
@@ -150,6 +152,40 @@ pub(super) async fn processes(
     };
     let why = "its processes do not run on this machine".to_owned();
     processes.ok_or(RuntimeError::Refused { what, why })
+}
+
+pub(super) async fn sockets(
+    client: &Client,
+    id: &ContainerKey,
+) -> Result<Option<Sockets>, RuntimeError> {
+    let what = format!("container {id}");
+    let inspect = || client.call(&what, READ, client.docker.inspect_container(&id.0, None));
+    let pid_of = |found: &ContainerInspectResponse| {
+        let pid = found.state.as_ref().and_then(|state| state.pid).filter(|pid| *pid > 0);
+        pid.ok_or_else(|| RuntimeError::Conflict {
+            what: what.clone(),
+            why: "it is not running".to_owned(),
+        })
+    };
+
+    let found = inspect().await?;
+    let pid = pid_of(&found)?;
+
+    // gVisor and Kata Containers have network stacks of their own.
+    let runtime = found.host_config.and_then(|config| config.runtime).unwrap_or_default();
+    if runtime.contains("runsc") || runtime.contains("kata") {
+        return Ok(None);
+    }
+
+    if Cgroup::of(id, Some(pid)).await.is_some()
+        && let Ok(Ok(sockets)) = tokio::task::spawn_blocking(move || of_container(pid)).await
+    {
+        return Ok(Some(sockets));
+    }
+
+    // Either the engine is on another machine, or the container has just exited.
+    pid_of(&inspect().await?)?;
+    Ok(None)
 }
 
 /// The memory in use, excluding reclaimable page cache, which cgroup v1 and v2 name differently.

@@ -53,6 +53,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
+use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal};
 use warren_core::units::Bytes;
 
@@ -177,6 +178,10 @@ impl ContainerRuntime for Process {
 
     async fn processes(&self, container: &ContainerKey) -> Result<Vec<u32>, RuntimeError> {
         observe::processes(&self.root, container).await
+    }
+
+    async fn sockets(&self, container: &ContainerKey) -> Result<Option<Sockets>, RuntimeError> {
+        observe::sockets(&self.root, container).await
     }
 
     async fn events(&self) -> Result<BoxStream<()>, RuntimeError> {

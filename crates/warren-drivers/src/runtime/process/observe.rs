@@ -2,6 +2,7 @@
 
 use crate::runtime::process::files::{Root, blocking, not_found};
 use crate::runtime::process::proc;
+use crate::runtime::sockets::of_processes;
 use crate::runtime::{
     BoxStream, Container, ContainerKey, ContainerState, RuntimeError, RuntimeInfo, RuntimeKind,
     Scope, Stats,
@@ -10,6 +11,7 @@ use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, SystemTime};
+use warren_core::smoke::Sockets;
 use warren_core::units::{Bytes, MilliCpu};
 
 /// How often an event listener polls for changes. Each poll is one `stat`.
@@ -87,6 +89,15 @@ pub(super) async fn processes(root: &Root, id: &ContainerKey) -> Result<Vec<u32>
     };
     let processes = blocking(root, look).await?.ok_or_else(|| not_found(id))?;
     if processes.is_empty() { Err(idle(id)) } else { Ok(processes) }
+}
+
+pub(super) async fn sockets(
+    root: &Root,
+    id: &ContainerKey,
+) -> Result<Option<Sockets>, RuntimeError> {
+    let Some(address) = inspect(root, id).await?.address else { return Ok(None) };
+    let pids = processes(root, id).await?;
+    blocking(root, move || of_processes(&pids, address).map(Some)).await
 }
 
 fn idle(id: &ContainerKey) -> RuntimeError {

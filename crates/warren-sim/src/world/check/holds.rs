@@ -90,6 +90,7 @@ impl World {
             | Transition::CallHooks(_)
             | Transition::Abort { .. }
             | Transition::Hasten { .. }
+            | Transition::SmokeTested { .. }
             | Transition::Alert { .. }
             | Transition::Suspect { .. }
             | Transition::Learn(_)

@@ -78,6 +78,7 @@ proptest! {
             slot: Slot(slot),
             revision: RevisionNumber(revision),
             healthy_deadline: Duration::from_secs(30),
+            smoke: Default::default(),
             name, template, restart, address, want, existing,
         };
         prop_assert_eq!(assignment::parse(assignment::render(&assignment)), Ok(assignment));
@@ -114,6 +115,7 @@ proptest! {
         let (unseen, is_suspect, oom_kills) = (waiting, !ready, restarts);
         let status = TaskStatus {
             phase, ready, healthy, restarts, waiting, unseen, is_suspect, oom_kills, detail, end,
+            ..TaskStatus::default()
         };
         prop_assert_eq!(task::parse(task::render(task, &status)), Ok((task, status)));
     }

@@ -1,0 +1,190 @@
+//! What a task has to do to pass. Only kinds of outcomes are compared, never content.
+
+use super::report::{Loaded, Outcome, Report, Sockets, port_list};
+use super::targets::{Page, PageId};
+use crate::id::RolloutId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// What a node checks after each start of a task. By default, nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SmokeTest {
+    /// The rollout that wants a report.
+    pub rollout: Option<RolloutId>,
+    /// Where the task must listen to be ready.
+    pub ports: PortRule,
+    /// The pages to request.
+    pub pages: Vec<Page>,
+    /// How they're judged. Absent if they're only reported.
+    pub trial: Option<Trial>,
+}
+
+/// Which TCP ports must be open.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum PortRule {
+    /// None.
+    #[default]
+    None,
+    /// At least one, whatever its number.
+    Any,
+    /// At least one of these.
+    OneOf(BTreeSet<u16>),
+    /// All of these.
+    All(BTreeSet<u16>),
+}
+
+/// The terms for a task of a revision that hasn't been accepted.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Trial {
+    /// How an old task responded. Empty in a first deployment.
+    pub baseline: BTreeMap<PageId, Outcome>,
+    /// How long a page may keep failing.
+    pub timeout: Duration,
+    /// Whether failing pages keep traffic away. They don't if no other version could take it.
+    pub withholds: bool,
+}
+
+/// What one attempt says about a task, from best to worst. Each text is an explanation for users.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Finding {
+    /// Nothing speaks against it.
+    Passed,
+    /// It listens, but not on a web port, which it may never open.
+    WebPortClosed(String),
+    /// A page does worse than before.
+    Failing(String),
+    /// It says that it isn't ready, which may last until the healthy deadline.
+    Unavailable(String),
+    /// A required port is closed, which may last as long.
+    NotListening(String),
+}
+
+impl SmokeTest {
+    /// Whether it has any say in the task's readiness.
+    #[must_use]
+    pub fn is_gate(&self) -> bool {
+        self.ports != PortRule::None || (self.trial.is_some() && !self.pages.is_empty())
+    }
+
+    /// Whether the task is a new version of a server, for which even an exit with 0 is a failure.
+    pub(crate) fn expects_server(&self) -> bool {
+        self.trial.is_some() && self.ports != PortRule::None
+    }
+
+    /// Judges one attempt. `is_healthy` says whether the task has a check of its own, and passes it.
+    pub(crate) fn judge(&self, report: &Report, is_healthy: bool) -> Finding {
+        if let Some(why) = report.sockets.as_ref().and_then(|sockets| self.ports.violation(sockets))
+        {
+            return Finding::NotListening(why);
+        }
+        let Some(trial) = &self.trial else { return Finding::Passed };
+
+        let mut worst = Finding::Passed;
+        for page in &self.pages {
+            worst = worst.max(trial.judge_page(page, report, is_healthy));
+        }
+        worst
+    }
+}
+
+impl PortRule {
+    /// Explains how `sockets` fall short of the rule, if they do.
+    fn violation(&self, sockets: &Sockets) -> Option<String> {
+        let missing = match self {
+            Self::Any if sockets.open.is_empty() => BTreeSet::new(),
+            Self::OneOf(ports) if ports.is_disjoint(&sockets.open) => ports.clone(),
+            Self::All(ports) if !ports.is_subset(&sockets.open) => ports - &sockets.open,
+            Self::None | Self::Any | Self::OneOf(_) | Self::All(_) => return None,
+        };
+
+        let is_wanted = |port: &&u16| missing.is_empty() || missing.contains(port);
+        if let Some(port) = sockets.loopback.iter().find(is_wanted) {
+            return Some(only_local(*port));
+        }
+        if missing.is_empty() {
+            return Some("it listens on no port, unlike the previous version".to_owned());
+        }
+
+        let missing = port_list(&missing, "or");
+        if sockets.open.is_empty() {
+            return Some(format!("nothing listens on port {missing}"));
+        }
+        Some(format!(
+            "it listens on port {}, but not on {missing}",
+            port_list(&sockets.open, "and")
+        ))
+    }
+}
+
+fn only_local(port: u16) -> String {
+    format!("it listens on port {port} only at 127.0.0.1; it must bind to 0.0.0.0")
+}
+
+impl Trial {
+    fn judge_page(&self, page: &Page, report: &Report, is_healthy: bool) -> Finding {
+        let Some(new) = report.pages.get(&page.id()) else {
+            return Finding::Unavailable(format!("GET {} is in progress", page.path));
+        };
+        let old = self.baseline.get(&page.id());
+
+        // A port that's open and still refuses, as one for IPv6 only does, is a failure like any other.
+        let is_open =
+            report.sockets.as_ref().is_some_and(|sockets| sockets.open.contains(&page.port));
+        if *new == Outcome::Closed && !is_open {
+            let why = format!("nothing listens on port {}", page.port);
+            let is_local = report
+                .sockets
+                .as_ref()
+                .is_some_and(|sockets| sockets.loopback.contains(&page.port));
+            return match old {
+                _ if page.is_required => Finding::NotListening(why),
+                None if is_local => Finding::NotListening(only_local(page.port)),
+                None => Finding::WebPortClosed(why),
+                Some(Outcome::Closed) => Finding::Passed,
+                Some(_) => Finding::NotListening(why),
+            };
+        }
+
+        let is_missing = page.is_required && !new.is_success();
+        if !is_missing && !is_worse(page, old, new, is_healthy) {
+            return Finding::Passed;
+        }
+
+        let why = format!("GET {} {new}", page.path);
+        if self.is_starting(new) { Finding::Unavailable(why) } else { Finding::Failing(why) }
+    }
+
+    /// Whether this is how a healthy task may respond for minutes after its start.
+    fn is_starting(&self, outcome: &Outcome) -> bool {
+        *outcome == Outcome::Status(503)
+    }
+}
+
+/// Whether a page does worse than on the old task. Without an `old` outcome, only clear faults count.
+fn is_worse(page: &Page, old: Option<&Outcome>, new: &Outcome, is_healthy: bool) -> bool {
+    if new.is_server_error() {
+        return old != Some(new);
+    }
+
+    match new {
+        Outcome::Loaded(new) => {
+            matches!(old, Some(Outcome::Loaded(old)) if loses_scripts(old, new))
+        }
+        Outcome::Empty => matches!(old, Some(Outcome::Loaded(_))),
+        // Both are how a site behaves once it requires a login.
+        Outcome::Elsewhere | Outcome::Status(401) => false,
+        // The page may have been removed on purpose.
+        Outcome::Status(404 | 410) if is_healthy => false,
+        Outcome::Status(_) | Outcome::RedirectLoop => old.is_some_and(Outcome::is_success),
+        Outcome::Closed => true,
+        Outcome::Timeout | Outcome::NotHttp => old.map_or(!page.is_guess, Outcome::is_response),
+    }
+}
+
+/// If the old task served no script, they may come from another service, such as an nginx in front of it.
+fn loses_scripts(old: &Loaded, new: &Loaded) -> bool {
+    old.scripts > 0 && new.broken.is_some() && (old.broken.is_none() || new.scripts == 0)
+}

@@ -1,0 +1,22 @@
+//! The smoke test: a new task must listen, and serve its pages as well as an old one, before it gets traffic (ADR-041).
+//!
+//! The leader puts a [`SmokeTest`] into each assignment. The task's node reads its sockets, requests its pages and
+//! sends back a [`Report`]. An old task's report is stored with its revision, and is the baseline for the new tasks.
+
+mod criteria;
+mod report;
+mod summary;
+mod targets;
+
+pub(crate) use criteria::Finding;
+pub use criteria::{PortRule, SmokeTest, Trial};
+pub use report::{BrokenScript, Loaded, Outcome, Report, SmokeStatus, Sockets, Verdict};
+pub use summary::summary;
+pub use targets::{Page, PageId};
+pub(crate) use targets::{pages, served_ports};
+
+/// What every explanation of a task that hasn't passed begins with.
+pub const PREFIX: &str = "smoke test: ";
+
+#[cfg(test)]
+mod tests;

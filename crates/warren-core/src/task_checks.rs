@@ -1,0 +1,91 @@
+//! Chooses the smoke test of a task, by the part that its revision plays in a rollout.
+
+use crate::id::RevisionNumber;
+use crate::objects::service::{Revision, Service};
+use crate::rollout::{Kind, Rollout};
+use crate::smoke::{Outcome, PortRule, SmokeTest, Trial, pages, served_ports};
+use crate::timings::Timings;
+use std::collections::BTreeSet;
+
+impl Service {
+    /// The smoke test for the tasks of a revision. Runs have none.
+    #[must_use]
+    pub fn smoke_test(&self, number: RevisionNumber, timings: Timings) -> SmokeTest {
+        let Some(revision) = self.revisions.get(&number) else { return SmokeTest::default() };
+        if let Some(rollout) = self.trial_of(number) {
+            return self.test_of_candidate(revision, rollout, timings);
+        }
+
+        // Replicas may differ in which ports they open, and an accepted version must not stay down for that.
+        let ports = one_of(&served_ports(&self.spec, &revision.template) & &open_ports(revision));
+        let mut test = SmokeTest { ports, ..SmokeTest::default() };
+
+        if let Some(live) = self.lacks_baseline().filter(|live| live.from == Some(number)) {
+            test.rollout = Some(live.id);
+            if live.heeds_smoke_test() {
+                test.pages = pages(&self.spec, &revision.template);
+            }
+        }
+        test
+    }
+
+    /// The rollout in which a revision has to prove itself. It may have ended: failed tasks must not become ready then.
+    fn trial_of(&self, number: RevisionNumber) -> Option<&Rollout> {
+        if self.stable == Some(number) {
+            return None;
+        }
+        let mut newest_first = self.rollout.iter().chain(self.past.iter().rev());
+        let rollout = newest_first.find(|rollout| rollout.to == number)?;
+        (rollout.kind != Kind::Rollback && rollout.accepted.is_none()).then_some(rollout.as_ref())
+    }
+
+    fn test_of_candidate(
+        &self,
+        revision: &Revision,
+        rollout: &Rollout,
+        timings: Timings,
+    ) -> SmokeTest {
+        let old = rollout.from.and_then(|from| self.revisions.get(&from));
+        let served = served_ports(&self.spec, &revision.template);
+        let open_before = old.map(|old| open_ports(old)).unwrap_or_default();
+        let kept = &served & &open_before;
+
+        // Even an update that skips its checks shouldn't send users to a port that's still closed.
+        if !rollout.heeds_smoke_test() {
+            return SmokeTest {
+                rollout: Some(rollout.id),
+                ports: one_of(kept),
+                pages: Vec::new(),
+                trial: Some(Trial::default()),
+            };
+        }
+
+        let expected = &served - &old.map(|old| old.unused_ports.clone()).unwrap_or_default();
+        let ports = if !kept.is_empty() {
+            PortRule::All(kept)
+        } else if expected.is_empty() && !open_before.is_empty() && !self.spec.is_one_off() {
+            // Like PHP-FPM, it's only called by other services, on a port that nobody has declared.
+            PortRule::Any
+        } else {
+            one_of(expected)
+        };
+
+        let report = old.and_then(|old| old.smoke.as_ref());
+        let baseline = report.map(|report| report.pages.clone()).unwrap_or_default();
+        let mut pages = pages(&self.spec, &revision.template);
+        pages.retain(|page| !page.is_guess || baseline.get(&page.id()) != Some(&Outcome::NotHttp));
+
+        let trial = Trial { baseline, timeout: timings.smoke, withholds: old.is_some() };
+        SmokeTest { rollout: Some(rollout.id), ports, pages, trial: Some(trial) }
+    }
+}
+
+/// The ports that a revision was last seen to listen on.
+fn open_ports(revision: &Revision) -> BTreeSet<u16> {
+    let sockets = revision.smoke.as_ref().and_then(|report| report.sockets.as_ref());
+    sockets.map(|sockets| sockets.open.clone()).unwrap_or_default()
+}
+
+fn one_of(ports: BTreeSet<u16>) -> PortRule {
+    if ports.is_empty() { PortRule::None } else { PortRule::OneOf(ports) }
+}

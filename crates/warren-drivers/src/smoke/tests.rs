@@ -1,0 +1,72 @@
+//! Pages from a real socket, including those of a hostile task.
+
+use super::*;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+
+const HTML: &str = "HTTP/1.1 200 OK\r\ncontent-type: text/html\r\n\r\n";
+
+/// Loads `/` from a server that sends `respond(path)`, followed by `filler` without end.
+async fn load_from(respond: impl Fn(&str) -> String, filler: &str) -> Outcome {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let page = Page {
+        port: listener.local_addr().unwrap().port(),
+        origin: "https://shop.example".to_owned(),
+        path: "/".to_owned(),
+        is_guess: false,
+        is_required: false,
+    };
+
+    let serve = async {
+        loop {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            assert!(head.contains("host: shop.example\r\nx-forwarded-proto: https\r\n"), "{head}");
+
+            let _ = stream.write_all(respond(head.split(' ').nth(1).unwrap()).as_bytes()).await;
+            while !filler.is_empty() && stream.write_all(filler.as_bytes()).await.is_ok() {}
+        }
+    };
+    tokio::select! {
+        outcome = load(Ipv4Addr::LOCALHOST, &page) => outcome,
+        never = serve => never,
+    }
+}
+
+fn redirect(to: &str) -> String {
+    format!("HTTP/1.1 302 Found\r\nlocation: {to}\r\n\r\n")
+}
+
+#[tokio::test]
+async fn own_scripts_are_loaded_after_redirects() {
+    let page = "<!-- <script src=old.js></script> --><script>'<script src=text.js>'</script>\
+        <script src=//cdn.example/lib.js></script><script src='app.js?a&amp;b'></script>\
+        <script src=/gone.js></script>";
+    let site = |path: &str| match path {
+        "/" => redirect("https://shop.example/en/"),
+        "/en/app.js?a&b" => "HTTP/1.1 200 OK\r\n\r\nrun()".to_owned(),
+        _ => format!("{HTML}{page}"),
+    };
+    let outcome = load_from(site, "").await.to_string();
+    assert_eq!(outcome, "200, 1 script loads, but its script /gone.js is an HTML page");
+}
+
+#[tokio::test]
+async fn redirects_never_leave_the_task() {
+    for to in
+        ["http://169.254.169.254/", "//shop.example:22/", "http://shop.example/", "file:///etc"]
+    {
+        assert_eq!(load_from(|_| redirect(to), "").await, Outcome::Elsewhere, "{to}");
+    }
+    assert_eq!(load_from(|path| redirect(&format!("{path}a")), "").await, Outcome::RedirectLoop);
+}
+
+#[tokio::test]
+async fn endless_responses_are_cut_off() {
+    let padding = "x".repeat(8000);
+    assert_eq!(load_from(|_| HTML.to_owned(), &padding).await.to_string(), "200");
+
+    let interim = format!("HTTP/1.1 100 Continue\r\nx: {padding}\r\n\r\n");
+    assert_eq!(load_from(|_| String::new(), &interim).await, Outcome::NotHttp);
+}
