@@ -89,7 +89,10 @@ async fn watch(
             }
         }
         if release.ended_unix_ms != 0 || release.status == "waiting" {
-            return ending(&app, release);
+            return match ending(&app, release) {
+                Ok(()) => Ok(()),
+                Err(error) => Err(with_overrule(client, release, error).await),
+            };
         }
         if checked.elapsed() > ROLLOUT_POLL_INTERVAL {
             for (service, stage) in traffic_stages(client, release).await? {
@@ -255,6 +258,19 @@ async fn explain(client: &Client, app: &str, known: &str) -> String {
     let shape = output::pattern(&lines.concat());
     lines.iter().filter(|_| shape != known).for_each(output::say);
     shape
+}
+
+/// Adds how to release anyway, if that's up to the user.
+async fn with_overrule(client: &Client, release: &v1::Release, mut error: Error) -> Error {
+    let Ok(failed) = rollout::one(client, &release.failed_service).await else { return error };
+    let is_ours = release.steps.iter().any(|step| step.rollout_id == failed.id);
+    if let Some(overrule) = rollout::explain::overrule(&failed).filter(|_| is_ours) {
+        if !error.hint.is_empty() {
+            error.hint += "; ";
+        }
+        error.hint += overrule;
+    }
+    error
 }
 
 fn ending(app: &v1::App, release: &v1::Release) -> Result {

@@ -4,6 +4,7 @@ use crate::client::{Client, ClientArgs, change, read_spec};
 use crate::commands::Run;
 use crate::commands::service::diff;
 use crate::error::{Error, Exit, Result};
+use crate::flags::parse;
 use crate::output::{self, Format};
 use crate::progress::{WaitArgs, check_unchanged};
 use crate::{manifest, project, release};
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use warren_compose::{Facts, Options, Plan};
 use warren_core::id::Slot;
-use warren_core::spec::{Mode, Order};
+use warren_core::spec::{Analysis, FailureAction, Mode, Order};
 use warren_wire::{convert, v1};
 
 /// Run a compose project as one app, or release its next version
@@ -54,6 +55,12 @@ pub struct Deploy {
     /// Delete the app's services that are no longer in the files; their volumes stay
     #[arg(long)]
     prune: bool,
+    /// For this release only: `off` or `observe` releases a version despite its smoke test and its requests
+    #[arg(long, value_name = "WHAT", value_parser = parse::word::<Analysis>())]
+    analysis: Option<Analysis>,
+    /// For this release only: what to do when a rollout fails [default: rollback]
+    #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction>())]
+    failure_action: Option<FailureAction>,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -86,8 +93,9 @@ impl Run for Deploy {
             }
             _ => Box::pin(self.of_compose(client)).await?,
         };
+        let once = self.overrides();
         let (node_id, reason) = (self.on.unwrap_or_default(), self.reason.unwrap_or_default());
-        let request = v1::ReleaseRequest { node_id, reason, prune: self.prune, ..request };
+        let request = v1::ReleaseRequest { node_id, reason, once, prune: self.prune, ..request };
         let app = request.app.clone();
         let plan = client.apps().plan_release(change(request.clone())?).await?.into_inner();
         // The notes about a service were shown when it last changed.
@@ -122,6 +130,18 @@ impl Run for Deploy {
 }
 
 impl Deploy {
+    fn overrides(&self) -> Option<v1::SafetyChecks> {
+        let checks = v1::SafetyChecks {
+            analysis: self.analysis.map(|mode| mode.to_string()).unwrap_or_default(),
+            failure_action: self
+                .failure_action
+                .map(|action| action.to_string())
+                .unwrap_or_default(),
+            ..Default::default()
+        };
+        (checks != v1::SafetyChecks::default()).then_some(checks)
+    }
+
     async fn of_compose(
         &self,
         client: &ClientArgs,

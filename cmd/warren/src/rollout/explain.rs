@@ -3,6 +3,7 @@
 use crate::client::Client;
 use std::time::Duration;
 use tokio::time::timeout;
+use warren_core::smoke;
 use warren_wire::{latency, safe_text, v1};
 
 /// How many lines of a task's output are shown. That's the end of a stack trace.
@@ -27,6 +28,18 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
         }
     }
     text
+}
+
+/// How to release a rejected version anyway. `None` if it failed by itself, rather than in Warren's judgement.
+pub fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
+    // An update has to keep listening on a published port even without its analysis.
+    let problem = rollout.reason.split_once(smoke::PREFIX).map(|(_, problem)| problem);
+    let is_waivable =
+        problem.is_some_and(|problem| rollout.from_revision == 0 || !problem.contains("on port"));
+
+    let is_judged =
+        matches!(rollout.trigger.as_str(), "error_rate" | "latency" | "analysis") || is_waivable;
+    is_judged.then_some("to release it anyway, repeat the command with `--analysis off`")
 }
 
 /// A table of both versions' requests, if they caused a rollback.

@@ -303,14 +303,13 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
     };
     let reason = if end.reason.is_empty() { String::new() } else { format!(": {}", end.reason) };
     let kept = kept(end, reached);
-    let hint = format!(
-        "`warren rollout timeline {name}` shows what happened{}",
-        if exit == Exit::RolledBack {
-            format!("; `warren rollout retry {name}` tries again")
-        } else {
-            String::new()
+    let mut hint = format!("`warren rollout timeline {name}` shows what happened");
+    if exit == Exit::RolledBack {
+        hint += &format!("; `warren rollout retry {name}` tries again");
+        if let Some(overrule) = explain::overrule(end) {
+            hint += &format!("; {overrule}");
         }
-    );
+    }
     Err(Error::new(exit, format!("{name}: {what}{reason}{kept}")).hint(hint))
 }
 

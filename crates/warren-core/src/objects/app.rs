@@ -2,7 +2,7 @@
 
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
-use crate::spec::{AppName, HostName, ServiceName, ServiceSpec, VolumeName};
+use crate::spec::{AppName, HostName, SafetyChecks, ServiceName, ServiceSpec, VolumeName};
 use crate::time::{ClusterTime, WallTime};
 use crate::variants::unknown_variant;
 use serde::{Deserialize, Serialize};
@@ -93,6 +93,8 @@ pub struct Release {
 pub struct Step {
     /// The member.
     pub member: Member,
+    /// The safety checks of its rollout, if the user has overruled the member's for this release.
+    pub once: Option<SafetyChecks>,
     /// The spec to return to if the release fails. Absent for a new service.
     pub before: Option<ServiceSpec>,
     /// Whether this release, or one that it replaced, has changed the service.

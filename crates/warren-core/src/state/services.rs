@@ -36,44 +36,19 @@ impl State {
         self.check_ports(&spec)?;
         self.pin_files(&mut spec.template)?;
         self.admit(None, &spec.template)?;
-        let (id, number) = (ServiceId(self.next_id()), RevisionNumber(1));
-        let first = revision(number, &spec, now, by.clone(), String::new());
-        let scheduled = spec.job.schedule.as_ref().map(|_| now.wall).unwrap_or_default();
-        let service = Service {
-            id,
-            app: None,
-            generation: Generation(1),
-            changed_by: by.clone(),
-            revisions: BTreeMap::from([(number, first)]),
-            current: number,
-            stable: None,
-            accepted: Vec::new(),
-            rollout: None,
-            past: Vec::new(),
-            queued: None,
-            frozen: None,
-            round: 0,
-            deleting: false,
-            failures: BTreeMap::new(),
-            split: Split::default(),
-            moves: BTreeMap::new(),
-            virtual_address: None,
-            last_replicas: None,
-            scaling: Scaling::default(),
-            runs: Runs { scheduled, ..Runs::default() },
-            created: now.at,
-            created_wall: now.wall,
-            changed: now.at,
-            spec,
-        };
+
+        let settings = spec.update.for_rollout();
+        spec.update.once = None;
+        let id = ServiceId(self.next_id());
+        let service = new_service(id, spec, now, &by);
         self.names.insert(service.spec.name.clone(), id);
         self.stored.traffic_epoch += 1;
         let applied = applied(&service, true);
         let begin = Begin {
             reserved: None,
             kind: Kind::Deploy,
-            to: number,
-            settings: service.spec.update.clone(),
+            to: service.current,
+            settings,
             by: service.changed_by.clone(),
             cause: String::new(),
             freeze_override: None,
@@ -308,6 +283,40 @@ impl State {
         }
         self.stored.traffic_epoch += 1;
         Ok(Applied::Done)
+    }
+}
+
+/// The record of a service with its first revision, and no rollout yet.
+fn new_service(id: ServiceId, spec: ServiceSpec, now: Now, by: &Actor) -> Service {
+    let number = RevisionNumber(1);
+    let first = revision(number, &spec, now, by.clone(), String::new());
+    let scheduled = spec.job.schedule.as_ref().map(|_| now.wall).unwrap_or_default();
+    Service {
+        id,
+        app: None,
+        generation: Generation(1),
+        changed_by: by.clone(),
+        revisions: BTreeMap::from([(number, first)]),
+        current: number,
+        stable: None,
+        accepted: Vec::new(),
+        rollout: None,
+        past: Vec::new(),
+        queued: None,
+        frozen: None,
+        round: 0,
+        deleting: false,
+        failures: BTreeMap::new(),
+        split: Split::default(),
+        moves: BTreeMap::new(),
+        virtual_address: None,
+        last_replicas: None,
+        scaling: Scaling::default(),
+        runs: Runs { scheduled, ..Runs::default() },
+        created: now.at,
+        created_wall: now.wall,
+        changed: now.at,
+        spec,
     }
 }
 

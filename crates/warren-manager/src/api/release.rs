@@ -1,6 +1,7 @@
 //! Turns a request for a release into commands, after trying them on a copy of the state.
 
 use super::services::check_capabilities;
+use super::update::safety_checks;
 use super::{Api, dashboard, files, lookup, scoped, update};
 use crate::access::Principal;
 use crate::wall_clock::wall_now;
@@ -86,6 +87,12 @@ impl Api {
             self.admit_on(&mut state, spec)
                 .await
                 .map_err(|error| of_member(spec.name.as_str(), error))?;
+        }
+        if let Some(once) = &request.once {
+            for Member { spec, .. } in &mut members {
+                spec.update.once =
+                    Some(safety_checks(spec, once).map_err(|error| error.within("once"))?);
+            }
         }
         let warnings = self.check_data(&state, &app, &request.project, &members).await?;
         let (prune, reason) = (request.prune, request.reason);

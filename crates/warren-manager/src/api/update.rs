@@ -113,7 +113,11 @@ fn restore_keys(hooks: &mut [Hook], current: &[Hook]) -> Result<(), FieldError> 
     Ok(())
 }
 
-fn safety_checks(spec: &ServiceSpec, once: &v1::SafetyChecks) -> Result<SafetyChecks, FieldError> {
+/// The safety checks of `spec`, with those that `once` sets instead.
+pub(super) fn safety_checks(
+    spec: &ServiceSpec,
+    once: &v1::SafetyChecks,
+) -> Result<SafetyChecks, FieldError> {
     let given = [("update", document(once))].into_iter().collect();
     Ok(warren_manifest::patch(spec, given, &[])?.update.safety())
 }

@@ -121,8 +121,9 @@ impl State {
                 return Err(Rejection::Stale(format!("{cause} has failed")));
             }
             (Progress::Updating, service) => {
-                let update =
+                let mut update =
                     Update { spec: step.member.spec.clone(), by, cause, freeze_override: None };
+                update.spec.update.once = step.once;
                 match service.as_deref() {
                     Some(it) if release.restores.is_some() && was_accepted(it) => {
                         self.revert_to(now, it, &update.spec, update.by, update.cause)?;
@@ -189,7 +190,11 @@ impl State {
         if let Some(why) = service.refuses_update(&update.spec) {
             return Err(Rejection::Stale(why.to_owned()));
         }
-        let is_retry = service.stable.is_none() && service.rollout.is_none();
+
+        // A rollout keeps the checks that it began with, so overruling them takes a new one.
+        let is_overruled =
+            update.spec.update.once.is_some() && service.stable != Some(service.current);
+        let is_retry = is_overruled || (service.stable.is_none() && service.rollout.is_none());
         if is_retry && service.spec.template == update.spec.template {
             self.check_update(&service.spec, &update.spec)?;
             return self.roll_out(now, service.id, update, None).map(drop);

@@ -173,6 +173,7 @@ impl State {
         last: Option<&Release>,
     ) -> Result<Step, Rejection> {
         let name = member.spec.name.clone();
+        let once = member.spec.update.once.take();
         let service = self.service_named(&name).filter(|service| !service.deleting);
         if let Some(other) = service.filter(|service| service.app.as_ref() != Some(app)) {
             let owner = other.app.as_ref().map_or("no app", AppName::as_str);
@@ -202,6 +203,7 @@ impl State {
         });
         Ok(Step {
             member,
+            once,
             before,
             is_applied: unfinished.is_some(),
             progress: if is_same { Progress::Unchanged } else { Progress::Pending },
@@ -304,8 +306,12 @@ impl State {
     fn is_repeat(new: &Release, last: &Release) -> bool {
         let has_same = new.has_members_of(last);
         let is_idle = |step: &Step| step.progress == Progress::Unchanged;
+        let overrules = |step: &Step| {
+            let before = last.step(&step.member.spec.name).and_then(|(_, old)| old.once);
+            step.once.is_some() && step.once != before
+        };
         match last.outcome() {
-            None => has_same && last.failure.is_none(),
+            None => has_same && last.failure.is_none() && !new.steps.iter().any(overrules),
             Some(Outcome::Succeeded) => {
                 has_same && new.removed.is_empty() && new.steps.iter().all(is_idle)
             }

@@ -100,3 +100,17 @@ async fn redis_gets_no_request() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn user_overrules_one_release() {
+    let test = concat!(module_path!(), "::user_overrules_one_release");
+    let run = async {
+        let site = live_site().await?;
+        site.deploy("v2", "404", ROLLED_BACK, "`--analysis off`").await?;
+        site.project.says(0, "warren deploy --analysis off", "is live").await?;
+        site.serves("404 v2").await?;
+        site.project.says(0, "warren deploy", "up to date").await?;
+        site.deploy("v3", "500", ROLLED_BACK, "GET / returns 500").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
