@@ -216,7 +216,8 @@ impl Service {
                 spec.update.on_update == OnUpdate::Replace || live.phase.is_accepted();
             live.phase.is_back() || (!may_replace && spec.template != self.spec.template)
         };
-        let is_busy = self.rollout.as_deref().is_some_and(is_blocking);
+        let is_busy =
+            self.rollout.as_deref().is_some_and(|live| is_blocking(live) && !live.is_stuck());
         if self.deleting {
             return Some("the previous service of this name is being deleted");
         }

@@ -91,17 +91,20 @@ impl<'a> ReleasePlanner<'_, 'a> {
         let state = self.planner.state;
         let changing =
             self.release.steps.iter().filter(|step| step.progress != Progress::Unchanged);
-        let mut services = changing.filter_map(|step| self.service(step));
-        let held = services.find_map(|service| {
-            let (name, live) = (&service.spec.name, service.rollout.as_ref());
-            let is_paused =
-                live.is_some_and(|live| live.pauses.contains_key(&Pause::FailureAction));
-            let paused =
-                is_paused.then(|| format!("the rollout of {name} is paused after a failure"));
-            paused
-                .or_else(|| Some(format!("{name} is frozen: {}", service.frozen.as_ref()?.reason)))
-        });
-        held.or_else(|| Some(format!("rollouts are frozen: {}", state.freeze()?.reason)))
+        for step in changing {
+            let Some(service) = self.service(step) else { continue };
+            let name = &service.spec.name;
+
+            // The paused rollout of an earlier release must not hold up its own fix.
+            let own = service.rollout.as_ref().filter(|live| Some(live.id) == step.rollout);
+            if own.is_some_and(|live| live.pauses.contains_key(&Pause::FailureAction)) {
+                return Some(format!("the rollout of {name} is paused after a failure"));
+            }
+            if let Some(freeze) = &service.frozen {
+                return Some(format!("{name} is frozen: {}", freeze.reason));
+            }
+        }
+        Some(format!("rollouts are frozen: {}", state.freeze()?.reason))
     }
 
     fn start(
@@ -167,6 +170,13 @@ impl<'a> ReleasePlanner<'_, 'a> {
             // A rollback of the release must not undo somebody's hotfix.
             let failure = abort.map(|abort| Transition::Fail(index, abort.reason.clone()));
             return failure.or(Some(Transition::End(Outcome::Superseded)));
+        }
+        // This release may be repairing the cause of the stall, such as a broken database.
+        let is_stalled =
+            service.rollout.as_ref().is_some_and(|live| live.phase == Phase::RollbackStalled);
+        if is_stalled && self.has_passed(step.since.after(service.spec.update.healthy_deadline)) {
+            let why = "its previous version doesn't become ready either".to_owned();
+            return Some(Transition::Fail(index, why));
         }
         if service.is_settled() && self.is_growing(step, &service) {
             let since = step.since.max(self.planner.observed.since);

@@ -147,6 +147,17 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 self.reconcile_slots(goal, &tasks, None, report)
             }
             TaskGoal::Settle { from, to } => {
+                // Tasks without a traffic weight needn't wait for a replacement, which may never become ready.
+                let split = &self.service.split;
+                let is_idle = |task: &TaskView<'_>| {
+                    ![from, to].contains(&task.revision)
+                        && split.weight_of(task.revision) == Some(Weight::ZERO)
+                };
+                if self.tasks.iter().any(|task| task.is_wanted() && is_idle(task)) {
+                    self.drain(self.tasks.iter().filter(|task| is_idle(task)));
+                    return report;
+                }
+
                 let goal = self.goal(from, true, self.room());
                 let tasks = self.tasks.iter().filter(|task| task.revision != to);
                 let tasks: Vec<_> = tasks.copied().collect();

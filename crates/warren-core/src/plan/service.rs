@@ -26,6 +26,12 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
     } else if let Some(until) = blind_until(planner, tasks) {
         listen(planner, service, tasks, until)
     } else if let Some(live) = &service.rollout {
+        if service.queued.is_some() && live.is_stuck() {
+            planner
+                .plan
+                .commands
+                .push(Command::StartQueued { service: service.id, expect: service.generation });
+        }
         rollout::plan(planner, service, live, tasks)
     } else if service.stable.is_none() && service.next_step(service.current).is_some() {
         unprepared(planner, service)

@@ -228,6 +228,11 @@ impl Rollout {
         )
     }
 
+    /// Whether only a user can end it. An update then replaces it, whatever `on_update` says: it may be the fix.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.phase == Phase::RollbackStalled
+    }
+
     /// Whether new tasks have to pass the smoke test.
     pub(crate) fn heeds_smoke_test(&self) -> bool {
         self.kind != Kind::Rollback

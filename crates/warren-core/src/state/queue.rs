@@ -32,6 +32,9 @@ impl State {
         if reverts {
             return self.revert(now, id, live, update);
         }
+        if live.is_stuck() {
+            return self.roll_out(now, id, update, None);
+        }
         match update.spec.update.on_update {
             OnUpdate::Reject => Err(busy(
                 service,
@@ -103,7 +106,11 @@ impl State {
         expect: Generation,
     ) -> Result<Applied, Rejection> {
         let service = self.planned(id, expect)?;
-        if service.rollout.as_ref().is_some_and(|live| !live.phase.is_accepted()) {
+        if service
+            .rollout
+            .as_ref()
+            .is_some_and(|live| !live.phase.is_accepted() && !live.is_stuck())
+        {
             return Err(Rejection::Stale("the rollout in progress has not ended".to_owned()));
         }
         // The image policy may have changed while it waited.

@@ -50,3 +50,14 @@ fn slow_start_is_released() {
         assert_eq!(finish(&mut cluster), Outcome::Succeeded, "{rate}/s");
     }
 }
+
+#[test]
+fn fix_replaces_a_stalled_rollback() {
+    let mut cluster = live(0.0, 1);
+    cluster.turn_tasks(RevisionNumber(1), Behaviour::NeverReady);
+    cluster.request(release(2, &json!({ "FRONT_PAGE_STATUS": "500" }))).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::PartlyRolledBack);
+
+    cluster.request(release(3, &json!({}))).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+}
