@@ -111,6 +111,18 @@ tests:
     alert_rule_test:
       - {eval_time: 4m, alertname: WarrenRollbackStalled}
       - {eval_time: 12m, alertname: WarrenRollbackStalled}
+  - name: WarrenRolloutHeldForData
+    interval: 1m
+    input_series:
+      - {series: warren_raft_leading, values: 1+0x300}
+      - {series: 'warren_rollout_held_for_data{service="web"}', values: 0+0x4 1+0x4 stale}
+    promql_expr_test:
+      - expr: count by (alertname, service) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="WarrenRolloutHeldForData",service="web"}', value: 1}]
+    alert_rule_test:
+      - {eval_time: 3m, alertname: WarrenRolloutHeldForData}
+      - {eval_time: 12m, alertname: WarrenRolloutHeldForData}
   - name: WarrenDeploymentsFailing
     interval: 1m
     input_series:

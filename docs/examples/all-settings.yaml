@@ -59,6 +59,8 @@ update:
   healthy_deadline: 5m
   progress_deadline: 10m
   failure_action: rollback
+  smoke: /health
+  on_changed_data: rollback
   max_failure_ratio: 25%
   on_update: queue
   analysis: "on"

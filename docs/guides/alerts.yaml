@@ -77,6 +77,13 @@ groups:
           summary: The rollback of {{ $labels.service }} has stalled
           description: The tasks of the stable version do not become ready. This needs manual intervention.
           runbook: operational-runbooks.md#warrenrollbackstalled
+      - alert: WarrenRolloutHeldForData
+        expr: warren_rollout_held_for_data == 1
+        labels: {severity: critical, sev: sev2}
+        annotations:
+          summary: The rollout of {{ $labels.service }} has stopped to protect its data
+          description: Its new image has failed or is still starting, and a rollback could harm the data. The service may be down.
+          runbook: operational-runbooks.md#warrenrolloutheldfordata
       - alert: WarrenDeploymentsFailing
         expr: |
           sum(increase(warren_deployments_total{status="failed"}[1h]))

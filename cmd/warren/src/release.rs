@@ -4,6 +4,7 @@
 use crate::client::{Client, patient, request};
 use crate::error::{Error, Exit, Result};
 use crate::progress::{ProgressLines, WaitArgs};
+use crate::rollout::migration::{self, MigrationLog};
 use crate::{output, rollout, runs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -55,6 +56,7 @@ async fn watch(
 ) -> Result {
     let (mut shown, mut stages, mut has_failed) = (BTreeMap::new(), BTreeSet::new(), false);
     let (mut quiet, mut checked) = ((Instant::now(), String::new()), Instant::now());
+    let mut log = MigrationLog::default();
     loop {
         let app = get(client, name).await?;
         let Some(release) = app.releases.iter().find(|release| release.number == number) else {
@@ -91,11 +93,11 @@ async fn watch(
         if release.ended_unix_ms != 0 || release.status == "waiting" {
             return match ending(&app, release) {
                 Ok(()) => Ok(()),
-                Err(error) => Err(with_overrule(client, release, error).await),
+                Err(error) => Err(with_advice(client, release, error).await),
             };
         }
         if checked.elapsed() > ROLLOUT_POLL_INTERVAL {
-            for (service, stage) in traffic_stages(client, release).await? {
+            for (service, stage) in traffic_stages(client, release, &mut log).await? {
                 if live.is_none() && stages.insert((service.clone(), stage.clone())) {
                     output::say(format_args!("  → {service:width$}  {stage}"));
                     quiet.0 = Instant::now();
@@ -115,11 +117,22 @@ async fn watch(
 /// The services whose new version is being tested, each with its stage.
 ///
 /// # Errors
-/// A rollout has paused because of `failure_action: pause`. Nobody may be there to resume it.
-async fn traffic_stages(client: &Client, release: &v1::Release) -> Result<Vec<(String, String)>> {
+/// A rollout has paused because of `failure_action: pause`, or to protect data. Nobody may be there to resume it.
+async fn traffic_stages(
+    client: &Client,
+    release: &v1::Release,
+    log: &mut MigrationLog,
+) -> Result<Vec<(String, String)>> {
     let mut stages = Vec::new();
     for step in release.steps.iter().filter(|step| step.progress == "updating") {
         let Ok(rollout) = rollout::one(client, &step.service).await else { continue };
+        if release.failure.is_empty()
+            && let Some(error) = migration::held(client, &rollout).await
+        {
+            return Err(error);
+        }
+        log.update(client, &rollout).await;
+
         let failure = Pause::FailureAction.to_string();
         let pause = rollout.pauses.iter().find(|pause| pause.starts_with(&failure));
         if let Some(pause) = pause.filter(|_| rollout.id == step.rollout_id) {
@@ -260,15 +273,19 @@ async fn explain(client: &Client, app: &str, known: &str) -> String {
     shape
 }
 
-/// Adds how to release anyway, if that's up to the user.
-async fn with_overrule(client: &Client, release: &v1::Release, mut error: Error) -> Error {
+/// Adds the advice about the rollout that made the release fail.
+async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -> Error {
     let Ok(failed) = rollout::one(client, &release.failed_service).await else { return error };
     let is_ours = release.steps.iter().any(|step| step.rollout_id == failed.id);
-    if let Some(overrule) = rollout::explain::overrule(&failed).filter(|_| is_ours) {
+    if !is_ours {
+        return error;
+    }
+
+    for advice in rollout::explain::advice(&failed) {
         if !error.hint.is_empty() {
             error.hint += "; ";
         }
-        error.hint += overrule;
+        error.hint += advice;
     }
     error
 }

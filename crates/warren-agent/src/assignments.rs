@@ -137,6 +137,7 @@ pub(crate) mod tests {
         Assignment {
             is_scoped: false,
             smoke: Default::default(),
+            watches_mounts: false,
             task: TaskId(id),
             service: ServiceId(1),
             name: ServiceName::parse("web").unwrap(),

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use warren_core::assignment::Assignment;
-use warren_core::converge::{ContainerKey, Failure, FailureKind, RuntimeStep};
+use warren_core::converge::{ContainerKey, Failure, FailureKind, Fingerprint, RuntimeStep};
 use warren_core::id::TaskId;
 use warren_core::spec::{PinnedImage, PullPolicy, Template};
 use warren_drivers::runtime::{
@@ -58,6 +58,8 @@ pub(crate) struct Done {
     pub(crate) task: TaskId,
     /// The digest of the image, if the task runner had to resolve it.
     pub(crate) image: Option<PinnedImage>,
+    /// The result of each scan of the task's mounts.
+    pub(crate) scans: Vec<Option<Fingerprint>>,
     pub(crate) result: Result<(), (RuntimeStep, Failure)>,
 }
 
@@ -66,6 +68,7 @@ pub(crate) struct Done {
 struct StepResults {
     image: Option<PinnedImage>,
     created: Option<ContainerKey>,
+    scans: Vec<Option<Fingerprint>>,
 }
 
 impl TaskRunner {
@@ -91,7 +94,7 @@ impl TaskRunner {
             }
             tracing::debug!(task = %self.task, step = step.name(), "step done");
         }
-        Done { task: self.task, image: results.image, result }
+        Done { task: self.task, image: results.image, scans: results.scans, result }
     }
 
     async fn step(&self, step: &RuntimeStep, results: &mut StepResults) -> Result<(), Failure> {
@@ -115,6 +118,14 @@ impl TaskRunner {
                 results.created = Some(self.create(results.image.clone()).await?);
                 self.record_start().await
             }
+            RuntimeStep::ScanCreated => {
+                results.scans.push(self.scan(results.created.as_ref()).await);
+                Ok(())
+            }
+            RuntimeStep::Scan(key) => {
+                results.scans.push(self.scan(Some(key)).await);
+                Ok(())
+            }
             RuntimeStep::StartCreated => match &results.created {
                 Some(container) => call("starting the container", runtime.start(container)).await,
                 None => Err(Failure { kind: FailureKind::Moot, message: String::new() }),
@@ -136,6 +147,17 @@ impl TaskRunner {
             }
             RuntimeStep::Kill(key) => call("killing the container", runtime.kill(key)).await,
             RuntimeStep::Remove(key) => call("removing the container", runtime.remove(key)).await,
+        }
+    }
+
+    /// A scan that fails doesn't stop the task. Its mounts then count as changed.
+    async fn scan(&self, container: Option<&ContainerKey>) -> Option<Fingerprint> {
+        match call("scanning the mounts", self.runtime.scan_mounts(container?)).await {
+            Ok(fingerprint) => Some(fingerprint),
+            Err(failure) => {
+                tracing::warn!(task = %self.task, error = %failure.message, "cannot tell whether mounts have changed");
+                None
+            }
         }
     }
 

@@ -48,6 +48,8 @@ pub struct Assignment {
     pub healthy_deadline: Duration,
     /// What it must do after each start to be ready, besides passing its own checks.
     pub smoke: SmokeTest,
+    /// Whether the node must report if the task changes its mounts.
+    pub watches_mounts: bool,
     /// Its address.
     pub address: Ipv4Addr,
     /// What the node must do with it.
@@ -114,6 +116,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         restart: if run.is_some() { once() } else { service.spec.restart.clone() },
         healthy_deadline: service.spec.update.healthy_deadline,
         smoke,
+        watches_mounts: !task.slot.is_run() && service.watches_mounts(task.revision),
         address: task.address,
         want: want(task),
         existing: state.existing_volumes(task),
@@ -143,7 +146,7 @@ pub fn toggle(digest: [u8; 32], assignment: &Assignment) -> [u8; 32] {
         Want::Stop => 1,
         Want::Keep => 2,
     }]);
-    hash.update([u8::from(assignment.is_scoped)]);
+    hash.update([u8::from(assignment.is_scoped), u8::from(assignment.watches_mounts)]);
     hash_restart(&mut hash, &assignment.restart);
     hash.update(millis(assignment.healthy_deadline).to_le_bytes());
     hash.update(codec::encode(&assignment.smoke).unwrap_or_default());
@@ -219,6 +222,7 @@ mod tests {
             run: None,
             is_scoped: false,
             smoke: Default::default(),
+            watches_mounts: false,
             existing: Vec::new(),
         };
         (TaskId(id), assignment)

@@ -140,6 +140,8 @@ pub struct TaskObserved {
     pub healthy: Option<bool>,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,
+    /// Whether its watched mounts have changed, or its node can't tell.
+    pub has_changed_mounts: bool,
     /// Restarts in place within the policy's window.
     pub restarts: u32,
     /// How often it has stopped being ready, as far as this leader knows.

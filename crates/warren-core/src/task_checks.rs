@@ -2,8 +2,9 @@
 
 use crate::id::RevisionNumber;
 use crate::objects::service::{Revision, Service};
-use crate::rollout::{Kind, Rollout};
+use crate::rollout::{Kind, Mounts, Rollout};
 use crate::smoke::{Outcome, PortRule, SmokeTest, Trial, pages, served_ports};
+use crate::spec::Strategy;
 use crate::timings::Timings;
 use std::collections::BTreeSet;
 
@@ -56,7 +57,7 @@ impl Service {
                 rollout: Some(rollout.id),
                 ports: one_of(kept),
                 pages: Vec::new(),
-                trial: Some(Trial::default()),
+                trial: Some(Trial { may_migrate: rollout.data.exists(), ..Trial::default() }),
             };
         }
 
@@ -75,7 +76,16 @@ impl Service {
         let mut pages = pages(&self.spec, &revision.template);
         pages.retain(|page| !page.is_guess || baseline.get(&page.id()) != Some(&Outcome::NotHttp));
 
-        let trial = Trial { baseline, timeout: timings.smoke, withholds: old.is_some() };
+        let replaces_all =
+            self.spec.mode.replicas() == Some(1) || rollout.strategy == Strategy::Recreate;
+        let is_only_choice =
+            old.is_none() || (replaces_all && rollout.data.mounts == Mounts::Changed);
+        let trial = Trial {
+            baseline,
+            timeout: timings.smoke,
+            withholds: !is_only_choice,
+            may_migrate: rollout.data.exists(),
+        };
         SmokeTest { rollout: Some(rollout.id), ports, pages, trial: Some(trial) }
     }
 }

@@ -10,6 +10,7 @@
 pub mod archive;
 mod disk_usage;
 pub mod files;
+mod fingerprint;
 pub mod gpu;
 pub mod metrics;
 pub mod network;

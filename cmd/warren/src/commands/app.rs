@@ -2,7 +2,7 @@
 
 use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::service::ps;
-use crate::commands::{Run, confirm};
+use crate::commands::{Run, confirm, confirm_interruption};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use crate::progress::{self, Goal, WaitArgs};
@@ -167,7 +167,7 @@ pub struct Rollback {
     /// Release to return to [default: the one that succeeded before the current one]
     #[arg(long, value_name = "RELEASE")]
     to: Option<u32>,
-    /// Don't ask before a service with data gets an older image
+    /// Don't ask before a service with data gets an older image, or a migration is interrupted
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -177,6 +177,10 @@ pub struct Rollback {
 impl Run for Rollback {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        for service in release::get(&client, &self.name).await?.services {
+            confirm_interruption(&client, &service, self.yes).await?;
+        }
+
         let mut asked =
             v1::RollbackAppRequest { app: self.name.clone(), to: self.to, force: self.yes };
         let started = match client.apps().rollback_app(change(asked.clone())?).await {

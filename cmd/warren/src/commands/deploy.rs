@@ -1,8 +1,8 @@
 //! `warren deploy`
 
 use crate::client::{Client, ClientArgs, change, read_spec};
-use crate::commands::Run;
 use crate::commands::service::diff;
+use crate::commands::{Run, confirm_interruption};
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
 use crate::output::{self, Format};
@@ -61,6 +61,9 @@ pub struct Deploy {
     /// For this release only: what to do when a rollout fails [default: rollback]
     #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction>())]
     failure_action: Option<FailureAction>,
+    /// Don't ask before interrupting a version that may be migrating its data
+    #[arg(long, short)]
+    yes: bool,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -73,6 +76,8 @@ pub struct Deploy {
     #[command(flatten)]
     wait: WaitArgs,
 }
+
+const GUARDED: &str = "only rolls back by itself while its data is unchanged";
 
 /// A note, with the service that it's about.
 type Note = (Option<String>, String);
@@ -107,17 +112,30 @@ impl Run for Deploy {
             }
         }
         plan.warnings.iter().for_each(|warning| output::say(format_args!("warning: {warning}")));
-        let page = page(&app, &plan)?;
+
+        // Without a change, the release may still be running or paused.
+        let is_unfinished = !plan.changed
+            && release::get(&client, &app)
+                .await?
+                .releases
+                .iter()
+                .any(|release| release.ended_unix_ms == 0);
+        let page = if is_unfinished {
+            format!("No changes, but release {} of {app} hasn't finished\n", plan.number)
+        } else {
+            page(&app, &plan)?
+        };
         output::or_unread(output::print(self.output, &plan, |_| page))?;
         if self.dry_run {
             return if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) };
         }
         let mut number = plan.number;
-        // Without a change, a client that has died may still have left the release running.
         if plan.changed {
+            for service in plan.services.iter().filter(|service| service.old != service.new) {
+                confirm_interruption(&client, &service.name, self.yes).await?;
+            }
             number = client.apps().apply_release(change(request)?).await?.into_inner().number;
-        } else if release::get(&client, &app).await?.releases.iter().all(|it| it.ended_unix_ms > 0)
-        {
+        } else if !is_unfinished {
             for kept in request.members.iter().filter_map(|it| it.spec.as_ref()) {
                 let service = client.service(&kept.name).await?.service.unwrap_or_default();
                 check_unchanged(&kept.name, &service, &self.wait)?;
@@ -275,6 +293,12 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
                     && !old.template.has_image_of(&new.template);
                 details
                     .extend(has_new_image.then(|| format!("new image for {}", new.template.image)));
+                if new.mode != Mode::Job
+                    && new.guards_mounts()
+                    && !old.template.has_image_of(&new.template)
+                {
+                    details.push(GUARDED.to_owned());
+                }
                 let is_late = service.action == "advance-later";
                 details.extend(is_late.then(|| crate::flags::ACCEPTED.to_owned()));
                 ('~', how(&old, &new))

@@ -30,8 +30,18 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
     text
 }
 
+/// What a user should know after a rollout has failed, besides the reason.
+pub fn advice(rollout: &v1::Rollout) -> Vec<&'static str> {
+    let mut advice = Vec::new();
+    if rollout.has_unwatched_data && rollout.outcome != "failed" {
+        advice.push("if the new image migrated a database, that was not undone");
+    }
+    advice.extend(overrule(rollout));
+    advice
+}
+
 /// How to release a rejected version anyway. `None` if it failed by itself, rather than in Warren's judgement.
-pub fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
+fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
     // An update has to keep listening on a published port even without its analysis.
     let problem = rollout.reason.split_once(smoke::PREFIX).map(|(_, problem)| problem);
     let is_waivable =

@@ -1,5 +1,6 @@
 //! Watches a rollout until it ends, and turns its outcome into an exit code.
 
+use super::migration::{self, MigrationLog};
 use super::{explain, page, span, view};
 use crate::client::{Client, Update, of_service, request};
 use crate::error::{Error, Exit, Result};
@@ -138,10 +139,14 @@ async fn until_end(
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_connected = false;
+    let mut log = MigrationLog::default();
     loop {
         let update = tokio::select! {
             update = watch.next() => update,
             _ = tick.tick(), if is_connected && screen.show != Show::Json => {
+                if let Some(last) = &screen.last {
+                    log.update(client, last).await;
+                }
                 if screen.shown.is_none() {
                     screen.age()?;
                 } else if let Ok(Ok(seen)) = timeout(TICK, one(client, name)).await
@@ -170,7 +175,14 @@ async fn until_end(
         };
         match standing(name, seen, aim, screen.show == Show::Talk) {
             AwaitedStatus::Queued(before) => screen.before(&before),
-            AwaitedStatus::InProgress(seen) => screen.show(&seen)?,
+            AwaitedStatus::InProgress(seen) => {
+                if screen.show == Show::Talk
+                    && let Some(error) = migration::held(client, &seen).await
+                {
+                    return Err(error);
+                }
+                screen.show(&seen)?;
+            }
             AwaitedStatus::Ended(end) => {
                 // A rollout that was dropped or deleted has nothing to show.
                 if end.to_revision != 0 {
@@ -306,8 +318,8 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
     let mut hint = format!("`warren rollout timeline {name}` shows what happened");
     if exit == Exit::RolledBack {
         hint += &format!("; `warren rollout retry {name}` tries again");
-        if let Some(overrule) = explain::overrule(end) {
-            hint += &format!("; {overrule}");
+        for advice in explain::advice(end) {
+            hint += &format!("; {advice}");
         }
     }
     Err(Error::new(exit, format!("{name}: {what}{reason}{kept}")).hint(hint))

@@ -3,6 +3,7 @@
 pub mod explain;
 mod follow;
 mod metrics;
+pub mod migration;
 mod page;
 mod requests;
 mod view;

@@ -236,7 +236,7 @@ impl Worker {
     }
 
     fn handle_done(&mut self, done: Done, now: Tick) {
-        let Done { task, image, result } = done;
+        let Done { task, image, scans, result } = done;
         self.busy.remove(&task);
         self.stale.insert(task);
         self.list_soon(now);
@@ -244,6 +244,9 @@ impl Worker {
             self.resolved.insert(task, image);
         }
         let memory = self.memories.entry(task).or_default();
+        for found in scans {
+            memory.scanned(found, now);
+        }
         match result {
             Ok(()) => memory.done(),
             Err((step, failure)) => memory.failed(&step, failure, now),

@@ -362,6 +362,8 @@ fn moved(to: &Transition, live: Option<&Rollout>) -> Option<String> {
         | Transition::Learn(_)
         | Transition::Measure(_)
         | Transition::SmokeTested { .. }
+        | Transition::MigrationEnded
+        | Transition::MountsChanged
         | Transition::Alert { .. } => return None,
     })
 }

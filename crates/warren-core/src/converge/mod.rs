@@ -9,11 +9,13 @@ mod cause;
 mod checks;
 mod failure;
 pub mod health;
+mod mounts;
 mod smoke;
 mod task_state;
 
 pub use checks::Check;
 pub use failure::{Failure, FailureKind};
+pub use mounts::Fingerprint;
 pub use task_state::{TaskState, TaskStatus};
 
 use crate::assignment::{Assignment, Assignments, Want};
@@ -103,7 +105,11 @@ pub enum RuntimeStep {
     Fetch,
     /// Create the task's container.
     Create,
-    /// Start the container that the previous step created.
+    /// Take a [`Fingerprint`] of the mounts of the container that this job created.
+    ScanCreated,
+    /// Take a [`Fingerprint`] of an existing container's mounts.
+    Scan(ContainerKey),
+    /// Start the container that this job created.
     StartCreated,
     /// Start an existing container.
     Start(ContainerKey),
@@ -294,6 +300,13 @@ fn task_steps(
     memory: &mut TaskState,
     now: Tick,
 ) -> Vec<RuntimeStep> {
+    // This comes first, so that the leader never learns of an exit without knowing whether it may roll back.
+    if let Some(container) = container
+        && memory.needs_scan(assignment, container, now)
+    {
+        return vec![RuntimeStep::Scan(container.key.clone())];
+    }
+
     memory.observe(assignment, container, now);
     let wanted = assignment.want == Want::Run && !memory.phase().is_final();
     if wanted {
@@ -324,6 +337,12 @@ fn task_steps(
             Vec::new()
         }
         None if wanted && is_attached => vec![RuntimeStep::Fetch, RuntimeStep::Create],
+        None if wanted && assignment.watches_mounts => vec![
+            RuntimeStep::Fetch,
+            RuntimeStep::Create,
+            RuntimeStep::ScanCreated,
+            RuntimeStep::StartCreated,
+        ],
         None if wanted => vec![RuntimeStep::Fetch, RuntimeStep::Create, RuntimeStep::StartCreated],
         None => Vec::new(),
     }
@@ -354,8 +373,10 @@ impl RuntimeStep {
     pub const fn phase(&self) -> Option<TaskPhase> {
         match self {
             Self::Fetch => Some(TaskPhase::Preparing),
-            Self::Create | Self::StartCreated | Self::Start(_) => Some(TaskPhase::Starting),
-            Self::Stop(..) | Self::Kill(_) | Self::Remove(_) => None,
+            Self::Create | Self::ScanCreated | Self::StartCreated | Self::Start(_) => {
+                Some(TaskPhase::Starting)
+            }
+            Self::Stop(..) | Self::Kill(_) | Self::Remove(_) | Self::Scan(_) => None,
         }
     }
 
@@ -365,6 +386,7 @@ impl RuntimeStep {
         match self {
             Self::Fetch => "fetch",
             Self::Create => "create",
+            Self::ScanCreated | Self::Scan(_) => "scan",
             Self::StartCreated | Self::Start(_) => "start",
             Self::Stop(..) => "stop",
             Self::Kill(_) => "kill",

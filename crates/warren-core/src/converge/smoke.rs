@@ -79,7 +79,8 @@ impl SmokeGate {
                 why
             }
             Finding::Unavailable(why) => {
-                self.is_open |= is_only_choice;
+                // Requests during a migration would fail anyway, and then count against the new version.
+                self.is_open |= is_only_choice && !test.may_migrate();
                 why
             }
             Finding::Failing(why) => {

@@ -3,12 +3,13 @@
 use super::cause::{Cause, code_message, removed_cause};
 use super::checks::{Check, Results};
 use super::failure::{Failure, FailureKind};
+use super::mounts::{Fingerprint, MountWatch};
 use super::smoke::SmokeGate;
 use super::{Container, ContainerKey, ContainerState, Exit, RuntimeStep};
 use crate::assignment::{Assignment, Want};
 use crate::objects::task::{TaskEnd, TaskPhase};
 use crate::smoke::{self, Report, SmokeStatus};
-use crate::spec::{HealthCheck, RestartCondition, Stop, Template};
+use crate::spec::{HealthCheck, RestartCondition, SPAN_MAX, Stop, Template};
 use crate::time::Tick;
 use crate::units::Span;
 use std::collections::VecDeque;
@@ -39,6 +40,8 @@ pub struct TaskStatus {
     pub healthy: Option<bool>,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,
+    /// Whether its watched mounts have changed, or its node can't tell.
+    pub has_changed_mounts: bool,
     /// How many of its processes were OOM-killed, as far as this agent knows.
     pub oom_kills: u32,
     /// The number of restarts in place within the policy's window.
@@ -74,6 +77,7 @@ pub struct TaskState {
     killed: (u32, u32),
     checks: Results,
     smoke: SmokeGate,
+    mounts: MountWatch,
     /// Whether the current run is being stopped because it is unhealthy.
     unhealthy: bool,
     /// When the task has to stop, if it belongs to a run with a timeout.
@@ -159,12 +163,15 @@ impl TaskState {
     /// When to look at the task again, even if nothing happens.
     pub(super) fn wake_at(&self, now: Tick) -> Option<Tick> {
         let deadline = self.deadline.filter(|at| *at > now && self.run.is_some());
-        self.due(now).into_iter().chain(deadline).min()
+        self.due(now).into_iter().chain(deadline).chain(self.mounts.wake_at(now)).min()
     }
 
     /// Records the start of a step.
     pub fn begin(&mut self, step: &RuntimeStep) {
-        self.open |= matches!(step, RuntimeStep::Start(_) | RuntimeStep::StartCreated);
+        if matches!(step, RuntimeStep::Start(_) | RuntimeStep::StartCreated) {
+            self.open = true;
+            self.mounts.start();
+        }
         if let Some(phase) = step.phase()
             && self.restarts.is_empty()
         {
@@ -204,6 +211,9 @@ impl TaskState {
                 } else {
                     TaskPhase::Failed
                 };
+            if phase == TaskPhase::Rejected {
+                self.mounts.never_started();
+            }
             let mut end = TaskEnd { message: failure.message, ..TaskEnd::default() };
             if let FailureKind::VolumeMissing(name) = failure.kind {
                 end.missing_volume = Some(name);
@@ -220,7 +230,40 @@ impl TaskState {
     /// The checks that the current run needs now. The caller probes the task accordingly.
     #[must_use]
     pub fn checks(&self, assignment: &Assignment) -> Vec<(Check, HealthCheck)> {
-        self.checks.needed(&assignment.template, assignment.healthy_deadline)
+        let mut checks = self.checks.needed(&assignment.template, assignment.healthy_deadline);
+        for (kind, check) in &mut checks {
+            // A failed health check restarts the task, which a migration may not survive.
+            if *kind == Check::Health && assignment.smoke.may_migrate() {
+                check.start_period = Some(SPAN_MAX);
+            }
+        }
+        checks
+    }
+
+    /// Whether the container's mounts must be scanned before anything else happens to the task.
+    pub(super) fn needs_scan(
+        &mut self,
+        assignment: &Assignment,
+        container: &Container,
+        now: Tick,
+    ) -> bool {
+        if !assignment.watches_mounts || assignment.want == Want::Keep {
+            return false;
+        }
+        match container.state {
+            ContainerState::Created => false,
+            ContainerState::Running(_) => {
+                self.mounts.needs_scan(false, now)
+                    && assignment.want == Want::Run
+                    && !self.must_stop()
+            }
+            ContainerState::Exited(_) => self.mounts.needs_scan(true, now),
+        }
+    }
+
+    /// Records the result of a scan of the task's mounts, which is absent if the node can't tell.
+    pub fn scanned(&mut self, found: Option<Fingerprint>, now: Tick) {
+        self.mounts.record(found, now);
     }
 
     /// Whether the current run needs another attempt of its smoke test.
@@ -442,7 +485,7 @@ impl TaskState {
         let timed_out = self.timed_out;
         self.finish(
             phase,
-            TaskEnd { code, out_of_memory, timed_out, missing_volume: None, message },
+            TaskEnd { code, out_of_memory, timed_out, message, ..TaskEnd::default() },
         );
     }
 
@@ -516,6 +559,7 @@ impl TaskState {
         let detail = if up { self.running_detail(template) } else { self.detail.clone() };
         let may_serve =
             assignment.want == Want::Run && up && !self.unhealthy && self.smoke.is_open();
+        let mounts_unchanged = assignment.watches_mounts && self.mounts.is_unchanged();
         let ended = !self.phase.is_final() && self.run.is_none() && !self.restarts.is_empty();
         TaskStatus {
             phase: self.phase,
@@ -528,7 +572,8 @@ impl TaskState {
             healthy: self.checks.healthy(template).filter(|_| up),
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),
             detail,
-            end: self.end.clone(),
+            has_changed_mounts: self.mounts.has_changed(),
+            end: self.end.clone().map(|end| TaskEnd { mounts_unchanged, ..end }),
         }
     }
 

@@ -18,6 +18,7 @@ fn assignment(task: u64) -> Assignment {
     Assignment {
         is_scoped: false,
         smoke: Default::default(),
+        watches_mounts: false,
         task: TaskId(task),
         service: ServiceId(1),
         name: ServiceName::parse("web").unwrap(),
@@ -128,7 +129,7 @@ impl Node {
             index.expect("a step names a container that was listed")
         };
         match step {
-            RuntimeStep::Fetch => {}
+            RuntimeStep::Fetch | RuntimeStep::ScanCreated | RuntimeStep::Scan(_) => {}
             RuntimeStep::Create => {
                 let assignment = &self.assignments[&task];
                 self.containers.push(Container {

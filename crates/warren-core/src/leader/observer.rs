@@ -308,6 +308,7 @@ impl Observer {
             oom_kills: status.oom_kills,
             healthy: status.healthy,
             smoke: status.smoke.clone(),
+            has_changed_mounts: status.has_changed_mounts,
             restarts: status.restarts,
             unseen: status.unseen,
             detail: status.detail.clone(),

@@ -5,7 +5,7 @@ use super::task_view::TaskView;
 use crate::id::Slot;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
-use crate::rollout::Rollout;
+use crate::rollout::{Kind, Migration, Rollout};
 use crate::smoke::Verdict;
 use crate::time::ClusterTime;
 
@@ -13,15 +13,22 @@ use crate::time::ClusterTime;
 /// task's counts show that.
 const LAPSES_MAX: u32 = 3;
 
-/// The slots of the new revision that currently fail, and when the next one exceeds its deadline.
-pub(super) fn failing(
+/// How the tasks of the new revision are doing.
+#[derive(Default)]
+pub(super) struct Health {
+    /// The slots that currently fail, each with the reason.
+    pub(super) failing: Vec<(Slot, String)>,
+    /// When the next task exceeds its deadline.
+    pub(super) until: Option<ClusterTime>,
+    pub(super) migration: Option<Migration>,
+}
+
+pub(super) fn health(
     planner: &Planner<'_>,
     service: &Service,
     live: &Rollout,
     tasks: &[TaskView<'_>],
-) -> (Vec<(Slot, String)>, Option<ClusterTime>) {
-    let mut failing = Vec::new();
-    let mut until = None;
+) -> Health {
     // A command that fails has still run. Rolling it back would run the previous one a second time.
     let has_run =
         |task: &TaskView<'_>| task.phase == TaskPhase::Failed && service.spec.is_one_off();
@@ -33,33 +40,53 @@ pub(super) fn failing(
     let flaps = |task: &TaskView<'_>| lapses(task) >= LAPSES_MAX;
     // If old tasks flap too, the cause is probably a dependency.
     let is_general = tasks.iter().any(|task| task.revision != live.to && lapses(task) > 0);
+
+    let mut health = Health::default();
     for task in tasks.iter().filter(|task| task.revision == live.to && !has_run(task)) {
-        let why = match failure(planner, live, task) {
-            TaskHealth::Well | TaskHealth::Until(_) if flaps(task) && !is_general => {
-                with_detail(&format!("its task lost readiness {LAPSES_MAX} times"), &task.detail())
-            }
-            TaskHealth::Well => continue,
-            TaskHealth::Until(at) => {
-                until = until.into_iter().chain([at]).min();
+        let deadline = match failure(planner, live, task) {
+            TaskHealth::Failed(why) => {
+                health.failing.push((task.slot, why));
                 continue;
             }
-            TaskHealth::Failed(why) => why,
+            _ if flaps(task) && !is_general => {
+                let what = format!("its task lost readiness {LAPSES_MAX} times");
+                health.failing.push((task.slot, with_detail(&what, &task.detail())));
+                continue;
+            }
+            TaskHealth::Well => continue,
+            TaskHealth::Until(deadline) => deadline,
         };
-        failing.push((task.slot, why));
+
+        let is_overdue = deadline <= planner.now;
+        if !is_overdue {
+            health.until = health.until.into_iter().chain([deadline]).min();
+        }
+
+        let within = live.settings.healthy_deadline.as_secs();
+        let detail = with_detail(&format!("not ready within {within}s"), &task.detail());
+        let is_starting = task.serves()
+            && live.smoke_summary.is_none()
+            && !live.failed_slots.contains_key(&task.slot);
+        if is_starting && live.data.forbids_interruption() {
+            // The oldest task comes first.
+            health.migration.get_or_insert(Migration { detail, is_overdue });
+        } else if is_overdue {
+            health.failing.push((task.slot, detail));
+        }
     }
-    (failing, until)
+    health
 }
 
 /// How a task of the new revision is doing.
 enum TaskHealth {
     Well,
-    /// It is not ready yet, and fails at this time.
+    /// It is not ready, and has to be by this time, which may be past.
     Until(ClusterTime),
     Failed(String),
 }
 
-/// Whether a task of the new revision counts as failed: it exited on its own, was restarted in place, or was not ready
-/// in time. Lost nodes and failures from before this attempt do not count.
+/// Whether a task of the new revision counts as failed: it exited on its own, was restarted in place, or failed its
+/// smoke test. Lost nodes and failures from before this attempt do not count.
 fn failure(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHealth {
     let ended = matches!(task.phase, TaskPhase::Failed | TaskPhase::Rejected);
     if ended && task.changed >= live.attempt_at && task.created >= live.started {
@@ -92,20 +119,18 @@ fn failure(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHe
             let heard = task.heard.and_then(|heard| heard.unready_since);
             let since =
                 heard.unwrap_or(planner.observed.since).max(task.created).max(live.attempt_at);
-            let at = since.after(live.settings.healthy_deadline);
-            if at > planner.now {
-                return TaskHealth::Until(at);
-            }
-            let within = live.settings.healthy_deadline.as_secs();
-            TaskHealth::Failed(with_detail(&format!("not ready within {within}s"), &task.detail()))
+            TaskHealth::Until(since.after(live.settings.healthy_deadline))
         }
     }
 }
 
-/// Whether a task of an earlier attempt was restarted and is still not ready.
+/// Whether a task of an earlier attempt or rollout was restarted and is still not ready.
 pub(super) fn failed_before_retry(live: &Rollout, task: &TaskView<'_>) -> bool {
     let before = task.revision == live.to && task.created < live.attempt_at;
-    before && live.attempt > 1 && task.restarts() > 0 && !task.is_ready()
+    before
+        && (live.attempt > 1 || live.kind != Kind::Rollback)
+        && task.restarts() > 0
+        && !task.is_ready()
 }
 
 fn restarted(task: &TaskView<'_>) -> String {

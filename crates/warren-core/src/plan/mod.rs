@@ -4,6 +4,7 @@
 //! remembered between plans. A converged cluster has an empty plan.
 
 mod autoscale;
+mod data;
 mod drain;
 mod health;
 mod release;

@@ -14,7 +14,7 @@ use crate::objects::run::RunOutcome;
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::TaskPhase;
 use crate::rollout::{self, Pause, Phase};
-use crate::spec::{FailureAction, Mode, Order, ServiceName};
+use crate::spec::{FailureAction, Mode, OnChangedData, Order, ServiceName};
 use crate::time::ClusterTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,8 @@ use std::time::Duration;
 /// How long a new service may keep failing before its release does. Many compose files have no `depends_on`, and rely
 /// on restarts until the database is up.
 const FIRST_START_GRACE: Duration = Duration::from_secs(30);
+
+const STOPPED_WITH_CHANGES: &str = "it's stopped, and may have converted its data; deploy a fix, or roll back if the old image can use that data";
 
 pub(super) fn plan(planner: &mut Planner<'_>, app: &App) {
     let Some(release) = app.live() else { return };
@@ -97,7 +99,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
 
             // The paused rollout of an earlier release must not hold up its own fix.
             let own = service.rollout.as_ref().filter(|live| Some(live.id) == step.rollout);
-            if own.is_some_and(|live| live.pauses.contains_key(&Pause::FailureAction)) {
+            if own.is_some_and(|live| live.is_paused_by_failure()) {
                 return Some(format!("the rollout of {name} is paused after a failure"));
             }
             if let Some(freeze) = &service.frozen {
@@ -298,26 +300,26 @@ impl<'a> ReleasePlanner<'_, 'a> {
         transitions
     }
 
-    fn revert(&self, index: usize, failed: Option<&Step>) -> Option<Transition> {
+    fn revert(&mut self, index: usize, failed: Option<&Step>) -> Option<Transition> {
         let step = &self.release.steps[index];
         let Some(service) = self.service(step).filter(|service| !service.deleting) else {
             return Some(Transition::Step(index, Progress::Reverted));
         };
         if step.progress != Progress::Reverting {
-            let new = &step.member.spec.template;
-            let is_blamed = failed.is_some_and(|it| it.member.spec.template.has_image_of(new));
-            // Its files may be converted as soon as the new image has started, whether it became ready or not.
-            let has_started =
-                |task: &TaskView<'_>| task.revision == service.current && task.serves();
-            let has_run = service.spec.template.has_image_of(new)
-                && service.spec.mode != Mode::Job
-                && (service.is_settled() || self.tasks(&service).iter().any(has_started));
-            return Some(if step.changes_image_of_data() && has_run && !is_blamed {
-                let why = "it has started with a new image, which may have converted its data";
-                Transition::Keep(index, why.to_owned())
-            } else {
-                Transition::Step(index, Progress::Reverting)
-            });
+            if let Some(why) = self.reason_to_keep(step, &service, failed) {
+                return Some(Transition::Keep(index, why));
+            }
+            if let Some(name) = self.migrating_with_image_of(step) {
+                return self.wait(
+                    step,
+                    format!("waiting until {name} has started, because it may be migrating data"),
+                );
+            }
+            return Some(Transition::Step(index, Progress::Reverting));
+        }
+
+        if service.has_changed_mounts() {
+            return Some(Transition::Keep(index, STOPPED_WITH_CHANGES.to_owned()));
         }
         let is_back = step.before.as_ref().is_none_or(|old| old.template == service.spec.template);
         let failure = || Some(Transition::Keep(index, "its rollback failed".to_owned()));
@@ -329,6 +331,68 @@ impl<'a> ReleasePlanner<'_, 'a> {
             None => failure(),
             Some(_) => None,
         }
+    }
+
+    /// Why a service stays as it is although the release has failed, if it does.
+    fn reason_to_keep(
+        &self,
+        step: &Step,
+        service: &Service,
+        failed: Option<&Step>,
+    ) -> Option<String> {
+        let live = service.rollout.as_ref();
+        if live.is_some_and(|live| live.pauses.contains_key(&Pause::Migration)) {
+            return Some("it's still starting, and may be migrating data".to_owned());
+        }
+        if live.is_some_and(|live| live.phase.is_back()) && service.has_changed_mounts() {
+            return Some(STOPPED_WITH_CHANGES.to_owned());
+        }
+        if service.forbids_undoing(step) || self.is_upgraded_store(step, service, failed) {
+            return Some(
+                "it has started with a new image, which may have converted its data".to_owned(),
+            );
+        }
+
+        // A worker has to match the web server whose image it shares.
+        let template = &service.spec.template;
+        let is_tied = |other: &&Step| {
+            self.service(other).is_some_and(|kept| {
+                kept.forbids_undoing(other) && kept.spec.template.has_image_of(template)
+            })
+        };
+        let tied = self
+            .release
+            .steps
+            .iter()
+            .find(is_tied)
+            .filter(|_| step.revision == Some(service.current))?;
+        Some(format!("it runs the same image as {}", tied.member.spec.name))
+    }
+
+    /// Whether a service with data has started with a new image that isn't to blame, like an upgraded database.
+    fn is_upgraded_store(&self, step: &Step, service: &Service, failed: Option<&Step>) -> bool {
+        let new = &step.member.spec.template;
+        let is_blamed = failed.is_some_and(|failed| failed.member.spec.template.has_image_of(new));
+        let may_return = service.spec.update.on_changed_data == OnChangedData::Rollback;
+
+        // Its files may be converted as soon as the new image has started, whether it became ready or not.
+        let has_started = |task: &TaskView<'_>| task.revision == service.current && task.serves();
+        let has_run = service.spec.template.has_image_of(new)
+            && service.spec.mode != Mode::Job
+            && (service.is_settled() || self.tasks(service).iter().any(has_started));
+        step.changes_image_of_data() && has_run && !is_blamed && !may_return
+    }
+
+    /// A service with the step's new image that may be migrating, within its deadline. It may be the step's own.
+    fn migrating_with_image_of(&self, step: &Step) -> Option<ServiceName> {
+        let mut services = self.release.steps.iter().filter_map(|other| self.service(other));
+        let migrating = services.find(|service| {
+            let is_overdue = service.rollout.as_ref().is_some_and(|live| !live.pauses.is_empty());
+            !is_overdue
+                && service.spec.template.has_image_of(&step.member.spec.template)
+                && self.planner.state.may_be_migrating(service)
+        })?;
+        Some(migrating.spec.name.clone())
     }
 
     fn service(&self, step: &Step) -> Option<Arc<Service>> {

@@ -2,11 +2,11 @@
 //! adjusted to its goal.
 
 use super::Planner;
-use super::health::{failed_before_retry, failing};
+use super::health::{Health, failed_before_retry, health};
 use super::slots::{Goal, SlotPlanner, is_done, to_u32};
-use super::smoke;
 use super::task_view::TaskView;
 use super::wanted_slots::WantedSlots;
+use super::{data, smoke};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -14,8 +14,8 @@ use crate::objects::task::StopReason;
 use crate::report::{ServiceReport, Wait, WaitReason};
 use crate::rollout::ReplacementLimits;
 use crate::rollout::{
-    self, EVIDENCE_EVERY, Evidence, Facts, MetricFacts, RevisionTasks, Rollout, TaskGoal,
-    Transition,
+    self, EVIDENCE_EVERY, Evidence, Facts, MetricFacts, Mounts, Next, RevisionTasks, Rollout,
+    TaskGoal, Transition,
 };
 use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy, TriggerAction};
 use crate::time::ClusterTime;
@@ -32,7 +32,12 @@ pub(super) fn plan<'a>(
 ) -> ServiceReport {
     let wanted = planner.wanted(service);
     let facts = facts(planner, service, live, tasks, &wanted);
-    let mut next = rollout::step(live, &facts);
+    let mut next = if data::sees_change(planner.state, service, live, tasks) {
+        // This decides whether a failure may roll back, so it comes first.
+        Next::one(Transition::MountsChanged)
+    } else {
+        rollout::step(live, &facts)
+    };
     if let Some(report) = smoke::new_report(service, live, tasks) {
         next.transitions.insert(0, report);
     }
@@ -250,6 +255,11 @@ impl<'a> RolloutPlanner<'_, 'a> {
         count: Option<u32>,
         report: ServiceReport,
     ) -> ServiceReport {
+        // Every task of a rollout is planned here, so no phase can start the old image on changed data.
+        if self.live.data.mounts == Mounts::Changed && Some(goal.revision) == self.live.from {
+            return report;
+        }
+
         let mut slots = SlotPlanner::new(self.planner, self.service, goal, tasks, report);
         match count {
             None => slots.reconcile(&self.wanted),
@@ -295,8 +305,7 @@ pub(super) fn facts<'a>(
     let settled_at = planner.settled_at(epoch, split.since);
     let unacked = (settled_at > planner.now).then(|| traffic::unacked(observed, epoch));
     let moving = !live.phase.is_accepted() && !live.phase.is_back();
-    let (failing, unready_until) =
-        if moving { failing(planner, service, live, tasks) } else { Default::default() };
+    let health = if moving { health(planner, service, live, tasks) } else { Health::default() };
     let analysed = service.analysed();
     let judgement = analysed.and_then(|_| observed.judgements.get(&live.id));
     // A new leader has no judgement yet, but knows what the last one has stored.
@@ -333,8 +342,9 @@ pub(super) fn facts<'a>(
         metrics,
         is_quiet: judgement.is_some_and(|judgement| judgement.is_quiet)
             && service.spec.update.monitor.is_none(),
-        failing,
-        unready_until,
+        failing: health.failing,
+        migration: health.migration,
+        unready_until: health.until,
     }
 }
 

@@ -1,6 +1,6 @@
 //! The input of a rollout's decisions: task counts per revision, acknowledgements of DNS servers, and freezes.
 
-use super::{MetricFacts, Pending, Trigger};
+use super::{MetricFacts, Migration, Pending, Trigger};
 use crate::id::Slot;
 use crate::objects::service::Freeze;
 use crate::spec::Advance;
@@ -88,6 +88,8 @@ pub struct Facts<'a> {
     pub is_quiet: bool,
     /// Slots of the new revision that currently fail, each with the reason.
     pub failing: Vec<(Slot, String)>,
+    /// The new task that must not be interrupted, if any.
+    pub migration: Option<Migration>,
     /// When the next task of the new revision exceeds its deadline to become ready.
     pub unready_until: Option<ClusterTime>,
 }

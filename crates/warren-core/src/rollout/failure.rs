@@ -1,6 +1,6 @@
 //! Decides when a rollout has failed.
 
-use super::{Facts, Pause, Phase, PreStart, Rollout, Transition, Trigger, traffic_split};
+use super::{Facts, Phase, PreStart, Rollout, Transition, Trigger, traffic_split};
 use crate::spec::Strategy;
 use crate::time::ClusterTime;
 
@@ -80,7 +80,7 @@ pub(super) fn new_suspicion(
     found: Option<&RolloutFailure>,
 ) -> Option<Transition> {
     let finding = facts.finding.as_ref().filter(|_| rollout.suspicion.is_none())?;
-    let is_paused = rollout.pauses.contains_key(&Pause::FailureAction);
+    let is_paused = rollout.is_paused_by_failure();
     let reason = finding.1.clone();
     (!is_paused || found == Some(finding)).then_some(Transition::Suspect { reason })
 }
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use crate::id::{RevisionNumber, Slot};
     use crate::objects::service::Actor;
-    use crate::rollout::{Called, Paused};
+    use crate::rollout::{Called, Pause, Paused};
     use crate::spec::{HookPoint, UpdateSettings};
     use crate::state::tests::Feed;
     use crate::units::Weight;

@@ -18,6 +18,7 @@ mod analysis;
 mod blue_green;
 mod canary;
 mod ceiling;
+mod data;
 mod evidence;
 mod facts;
 mod failure;
@@ -39,6 +40,7 @@ mod wait;
 
 pub use analysis::unanalysed;
 pub(crate) use analysis::{EVIDENCE_EVERY, needs_requests, trial, watch};
+pub use data::{DataRisk, Migration, Mounts};
 pub(crate) use evidence::REQUESTS_MIN;
 pub use evidence::{Comparison, Evidence, Figures, Pending};
 pub use facts::{Facts, PreStart, RevisionTasks};

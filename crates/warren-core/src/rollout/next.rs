@@ -15,7 +15,7 @@ pub struct Next {
 }
 
 impl Next {
-    pub(super) fn one(to: Transition) -> Self {
+    pub(crate) fn one(to: Transition) -> Self {
         Self { transitions: vec![to], ..Self::default() }
     }
 

@@ -1,8 +1,8 @@
 //! The replicated record of a rollout.
 
 use super::{
-    Back, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, TIMELINE_KEPT, TimelineEntry,
-    Trigger,
+    Back, DataRisk, Evidence, Kind, Mounts, Outcome, Pause, Phase, RolloutEvent, TIMELINE_KEPT,
+    TimelineEntry, Trigger,
 };
 use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
@@ -158,6 +158,8 @@ pub struct Rollout {
     pub tolerated: u32,
     /// Whether `pre_start` steps have yet to succeed. They have timeouts of their own, so there's no progress deadline.
     pub awaits_pre_start: bool,
+    /// The data that its new image may convert.
+    pub data: DataRisk,
     /// The approvals so far.
     pub approvals: Vec<Approval>,
     /// The hooks of the current gate.
@@ -230,7 +232,23 @@ impl Rollout {
 
     /// Whether only a user can end it. An update then replaces it, whatever `on_update` says: it may be the fix.
     pub(crate) fn is_stuck(&self) -> bool {
-        self.phase == Phase::RollbackStalled
+        self.phase == Phase::RollbackStalled || self.pauses.contains_key(&Pause::ChangedData)
+    }
+
+    /// Whether it has failed, and waits for a user instead of rolling back.
+    #[must_use]
+    pub fn is_paused_by_failure(&self) -> bool {
+        self.pauses.contains_key(&Pause::FailureAction)
+            || self.pauses.contains_key(&Pause::ChangedData)
+    }
+
+    /// Whether it would be rolling back, if that couldn't harm data.
+    #[must_use]
+    pub fn is_held_for_data(&self) -> bool {
+        let is_paused = self.pauses.contains_key(&Pause::ChangedData)
+            || self.pauses.contains_key(&Pause::Migration);
+        let is_stalled = self.phase.is_back() && self.data.mounts == Mounts::Changed;
+        self.end.is_none() && (is_paused || is_stalled)
     }
 
     /// Whether new tasks have to pass the smoke test.

@@ -78,6 +78,12 @@ pub enum Pause {
     /// The rollout failed, and its `failure_action` is to pause.
     #[strum(serialize = "after a failure")]
     FailureAction,
+    /// The new image failed after it changed its mounts, so the old one must not start.
+    #[strum(serialize = "to protect its data")]
+    ChangedData,
+    /// A new task has exceeded its deadline, but may be converting data. This pause ends when the task is ready.
+    #[strum(serialize = "during a possible migration")]
+    Migration,
     /// The analysis was inconclusive.
     #[strum(serialize = "because the analysis was inconclusive")]
     Inconclusive,

@@ -2,7 +2,9 @@
 //! be reversed.
 
 use super::rolling::missing_allowed;
-use super::{Back, Facts, Next, Phase, Rollout, RolloutWait, TaskGoal, Transition, failure};
+use super::{
+    Back, Facts, Mounts, Next, Phase, Rollout, RolloutWait, TaskGoal, Transition, failure,
+};
 use crate::spec::Strategy;
 use crate::time::ClusterTime;
 use crate::units::Weight;
@@ -51,6 +53,9 @@ fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<ClusterTime> {
 }
 
 pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
+    if rollout.data.mounts == Mounts::Changed {
+        return stall_for_data(rollout);
+    }
     if let Some(next) = stalled(rollout, facts) {
         return next;
     }
@@ -66,6 +71,19 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         if rollout.is_beside() { traffic_split(rollout, facts) } else { replace(rollout, facts) };
     let stall_at = (rollout.phase == Phase::RollingBack).then(|| stall_at(rollout));
     next.waking(stall_at)
+}
+
+/// The mounts were unchanged when the rollback began, but the new task wrote to them before it exited.
+fn stall_for_data(rollout: &Rollout) -> Next {
+    if rollout.phase == Phase::RollingBack {
+        return Next::one(Transition::Enter(Phase::RollbackStalled));
+    }
+    let why = format!(
+        "{} may have changed its data as it stopped, so Warren didn't start the old image on it. Deploy a fix or, if \
+         the old image can use the data, run `warren service rollback`",
+        rollout.to
+    );
+    Next::default().wait(RolloutWait::Stalled { why })
 }
 
 /// When the rollback counts as stalled, because it takes longer than a task may take to become ready.

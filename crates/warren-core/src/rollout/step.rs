@@ -3,8 +3,8 @@
 use super::analysis::measures;
 use super::gate::{self, Gate};
 use super::{
-    Back, Facts, Kind, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal, Transition,
-    blue_green, canary, ceiling, failure, rollback, rolling, traffic_split,
+    Back, Facts, Kind, Mounts, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal,
+    Transition, Trigger, blue_green, canary, ceiling, failure, rollback, rolling, traffic_split,
 };
 use crate::id::RevisionNumber;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
@@ -71,6 +71,9 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         let deadline = failure::deadline(rollout, facts.frozen.is_some());
         wake_at = deadline.into_iter().chain(facts.unready_until).min();
         let found = failure::found(rollout, facts);
+        if let Some(to) = await_migration(rollout, facts, found.as_ref()) {
+            return Next::one(to);
+        }
         regardless = found.as_ref().and_then(|found| continues(rollout, found));
         if let Some(to) = found.as_ref().and_then(|found| respond(rollout, facts, found)) {
             return Next::one(to);
@@ -93,6 +96,22 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     }
 }
 
+/// Pauses at a deadline that would otherwise interrupt a migration, and continues after it.
+fn await_migration(
+    rollout: &Rollout,
+    facts: &Facts<'_>,
+    found: Option<&failure::RolloutFailure>,
+) -> Option<Transition> {
+    let is_paused = rollout.pauses.contains_key(&Pause::Migration);
+    let Some(migration) = &facts.migration else {
+        return is_paused.then_some(Transition::MigrationEnded);
+    };
+
+    let is_late = migration.is_overdue || matches!(found, Some((Trigger::Deadline, _)));
+    (is_late && !is_paused)
+        .then(|| Transition::Pause { pause: Pause::Migration, reason: migration.detail.clone() })
+}
+
 /// What to report if a failed rollout continues because of its `failure_action`. Only a user can end it.
 fn continues(rollout: &Rollout, (_, why): &failure::RolloutFailure) -> Option<RolloutWait> {
     let continues = rollout.settings.failure_action == FailureAction::Continue;
@@ -108,14 +127,20 @@ fn respond(
     let is_gradual = facts.is_gradual && facts.finding.as_ref() == Some(found);
     let (trigger, reason) = found.clone();
     match rollout.settings.failure_action {
+        FailureAction::Continue => None,
+        // One replica may have failed because another holds the migration's lock.
+        _ if facts.migration.is_some() => None,
+        _ if rollout.is_paused_by_failure() => None,
+        _ if rollout.data.mounts == Mounts::Changed => {
+            Some(Transition::Pause { pause: Pause::ChangedData, reason })
+        }
         FailureAction::Rollback => {
             let back =
                 if is_gradual && rollout.is_beside() { Back::Gradual } else { Back::Immediate };
             Some(Transition::Abort { trigger, reason, back })
         }
-        FailureAction::Pause if rollout.pauses.contains_key(&Pause::FailureAction) => None,
+
         FailureAction::Pause => Some(Transition::Pause { pause: Pause::FailureAction, reason }),
-        FailureAction::Continue => None,
     }
 }
 

@@ -58,6 +58,10 @@ pub enum Transition {
         /// The reason, as text.
         reason: String,
     },
+    /// End [`Pause::Migration`], because its task has become ready or has failed.
+    MigrationEnded,
+    /// Record that the new image has changed its mounts.
+    MountsChanged,
     /// Create the run of the `pre_start` step with this index.
     PreStart(u32),
     /// Call the hooks of a gate.

@@ -291,7 +291,11 @@ impl RolloutWait {
 pub fn paused(pause: Pause, by: &Actor, reason: &str) -> String {
     let who = match pause {
         Pause::User => format!("paused by {by}"),
-        Pause::FailureAction | Pause::Inconclusive | Pause::Provider => format!("paused {pause}"),
+        Pause::FailureAction
+        | Pause::Inconclusive
+        | Pause::Provider
+        | Pause::ChangedData
+        | Pause::Migration => format!("paused {pause}"),
     };
     if reason.is_empty() { who } else { format!("{who}: {reason}") }
 }
@@ -317,6 +321,14 @@ fn verdict(revision: RevisionNumber, why: &Pending) -> String {
 const fn remedy(pause: Pause) -> &'static str {
     match pause {
         Pause::User => "continue with `warren rollout resume`",
+        Pause::ChangedData => {
+            "the new image may have converted the data, so Warren didn't start the old one on it. Deploy a fix, or keep \
+             this version with `warren rollout resume`. If the old image can use the data, run `warren service rollback`"
+        }
+        Pause::Migration => {
+            "the task keeps running, and the rollout continues once it's ready. If its log shows no migration, deploy a \
+             fix, skip the smoke test with `warren rollout resume`, or run `warren service rollback`"
+        }
         Pause::FailureAction | Pause::Inconclusive | Pause::Provider => {
             "continue with `warren rollout resume`, try again with `warren rollout retry`, or roll back with `warren \
              service rollback`"

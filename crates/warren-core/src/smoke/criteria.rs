@@ -45,6 +45,8 @@ pub struct Trial {
     pub timeout: Duration,
     /// Whether failing pages keep traffic away. They don't if no other version could take it.
     pub withholds: bool,
+    /// Whether its image is new, and has data that it may convert before it serves.
+    pub may_migrate: bool,
 }
 
 /// What one attempt says about a task, from best to worst. Each text is an explanation for users.
@@ -67,6 +69,11 @@ impl SmokeTest {
     #[must_use]
     pub fn is_gate(&self) -> bool {
         self.ports != PortRule::None || (self.trial.is_some() && !self.pages.is_empty())
+    }
+
+    /// Whether the task must not be interrupted for being slow to start.
+    pub(crate) fn may_migrate(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.may_migrate)
     }
 
     /// Whether the task is a new version of a server, for which even an exit with 0 is a failure.
@@ -159,7 +166,11 @@ impl Trial {
 
     /// Whether this is how a healthy task may respond for minutes after its start.
     fn is_starting(&self, outcome: &Outcome) -> bool {
-        *outcome == Outcome::Status(503)
+        // Gunicorn binds before it loads the application, and many images have a web server in front of theirs.
+        let is_busy = matches!(outcome, Outcome::Timeout | Outcome::Status(502 | 504));
+        // In a first deployment, a reverse proxy often starts before its backend has set up a database.
+        let may_be_busy = self.may_migrate || self.baseline.is_empty();
+        *outcome == Outcome::Status(503) || (is_busy && may_be_busy)
     }
 }
 

@@ -108,7 +108,9 @@ pub use template::{PinnedImage, PullPolicy, Signal, Stop, Template};
 pub use text::check_text;
 pub(crate) use traffic_rule::compile_pattern;
 pub use traffic_rule::{RuleSource, RuleValue, STICKY_COOKIE, Sticky, TrafficRule};
-pub use update::{OnUpdate, Order, ROLLBACK_WINDOW_MAX, SafetyChecks, Strategy, UpdateSettings};
+pub use update::{
+    OnChangedData, OnUpdate, Order, ROLLBACK_WINDOW_MAX, SafetyChecks, Strategy, UpdateSettings,
+};
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

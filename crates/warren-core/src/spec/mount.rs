@@ -58,3 +58,16 @@ pub struct Mount {
     #[serde(default, skip_serializing_if = "is_unset")]
     pub read_only: bool,
 }
+
+impl Mount {
+    /// Whether a task can store something in it that outlives the task. A socket, such as Docker's, holds no data.
+    #[must_use]
+    pub fn holds_data(&self) -> bool {
+        let is_lasting = match &self.kind {
+            MountKind::Volume(_) | MountKind::VolumePerTask(_) => true,
+            MountKind::Bind(path) => !path.ends_with(".sock"),
+            MountKind::Tmpfs { .. } => false,
+        };
+        is_lasting && !self.read_only
+    }
+}

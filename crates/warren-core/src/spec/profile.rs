@@ -89,11 +89,20 @@ pub fn profile(name: ProfileName) -> UpdateSettings {
 
 impl UpdateSettings {
     /// The settings of a profile, with those of these settings that no profile sets: the hooks, the approval, the match
-    /// rules, sticky users, mirroring and the smoke test.
+    /// rules, sticky users, mirroring, the smoke test and `on_changed_data`.
     #[must_use]
     pub fn with_profile(self, name: ProfileName) -> Self {
-        let Self { hooks, approve, match_rules, sticky, mirror, smoke, .. } = self;
-        Self { hooks, approve, match_rules, sticky, mirror, smoke, ..profile(name) }
+        let Self { hooks, approve, match_rules, sticky, mirror, smoke, on_changed_data, .. } = self;
+        Self {
+            hooks,
+            approve,
+            match_rules,
+            sticky,
+            mirror,
+            smoke,
+            on_changed_data,
+            ..profile(name)
+        }
     }
 }
 

@@ -240,8 +240,15 @@ impl Template {
     /// Whether tasks write to something that outlives them.
     #[must_use]
     pub fn writes_data(&self) -> bool {
-        let is_lasting = |mount: &&Mount| !matches!(mount.kind, MountKind::Tmpfs { .. });
-        self.mounts.iter().filter(is_lasting).any(|mount| !mount.read_only)
+        self.mounts.iter().any(Mount::holds_data)
+    }
+
+    /// Whether the tasks of both write to the same volume or path.
+    pub(crate) fn shares_data_with(&self, other: &Self) -> bool {
+        let is_shared = |ours: &Mount| {
+            other.mounts.iter().any(|theirs| theirs.holds_data() && theirs.kind == ours.kind)
+        };
+        self.mounts.iter().filter(|mount| mount.holds_data()).any(is_shared)
     }
 
     /// Whether both run the same image, under whatever name.

@@ -57,6 +57,18 @@ pub enum OnUpdate {
     Reject,
 }
 
+/// What happens when a new image fails after it has changed the data in its mounts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum OnChangedData {
+    /// The rollout pauses, and the new image stays. The default.
+    #[default]
+    Pause,
+    /// The old image starts on the changed data.
+    Rollback,
+}
+
 /// The update settings of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -92,6 +104,10 @@ pub struct UpdateSettings {
     /// to 6 more paths that must work, as in `/login /cart`. By default `on`.
     #[serde(skip_serializing_if = "is_unset")]
     pub smoke: Smoke,
+    /// What a stop-first rollout does if a new image fails after changing the data in its mounts: `pause`, or
+    /// `rollback` if the old image can use that data. By default `pause`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub on_changed_data: OnChangedData,
     /// The fraction of tasks that may fail, such as `0.25` or `25%`, rounded down. At 10%, none may fail in a service
     /// of fewer than 10 tasks.
     #[serde(rename = "max_failure_ratio", with = "As::<Ratio>")]
@@ -168,6 +184,7 @@ impl Default for UpdateSettings {
             progress_deadline: Duration::from_secs(600),
             failure_action: FailureAction::Rollback,
             smoke: Smoke::default(),
+            on_changed_data: OnChangedData::Pause,
             max_failure_percent: 10,
             profile: None,
             on_update: OnUpdate::Replace,

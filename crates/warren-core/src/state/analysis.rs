@@ -5,9 +5,7 @@ use crate::analysis::checks::{Measurements, Tallies, Tally, Verdict};
 use crate::command::{Applied, Rejection};
 use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{
-    Back, Evidence, MetricFacts, Pause, Phase, Rollout, RolloutEvent, TimelineEntry,
-};
+use crate::rollout::{Back, Evidence, MetricFacts, Phase, Rollout, RolloutEvent, TimelineEntry};
 use crate::smoke::{self, Report};
 use crate::spec::METRIC_SPAN_MIN;
 use std::sync::Arc;
@@ -90,7 +88,7 @@ impl State {
     pub(super) fn suspect(&mut self, now: Now, id: ServiceId, live: &Rollout, reason: String) {
         let text = format!("the requests suggest a fault in {}: {reason}", live.to);
         self.edit(id, |rollout| rollout.suspicion = Some(reason));
-        if !live.pauses.contains_key(&Pause::FailureAction) {
+        if !live.is_paused_by_failure() {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
     }

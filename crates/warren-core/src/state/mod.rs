@@ -11,6 +11,7 @@ mod ceiling;
 mod certificates;
 mod changes;
 mod cluster;
+mod data;
 mod epoch;
 mod freezes;
 mod images;

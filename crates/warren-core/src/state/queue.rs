@@ -113,11 +113,13 @@ impl State {
         {
             return Err(Rejection::Stale("the rollout in progress has not ended".to_owned()));
         }
-        // The image policy may have changed while it waited.
+        // The image policy or the data may have changed while it waited.
         let service = service.clone();
-        if let Some(Err(why)) =
-            service.queued.as_ref().map(|it| self.admit(Some(&service), &it.spec.template))
-        {
+        let check = |queued: &QueuedUpdate| {
+            service.check_downgrade(&queued.spec, None)?;
+            self.admit(Some(&service), &queued.spec.template)
+        };
+        if let Some(Err(why)) = service.queued.as_deref().map(check) {
             self.drop_queued(now, id, &Actor::warren(), &why.to_string());
             return Ok(Applied::Done);
         }

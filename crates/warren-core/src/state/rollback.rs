@@ -7,7 +7,7 @@ use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{Back, Kind, Pause, Rollout, Skip, Trigger, has_failed};
+use crate::rollout::{Back, Kind, Rollout, Skip, Trigger, has_failed};
 use crate::scheduler::wanted_tasks;
 use crate::spec::{Analysis, Strategy};
 
@@ -41,6 +41,7 @@ impl State {
             None => self.rollback_accepted(now, id, to, careful, by, reason),
             Some(live) => self.rollback_live(now, id, &live, to, back, by, reason),
         }?;
+        self.release_mounts(now, id, &who);
         let whose = self.drop_queued(now, id, &who, "the service was rolled back");
         if let Applied::Rollout { dropped, .. } = &mut applied {
             *dropped = whose;
@@ -66,7 +67,7 @@ impl State {
         // things reverse it: the user names the revision that it leaves, or it has failed, even if its settings say to
         // continue after failures.
         let failed = live.phase.is_back()
-            || live.pauses.contains_key(&Pause::FailureAction)
+            || live.is_paused_by_failure()
             || self.service(id).is_some_and(|service| self.has_failed(now, service, live));
         if live.kind == Kind::Rollback && to.is_none() && !failed {
             return self.speed_up(id, back);

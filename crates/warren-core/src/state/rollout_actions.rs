@@ -123,11 +123,12 @@ impl State {
             return Err(not_now(live, why));
         }
         self.edit(id, |rollout| {
-            if rollout.pauses.contains_key(&Pause::FailureAction) {
+            if rollout.is_paused_by_failure() {
                 rollout.is_overruled = true;
                 rollout.tolerated = u32::try_from(rollout.failed_slots.len()).unwrap_or(u32::MAX);
                 rollout.called = None;
             }
+            rollout.is_overruled |= rollout.pauses.contains_key(&Pause::Migration);
             // The analysis had no result and won't get one, so the gate opens without it.
             let has_no_result = [Pause::Inconclusive, Pause::Provider];
             let is_blind = has_no_result.iter().any(|pause| rollout.pauses.contains_key(pause));

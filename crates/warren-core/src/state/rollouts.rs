@@ -9,8 +9,8 @@ use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, Service, Split};
 use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{
-    Abort, Back, Called, End, Kind, Outcome, Pause, Paused, Phase, ROLLOUTS_KEPT, Rollout,
-    RolloutEvent, Skip, TimelineEntry, Transition, Trigger, steps_of, trial, watch,
+    Abort, Back, Called, DataRisk, End, Kind, Mounts, Outcome, Pause, Paused, Phase, ROLLOUTS_KEPT,
+    Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, steps_of, trial, watch,
 };
 use crate::spec::{Analysis, HookPoint, RestartCondition, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
@@ -34,6 +34,14 @@ impl State {
     /// Starts a rollout, and replaces the current one, if any. `current` and the template in the spec change with it.
     pub(super) fn begin_rollout(&mut self, now: Now, id: ServiceId, mut begin: Begin) -> RolloutId {
         let rollout_id = begin.reserved.unwrap_or_else(|| RolloutId(self.next_id()));
+
+        let data = self.data_risk(id, begin.kind, begin.to).unwrap_or_default();
+        // The old revision can't run, so there's nothing to split the traffic with or to compare with.
+        let is_fix = data.mounts == Mounts::Changed;
+        if is_fix && begin.settings.strategy != Strategy::Recreate {
+            begin.settings.strategy = Strategy::Rolling;
+        }
+
         self.end_current(now, id, &begin);
         self.forget_earlier_attempt(id, begin.to);
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
@@ -42,7 +50,8 @@ impl State {
         let Ok(service) = self.service_mut(id) else { return rollout_id };
         service.moves.clear();
         let mut steps = steps_of(&begin.settings);
-        let compares = prepare_analysis(&service.spec, &mut begin, timings) && is_settled;
+        let compares =
+            prepare_analysis(&service.spec, &mut begin, timings) && is_settled && !is_fix;
         steps.extend(compares.then(|| trial(&service.spec, timings)).into_iter().flatten());
         let overrides = begin.freeze_override.clone().filter(|_| begin.kind != Kind::Rollback);
         let by = begin.by.clone();
@@ -58,6 +67,7 @@ impl State {
             steps,
             phase,
             awaits_pre_start,
+            data,
             ..new_rollout(rollout_id, service, begin, now)
         };
         service.set_current(rollout.to);
@@ -192,6 +202,8 @@ impl State {
                 self.record_rollout(now, id, by, RolloutEvent::SlotFailed { slot, why });
             }
             Transition::Pause { pause, reason } => self.pause(now, id, pause, reason, by),
+            Transition::MigrationEnded => self.end_migration(now, id),
+            Transition::MountsChanged => self.note_changed_mounts(id),
             Transition::PreStart(step) => self.start_step(now, id, live, step)?,
             Transition::CallHooks(on) => self.call_hooks(now, id, live, on),
             Transition::Accept => self.accept(now, id, live),
@@ -474,6 +486,7 @@ fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: Now) -> Roll
         failed_slots: BTreeMap::new(),
         tolerated: 0,
         awaits_pre_start: false,
+        data: DataRisk::default(),
         approvals: Vec::new(),
         called: None,
         hook_responses: Vec::new(),

@@ -80,6 +80,7 @@ impl State {
         if update.spec.name != service.spec.name {
             return Err(Rejection::NameFixed(service.spec.name.clone()));
         }
+        service.check_downgrade(&update.spec, None)?;
         service.adapt(&mut update.spec);
         if update.spec == service.spec {
             return Ok(rolled_out(service, false));

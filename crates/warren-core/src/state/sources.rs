@@ -221,6 +221,9 @@ impl State {
         if !is_confirmed && (is_risky || !source.settings.prune) {
             release.removed.clear();
         }
+        self.check_downgrades(name, &release)?;
+        self.check_interruptions(&release)?;
+
         let commit = source.applied.as_ref().map_or("", |applied| &applied.commit);
         let reason = format!("commit {commit:.12}");
         self.begin_release(now, name, Release { reason, ..release }, node)

@@ -254,6 +254,7 @@ impl State {
         self.stored.traffic_epoch += u64::from(edge.phase >= TaskPhase::Running && !is_run);
         if task.phase.is_final() {
             self.settle_moves(task.service);
+            self.check_mounts_after(&task);
         }
         let message = task.end.as_ref().map(|end| end.message.clone()).unwrap_or_default();
         self.record_task(now, &task, TaskChange::Reached(edge.phase, message));

@@ -3,8 +3,8 @@
 use crate::metrics::warren_runtime_call_seconds;
 use crate::runtime::{
     BoxStream, Container, ContainerKey, ContainerRuntime, ContainerSpec, ExecSession, ExecSpec,
-    LogLine, LogOptions, Login, NetworkSpec, PullProgress, RuntimeError, RuntimeInfo, RuntimeKind,
-    Stats, TtySize,
+    Fingerprint, LogLine, LogOptions, Login, NetworkSpec, PullProgress, RuntimeError, RuntimeInfo,
+    RuntimeKind, Stats, TtySize,
 };
 use async_trait::async_trait;
 use std::time::{Duration, Instant};
@@ -77,6 +77,7 @@ measured! {
     stats(container: &ContainerKey) -> Stats;
     processes(container: &ContainerKey) -> Vec<u32>;
     sockets(container: &ContainerKey) -> Option<Sockets>;
+    scan_mounts(container: &ContainerKey) -> Fingerprint;
     events() -> BoxStream<()>;
     pin(image: &PinnedImage, name: &Image) -> ();
     cleanup(keep: &[PinnedImage]) -> Vec<PinnedImage>;

@@ -26,7 +26,7 @@ pub use stream::{
     OutputChunk, OutputStream, TtySize,
 };
 // Core makes decisions based on container states, so it defines them.
-pub use warren_core::converge::{ContainerKey, ContainerState, Exit};
+pub use warren_core::converge::{ContainerKey, ContainerState, Exit, Fingerprint};
 
 use self::docker::{Docker, DockerOptions};
 use self::instrumented::Instrumented;
@@ -268,6 +268,15 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::Conflict`] if the container is not running.
     async fn sockets(&self, _: &ContainerKey) -> Result<Option<Sockets>, RuntimeError> {
         Ok(None)
+    }
+
+    /// Fingerprints the files in a container's writable mounts, running or not. This takes seconds at most.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Refused`] if they aren't on this machine, can't be read, or are too many.
+    async fn scan_mounts(&self, container: &ContainerKey) -> Result<Fingerprint, RuntimeError> {
+        let why = "this runtime has no mounts".to_owned();
+        Err(RuntimeError::Refused { what: format!("container {container}"), why })
     }
 
     /// Hints that containers of this [`Scope`] have started or exited, so that the caller can call

@@ -71,9 +71,10 @@ fn affects_tasks(old: &Service, new: &Service, timings: Timings) -> bool {
     {
         return true;
     }
-    new.revisions
-        .keys()
-        .any(|&number| old.smoke_test(number, timings) != new.smoke_test(number, timings))
+    new.revisions.keys().any(|&number| {
+        old.smoke_test(number, timings) != new.smoke_test(number, timings)
+            || old.watches_mounts(number) != new.watches_mounts(number)
+    })
 }
 
 /// The change to the assignments of a node that is at `from` in `old`, given its [`affected`] tasks. `None` if they are

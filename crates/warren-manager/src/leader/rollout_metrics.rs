@@ -35,6 +35,8 @@ warren_core::metrics! {
     gauge warren_rollout_incoming(service, version);
     /// The evidence that a new version is worse than the stable one, by service. From 200 on, the rollout fails.
     gauge warren_rollout_evidence(service);
+    /// 1 while a rollout has stopped instead of rolling back, because that could harm its data, by service.
+    gauge warren_rollout_held_for_data(service);
     /// 1 if the latest release of a service raised an alert in the 15 minutes after it was accepted, by service and
     /// version. It stays until the next rollout.
     gauge warren_release_alert(service, version);
@@ -344,6 +346,7 @@ pub(crate) fn set_gauges(state: &State) {
         let Some(live) = &service.rollout else { continue };
         warren_rollout_phase(name(), live.phase.to_string()).set(1.0);
         warren_rollout_incoming(name(), live.to.to_string()).set(1.0);
+        warren_rollout_held_for_data(name()).set(f64::from(live.is_held_for_data()));
         if let Some(evidence) = &live.evidence {
             warren_rollout_evidence(name()).set(evidence.amount());
             let requests = &evidence.requests;

@@ -484,7 +484,9 @@ fn assigned(state: &State, node: NodeId) -> Arc<Assignments> {
 fn has_changed(state: &State, node: NodeId, known: &Assignments) -> bool {
     for held in known.values().filter(|held| !held.slot.is_run()) {
         let Some(service) = state.service(held.service) else { return true };
-        if service.smoke_test(held.revision, state.timings()) != held.smoke {
+        if service.smoke_test(held.revision, state.timings()) != held.smoke
+            || service.watches_mounts(held.revision) != held.watches_mounts
+        {
             return true;
         }
     }

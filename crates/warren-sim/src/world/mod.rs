@@ -4,6 +4,7 @@
 
 pub(crate) mod check;
 pub(crate) mod container;
+mod data;
 pub(crate) mod metrics;
 pub(crate) mod requests;
 pub(crate) mod resolver;
@@ -96,6 +97,7 @@ pub(crate) struct World {
     pub(crate) containers: BTreeMap<TaskId, Container>,
     /// The data in the volumes of the nodes.
     data: volume::Data,
+    conversions: data::Conversions,
     pub(crate) queue: Queue<NodeEvent>,
     /// Increases with everything that an operator or a client could notice.
     pub(crate) changes: u64,
@@ -131,6 +133,7 @@ impl World {
             nodes: BTreeMap::new(),
             containers: BTreeMap::new(),
             data: volume::Data::new(),
+            conversions: data::Conversions::default(),
             queue: Queue::default(),
             changes: 0,
             behaviours: BTreeMap::new(),
@@ -212,6 +215,7 @@ impl World {
         self.expect(checked);
         if answer.is_ok() {
             self.forget_data(&command);
+            self.conversions.note(&command);
         }
         answer
     }

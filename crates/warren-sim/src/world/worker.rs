@@ -127,6 +127,7 @@ impl World {
         memory.begin(step);
         let (low, high) = match step {
             RuntimeStep::Fetch => (100, 600),
+            RuntimeStep::ScanCreated | RuntimeStep::Scan(_) => (1, 200),
             RuntimeStep::StartCreated | RuntimeStep::Start(_) => (200, 900),
             RuntimeStep::Stop(..) => (50, 1_500),
             RuntimeStep::Create | RuntimeStep::Kill(_) | RuntimeStep::Remove(_) => (1, 20),
@@ -179,8 +180,23 @@ impl World {
                     self.create(id, &assignment);
                 }
             }
-            RuntimeStep::StartCreated | RuntimeStep::Start(_) => self.start(task),
-            RuntimeStep::Stop(..) | RuntimeStep::Kill(_) => self.stop(task),
+            RuntimeStep::ScanCreated | RuntimeStep::Scan(_) => {
+                if let Some(assignment) = &assignment {
+                    self.scan_mounts(id, assignment);
+                }
+            }
+            RuntimeStep::StartCreated | RuntimeStep::Start(_) => {
+                if let Some(assignment) = &assignment {
+                    self.open_mounts(assignment);
+                }
+                self.start(task);
+            }
+            RuntimeStep::Stop(..) | RuntimeStep::Kill(_) => {
+                if let Some(assignment) = &assignment {
+                    self.conversions.convert(assignment, "stop");
+                }
+                self.stop(task);
+            }
             RuntimeStep::Remove(_) => drop(self.containers.remove(&task)),
         }
         Ok(())

@@ -8,7 +8,7 @@ use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::objects::event::Event;
 use warren_core::objects::node::Availability;
 use warren_core::objects::service::{Actor, Freeze, Service};
-use warren_core::rollout::{Back, Outcome, Pause, Promotion, Rollout};
+use warren_core::rollout::{Back, Outcome, Promotion, Rollout};
 use warren_core::spec::{
     Advance, ApprovalRule, FailureAction, Hook, HookPoint, HookUrl, Image, Mode, OnUpdate, Order,
     Quantity, ServiceName, ServiceSpec, Step, Strategy, UpdateSettings,
@@ -406,10 +406,10 @@ pub(crate) fn settle(cluster: &mut Cluster) -> Result<(), String> {
 /// The user's action for a rollout that's waiting for one. Rollouts that never finish on their own are rolled back.
 pub(crate) fn user_action(live: &Rollout, service: &Service, round: u32) -> Option<Command> {
     let steer = |steer| Some(Command::SteerRollout { service: service.id, steer, by: by() });
-    if live.phase.is_back() {
+    if live.phase.is_back() && !live.is_held_for_data() {
         return None;
     }
-    let failed = live.pauses.contains_key(&Pause::FailureAction);
+    let failed = live.is_paused_by_failure() || live.is_held_for_data();
     if live.from.is_some() && (round >= 20 || failed) {
         let (service, back) = (service.id, Back::Immediate);
         return Some(Command::RollbackService {

@@ -9,6 +9,7 @@ mod analysis;
 mod audit;
 mod autoscaling;
 mod away;
+mod data;
 mod histories;
 mod history;
 mod losses;

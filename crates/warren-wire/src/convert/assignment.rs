@@ -27,6 +27,7 @@ pub fn parse(assignment: internal::TaskAssignment) -> Result<Assignment, FieldEr
         address: text("address", &assignment.address)?,
         want: variant::<internal::Want>("want", assignment.want)?.into(),
         is_scoped: assignment.is_scoped,
+        watches_mounts: assignment.watches_mounts,
         existing: existing.collect::<Result<_, _>>()?,
         run: assignment.run.map(|run| decode("run", &run)).transpose()?,
     })
@@ -57,6 +58,7 @@ pub fn render(assignment: &Assignment) -> internal::TaskAssignment {
         want: internal::Want::from(assignment.want).into(),
         run: assignment.run.as_ref().map(encode),
         is_scoped: assignment.is_scoped,
+        watches_mounts: assignment.watches_mounts,
         existing_volumes: assignment.existing.iter().map(ToString::to_string).collect(),
     }
 }

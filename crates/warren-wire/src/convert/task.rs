@@ -23,6 +23,7 @@ pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), Field
         code: end.code,
         out_of_memory: end.out_of_memory,
         timed_out: end.timed_out,
+        mounts_unchanged: end.mounts_unchanged,
         missing_volume: end.missing_volume.parse().ok(),
         message: sanitize(&end.message, END_MESSAGE_BYTES_MAX),
     });
@@ -41,6 +42,7 @@ pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), Field
         unseen: status.unseen,
         is_suspect: status.is_suspect,
         oom_kills: status.oom_kills,
+        has_changed_mounts: status.has_changed_mounts,
         detail: sanitize(&status.detail, DETAIL_BYTES_MAX),
         end: end.or_else(|| phase.is_final().then(TaskEnd::default)),
     };
@@ -61,11 +63,13 @@ pub fn render(task: TaskId, status: &TaskStatus) -> internal::TaskStatus {
         unseen: status.unseen,
         is_suspect: status.is_suspect,
         oom_kills: status.oom_kills,
+        has_changed_mounts: status.has_changed_mounts,
         detail: sanitize(&status.detail, DETAIL_BYTES_MAX),
         end: status.end.as_ref().map(|end| internal::TaskEnd {
             code: end.code,
             out_of_memory: end.out_of_memory,
             timed_out: end.timed_out,
+            mounts_unchanged: end.mounts_unchanged,
             missing_volume: end
                 .missing_volume
                 .as_ref()

@@ -12,8 +12,8 @@ use warren_core::objects::task::Task;
 use warren_core::observed::Observed;
 use warren_core::report::WaitReason;
 use warren_core::rollout::{
-    Evidence, Figures, Kind, Outcome, Pending, Phase, ResolvedImage, Rollout, RolloutWait, paused,
-    unanalysed,
+    Evidence, Figures, Kind, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout, RolloutWait,
+    paused, unanalysed,
 };
 use warren_core::spec::{Bound, Mode};
 use warren_core::spec::{HookUrl, Step};
@@ -130,10 +130,27 @@ impl Sources<'_> {
             verdict: verdict(service, rollout),
             smoke_test: rollout.smoke_summary.clone().unwrap_or_default(),
             smoke_problem: self.smoke_problem(service, rollout).unwrap_or_default(),
+            may_be_migrating: live && self.state.may_be_migrating(service),
+            has_unwatched_data: rollout.data.is_elsewhere,
+            data_hold: self.data_hold(service, rollout).unwrap_or_default(),
             metrics: self.metrics(service, rollout),
             action_needed: if live { self.action_needed(service) } else { String::new() },
             nodes_behind: if live { self.nodes_behind(service) } else { Vec::new() },
         }
+    }
+
+    fn data_hold(&self, service: &Service, rollout: &Rollout) -> Option<String> {
+        if !rollout.is_held_for_data() {
+            return None;
+        }
+        let is_cause = |wait: &&RolloutWait| {
+            matches!(
+                wait,
+                RolloutWait::Stalled { .. }
+                    | RolloutWait::Paused { pause: Pause::ChangedData | Pause::Migration, .. }
+            )
+        };
+        Some(self.now_words(service, self.live_waits(service).find(is_cause)?))
     }
 
     fn smoke_problem(&self, service: &Service, rollout: &Rollout) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use super::inspect::version;
 use crate::client::{Client, ClientArgs, change, of_service};
-use crate::commands::Run;
+use crate::commands::{Run, confirm_interruption};
 use crate::error::Result;
 use crate::output;
 use crate::progress::WaitArgs;
@@ -39,6 +39,9 @@ pub struct Rollback {
     /// Move traffic back by 20 percentage points per minute
     #[arg(long)]
     gradual: bool,
+    /// Don't ask before interrupting a version that may be migrating its data
+    #[arg(long, short)]
+    yes: bool,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -49,6 +52,7 @@ pub struct Rollback {
 impl Run for Rollback {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        confirm_interruption(&client, &self.name, self.yes).await?;
         let asked = v1::RollbackServiceRequest {
             service_id: self.name,
             to_revision: self.to.unwrap_or_default(),

@@ -1,8 +1,8 @@
 //! `warren service update`
 
 use crate::client::{Client, ClientArgs, change, read_spec};
-use crate::commands::Run;
 use crate::commands::service::{ports, shared_volumes};
+use crate::commands::{Run, confirm_interruption};
 use crate::error::Result;
 use crate::flags::ChangeFlags;
 use crate::output;
@@ -40,6 +40,9 @@ use warren_wire::v1;
 pub struct Update {
     /// Name or ID of the service
     name: String,
+    /// Don't ask before interrupting a version that may be migrating its data
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     change: ChangeFlags,
     #[command(flatten)]
@@ -52,6 +55,7 @@ impl Run for Update {
         let service = client.service(&self.name).await?.service.unwrap_or_default();
         let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let (asked, note) = self.change.request(&service)?;
+        confirm_interruption(&client, &name, self.yes).await?;
         let response = client.services().update_service(change(asked)?).await?.into_inner();
         if !response.changed {
             output::say(format_args!("{name}: no changes"));

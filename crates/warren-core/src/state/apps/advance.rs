@@ -110,10 +110,7 @@ impl State {
     ) -> Result<(), Rejection> {
         let (service, by) = (self.own_service(app, &step.member.spec.name), release.by.clone());
         let cause = format!("release {} of {app}", release.number);
-        let was_accepted = |service: &Service| {
-            let mut accepted = service.accepted.iter().filter_map(|it| service.revisions.get(it));
-            !service.deleting && accepted.any(|old| old.template == step.member.spec.template)
-        };
+
         match (to, service) {
             (Progress::Stopped | Progress::Updating | Progress::Running, _)
                 if release.failure.is_some() =>
@@ -125,7 +122,7 @@ impl State {
                     Update { spec: step.member.spec.clone(), by, cause, freeze_override: None };
                 update.spec.update.once = step.once;
                 match service.as_deref() {
-                    Some(it) if release.restores.is_some() && was_accepted(it) => {
+                    Some(it) if release.restores.is_some() && has_accepted(it, &update.spec) => {
                         self.revert_to(now, it, &update.spec, update.by, update.cause)?;
                     }
                     service => self.put_service(now, app, service, update)?,
@@ -148,6 +145,9 @@ impl State {
                 self.change_runs(now, service.id, RunChange::Start { by })?;
                 let service = self.service(service.id);
                 step.run = service.and_then(|service| Some(service.runs.kept.last()?.number));
+            }
+            (Progress::Reverting, Some(service)) if service.forbids_undoing(step) => {
+                return Err(Rejection::Stale("its data has changed".to_owned()));
             }
             (Progress::Reverting, Some(service)) if !service.deleting => match &step.before {
                 Some(before) => {
@@ -194,7 +194,10 @@ impl State {
         // A rollout keeps the checks that it began with, so overruling them takes a new one.
         let is_overruled =
             update.spec.update.once.is_some() && service.stable != Some(service.current);
-        let is_retry = is_overruled || (service.stable.is_none() && service.rollout.is_none());
+        // The fix for a failure may be in another service, or in a setting.
+        let has_failed = service.rollout.as_ref().is_some_and(|live| live.is_paused_by_failure());
+        let is_retry =
+            is_overruled || has_failed || (service.stable.is_none() && service.rollout.is_none());
         if is_retry && service.spec.template == update.spec.template {
             self.check_update(&service.spec, &update.spec)?;
             return self.roll_out(now, service.id, update, None).map(drop);
@@ -223,10 +226,17 @@ impl State {
             self.set_spec(now, id, settings)?;
             self.service_changed(now, id, by.clone(), ServiceChange::Updated(old.number))?;
         }
+        self.release_mounts(now, id, &by);
         if old.number != service.current {
             let to = Some(old.number);
             self.rollback_service(now, id, to, false, Back::Immediate, by, reason)?;
         }
         Ok(())
     }
+}
+
+/// Whether a service has accepted the template of `spec` before, so that it can roll back to it.
+fn has_accepted(service: &Service, spec: &ServiceSpec) -> bool {
+    let mut accepted = service.accepted.iter().filter_map(|number| service.revisions.get(number));
+    !service.deleting && accepted.any(|old| old.template == spec.template)
 }

@@ -49,6 +49,7 @@ impl State {
                          --prune to delete it"
                     )));
                 }
+                self.check_downgrades(name, &release)?;
                 self.begin_release(now, name, release, node)
             }
             AppChange::Rollback { to, force } => self.roll_back_app(now, name, to, force, by),
@@ -100,10 +101,11 @@ impl State {
         members.iter_mut().for_each(|member| member.spec.advance = Advance::Finished);
         let release = self.draft(now, name, members, old.restores.or(Some(old.number)), by)?;
         let is_downgrade = |step: &&Step| {
-            let now = self.service_named(&step.member.spec.name).map(|it| &it.spec.template);
-            let old = &step.member.spec.template;
-            let is_job = step.member.spec.mode == Mode::Job;
-            !is_job && now.is_some_and(|now| now.writes_data() && !now.has_image_of(old))
+            let Some(service) = self.service_named(&step.member.spec.name) else { return false };
+            let current = &service.spec.template;
+            let is_older =
+                current.writes_data() && !current.has_image_of(&step.member.spec.template);
+            step.member.spec.mode != Mode::Job && (is_older || service.has_changed_mounts())
         };
         let downgraded = release.steps.iter().filter(is_downgrade);
         let downgraded: Vec<_> = downgraded.map(|step| step.member.spec.name.as_str()).collect();

@@ -25,8 +25,8 @@ use self::interruptions::Interruptions;
 use crate::runtime::instrumented::Instrumented;
 use crate::runtime::{
     BoxStream, Container, ContainerKey, ContainerRuntime, ContainerSpec, ExecSession, ExecSpec,
-    LogLine, LogOptions, Login, NetworkSpec, PullProgress, RuntimeError, RuntimeInfo, RuntimeKind,
-    Scope, Stats, TtySize,
+    Fingerprint, LogLine, LogOptions, Login, NetworkSpec, PullProgress, RuntimeError, RuntimeInfo,
+    RuntimeKind, Scope, Stats, TtySize,
 };
 use async_trait::async_trait;
 use std::path::PathBuf;
@@ -232,6 +232,14 @@ impl ContainerRuntime for Docker {
 
     async fn sockets(&self, container: &ContainerKey) -> Result<Option<Sockets>, RuntimeError> {
         read::sockets(&self.client, container).await
+    }
+
+    async fn scan_mounts(&self, container: &ContainerKey) -> Result<Fingerprint, RuntimeError> {
+        if !self.options.endpoint.starts_with("unix://") {
+            let why = "its mounts are not on this machine".to_owned();
+            return Err(RuntimeError::Refused { what: format!("container {container}"), why });
+        }
+        volume::scan_mounts(&self.client, container).await
     }
 
     async fn events(&self) -> Result<BoxStream<()>, RuntimeError> {

@@ -1,9 +1,10 @@
-//! Deletes and measures volumes.
+//! Deletes, measures and scans volumes.
 
 use crate::disk_usage::{Limits, disk_usage};
+use crate::fingerprint::fingerprint;
 use crate::runtime::docker::client::{CHANGE, Client, READ, ours};
 use crate::runtime::docker::container;
-use crate::runtime::{ContainerKey, RuntimeError, Scope, label};
+use crate::runtime::{ContainerKey, Fingerprint, RuntimeError, Scope, label};
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveVolumeOptions};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,6 +15,9 @@ use warren_core::spec::VolumeName;
 
 /// Limits for measuring a volume. Most volumes have fewer files, and keeping the disk busy for this long is acceptable.
 const LIMITS: Limits = Limits { time: Duration::from_secs(10), entries: 1_000_000 };
+
+/// Limits for scanning a task's mounts. The first scan adds to the downtime of a stop-first update.
+const SCAN_LIMITS: Limits = Limits { time: Duration::from_secs(5), entries: 500_000 };
 
 /// How long a volume may stay in use by a container that the agent is removing at the same time.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,4 +123,38 @@ pub(super) async fn measure(
         }
         Err(error) => Err(client.unavailable(error.to_string())),
     }
+}
+
+pub(super) async fn scan_mounts(
+    client: &Client,
+    id: &ContainerKey,
+) -> Result<Fingerprint, RuntimeError> {
+    let what = format!("container {id}");
+    let refused = |why: String| RuntimeError::Refused { what: what.clone(), why };
+    let found = client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
+
+    let mut paths = Vec::new();
+    for mount in found.mounts.into_iter().flatten().filter(|mount| mount.rw == Some(true)) {
+        if let Some(name) = mount.name.filter(|name| !name.is_empty()) {
+            let volume = client.call(&what, READ, client.docker.inspect_volume(&name)).await?;
+            // The image's `VOLUME`s get anonymous ones, which the next task doesn't see.
+            if is_anonymous(&name) && !volume.labels.contains_key(label::VOLUME) {
+                continue;
+            }
+            // Such a volume is only mounted while a container runs, and looks empty otherwise.
+            if volume.driver != "local" || !volume.options.is_empty() {
+                return Err(refused(format!("volume {name} is not a plain directory")));
+            }
+        }
+        // A tmpfs has no source.
+        paths.extend(mount.source.filter(|source| !source.is_empty()).map(PathBuf::from));
+    }
+
+    let scan = tokio::task::spawn_blocking(move || fingerprint(&paths, SCAN_LIMITS));
+    let scanned = scan.await.map_err(|error| refused(error.to_string()))?;
+    scanned.map_err(|error| refused(error.to_string()))
+}
+
+fn is_anonymous(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

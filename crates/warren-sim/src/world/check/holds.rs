@@ -91,6 +91,8 @@ impl World {
             | Transition::Abort { .. }
             | Transition::Hasten { .. }
             | Transition::SmokeTested { .. }
+            | Transition::MigrationEnded
+            | Transition::MountsChanged
             | Transition::Alert { .. }
             | Transition::Suspect { .. }
             | Transition::Learn(_)

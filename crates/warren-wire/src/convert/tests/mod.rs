@@ -79,6 +79,7 @@ proptest! {
             revision: RevisionNumber(revision),
             healthy_deadline: Duration::from_secs(30),
             smoke: Default::default(),
+            watches_mounts: false,
             name, template, restart, address, want, existing,
         };
         prop_assert_eq!(assignment::parse(assignment::render(&assignment)), Ok(assignment));
@@ -109,7 +110,10 @@ proptest! {
         let (ready, healthy, restarts, waiting) = flags;
         let (code, out_of_memory) = end;
         let missing_volume = code.is_none().then(|| "data".parse().unwrap());
-        let end = TaskEnd { code, out_of_memory, timed_out: out_of_memory, missing_volume, message: detail.clone() };
+        let end = TaskEnd {
+            code, out_of_memory, timed_out: out_of_memory, mounts_unchanged: ready, missing_volume,
+            message: detail.clone(),
+        };
         let end = phase.is_final().then_some(end);
         let task = TaskId(id);
         let (unseen, is_suspect, oom_kills) = (waiting, !ready, restarts);

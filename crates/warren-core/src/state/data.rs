@@ -1,0 +1,211 @@
+//! Keeps an older image away from data that a newer one has changed, and migrations from being interrupted (ADR-042).
+
+use super::{Now, State};
+use crate::command::Rejection;
+use crate::id::{RevisionNumber, ServiceId};
+use crate::objects::app::{Progress, Release, Step};
+use crate::objects::service::{Actor, Service};
+use crate::objects::task::Task;
+use crate::rollout::{DataRisk, Kind, Mounts, Pause, Phase, RolloutEvent};
+use crate::spec::{AppName, Mode, OnChangedData, ServiceSpec, Template};
+
+/// Words in the names of environment variables that suggest a database, which may be outside the cluster.
+const DATABASE_WORDS: [&str; 9] =
+    ["DATABASE", "DATASOURCE", "DB", "MARIADB", "MONGO", "MONGODB", "MYSQL", "PGHOST", "POSTGRES"];
+
+impl State {
+    /// Whether a new image has started that may be converting data, and none of its tasks has passed yet.
+    #[must_use]
+    pub fn may_be_migrating(&self, service: &Service) -> bool {
+        let Some(live) = &service.rollout else { return false };
+        let is_starting = matches!(live.phase, Phase::Updating | Phase::Scaling | Phase::Promoting)
+            && live.smoke_summary.is_none();
+        let is_running = || {
+            self.tasks_of(service.id).any(|task| {
+                task.revision == live.to
+                    && task.serves()
+                    && !live.failed_slots.contains_key(&task.slot)
+            })
+        };
+        live.data.exists() && is_starting && is_running()
+    }
+
+    /// The data at stake in a rollout to `revision`, if any. Call this before the rollout that it replaces has ended.
+    pub(super) fn data_risk(
+        &self,
+        id: ServiceId,
+        kind: Kind,
+        revision: RevisionNumber,
+    ) -> Option<DataRisk> {
+        let service = self.service(id)?;
+        let new = &service.revisions.get(&revision)?.template;
+        let old = service.stable_template().filter(|old| !old.has_image_of(new))?;
+
+        // A rollback can also lead forward, to a version that has failed before.
+        if kind == Kind::Rollback && Some(revision) < service.stable {
+            return None;
+        }
+
+        let spec = ServiceSpec { template: new.clone(), ..service.spec.clone() };
+        let mounts = if service.has_changed_mounts()
+            && spec.update.on_changed_data == OnChangedData::Pause
+        {
+            Mounts::Changed
+        } else if spec.guards_mounts() && old.shares_data_with(new) {
+            Mounts::Watched
+        } else {
+            Mounts::Unguarded
+        };
+
+        let has_unwatched_mounts = mounts == Mounts::Unguarded && old.shares_data_with(new);
+        Some(DataRisk {
+            mounts,
+            is_elsewhere: has_unwatched_mounts || self.may_use_database(service, new),
+        })
+    }
+
+    /// Many compose files have no `depends_on`, so any other image of the app that stores data counts.
+    fn may_use_database(&self, service: &Service, template: &Template) -> bool {
+        let mut siblings = service.app.iter().flat_map(|app| self.services_of(app));
+        let has_store = siblings.any(|sibling| {
+            let other = &sibling.spec.template;
+            sibling.id != service.id && other.writes_data() && !other.has_image_of(template)
+        });
+
+        let mut words = template.env.keys().flat_map(|name| name.split('_'));
+        has_store
+            || words.any(|word| DATABASE_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+    }
+
+    pub(super) fn note_changed_mounts(&mut self, id: ServiceId) {
+        self.edit(id, |rollout| {
+            if rollout.data.mounts == Mounts::Watched {
+                rollout.data.mounts = Mounts::Changed;
+            }
+        });
+    }
+
+    /// Handles the end of a task in the same entry that frees its slot, so that no plan can see one without the other.
+    /// Unless its node vouches for the mounts, they count as changed.
+    pub(super) fn check_mounts_after(&mut self, task: &Task) {
+        let is_watched =
+            self.service(task.service).is_some_and(|service| service.watches_mounts(task.revision));
+        let is_vouched = task.end.as_ref().is_some_and(|end| end.mounts_unchanged);
+        if is_watched && !task.slot.is_run() && !is_vouched {
+            self.note_changed_mounts(task.service);
+            // A rollback that was planned without knowing this is stale.
+            self.edit(task.service, |rollout| rollout.seq += 1);
+        }
+    }
+
+    pub(super) fn end_migration(&mut self, now: Now, id: ServiceId) {
+        self.edit(id, |rollout| {
+            rollout.pauses.remove(&Pause::Migration);
+            rollout.progress_at = now.at;
+        });
+        let reason = "its task is no longer starting".to_owned();
+        self.record_rollout(now, id, Actor::warren(), RolloutEvent::Resumed { reason });
+    }
+
+    /// Lets a rollback start the old image on whatever the mounts contain, if a person has asked for it.
+    pub(super) fn release_mounts(&mut self, now: Now, id: ServiceId, by: &Actor) {
+        let Some(live) = self.service(id).and_then(|service| service.rollout.clone()) else {
+            return;
+        };
+        if !by.is_person() || !live.phase.is_back() || live.data.mounts == Mounts::Unguarded {
+            return;
+        }
+
+        self.edit(id, |rollout| {
+            rollout.data.mounts = Mounts::Unguarded;
+            rollout.seq += 1;
+        });
+        self.enter(now, id, Phase::RollingBack);
+    }
+
+    /// Refuses a release that would put an old image back on changed data. Only a rollback may, which asks first.
+    pub(super) fn check_downgrades(
+        &self,
+        app: &AppName,
+        release: &Release,
+    ) -> Result<(), Rejection> {
+        for Step { member, .. } in &release.steps {
+            if let Some(service) = self.service_named(&member.spec.name) {
+                service.check_downgrade(&member.spec, Some(app))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a commit that would interrupt a migration. Its source tries again at the next poll.
+    pub(super) fn check_interruptions(&self, release: &Release) -> Result<(), Rejection> {
+        for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
+            let ServiceSpec { name, template, .. } = &step.member.spec;
+            let Some(service) = self.service_named(name) else { continue };
+            if service.spec.template != *template && self.may_be_migrating(service) {
+                return Err(Rejection::NotNow(format!(
+                    "{name} may be migrating its data, so this commit waits: see `warren rollout status {name}`"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Service {
+    /// Whether nodes have to watch the mounts of this revision's tasks. It includes those of superseded rollouts.
+    #[must_use]
+    pub fn watches_mounts(&self, revision: RevisionNumber) -> bool {
+        self.rollout.as_ref().is_some_and(|live| {
+            live.data.mounts == Mounts::Watched
+                && !live.phase.is_accepted()
+                && live.from != Some(revision)
+        })
+    }
+
+    /// Whether an image that hasn't been accepted has changed the mounts.
+    pub(crate) fn has_changed_mounts(&self) -> bool {
+        self.rollout
+            .as_ref()
+            .is_some_and(|live| live.data.mounts == Mounts::Changed && !live.phase.is_accepted())
+    }
+
+    /// Whether undoing a step of a release could give changed data to an older image. Mounts aren't watched after a
+    /// rollout, so those of an accepted image count as changed.
+    pub(crate) fn forbids_undoing(&self, step: &Step) -> bool {
+        let Some(before) = step.before.as_ref().map(|before| &before.template) else {
+            return false;
+        };
+        let is_newer =
+            |stable: &Template| !stable.has_image_of(before) && stable.shares_data_with(before);
+        let has_accepted =
+            self.spec.guards_mounts() && self.stable_template().is_some_and(is_newer);
+        self.spec.mode != Mode::Job && (has_accepted || self.has_changed_mounts())
+    }
+
+    /// Refuses an update back to the stable image while the mounts are changed. `app` is set in a release.
+    pub(super) fn check_downgrade(
+        &self,
+        new: &ServiceSpec,
+        app: Option<&AppName>,
+    ) -> Result<(), Rejection> {
+        let is_old =
+            self.stable_template().is_some_and(|stable| stable.has_image_of(&new.template));
+        if !is_old || !self.has_changed_mounts() {
+            return Ok(());
+        }
+
+        let rollback = match app {
+            Some(app) => format!("warren app rollback {app}"),
+            None => format!("warren service rollback {}", self.spec.name),
+        };
+        Err(Rejection::NotNow(format!(
+            "a newer image may have converted the data of {}. If {} can use that data, run `{rollback}`",
+            new.name, new.template.image
+        )))
+    }
+
+    fn stable_template(&self) -> Option<&Template> {
+        Some(&self.revisions.get(&self.stable?)?.template)
+    }
+}

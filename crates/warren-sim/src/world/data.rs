@@ -1,0 +1,79 @@
+//! Images that convert their mounts. A container does so at its `start` or its `stop`, if `CONVERTS_AT` says so.
+
+use super::World;
+use super::check::ensure;
+use std::collections::BTreeMap;
+use warren_core::assignment::Assignment;
+use warren_core::command::Command;
+use warren_core::converge::Fingerprint;
+use warren_core::id::{NodeId, RevisionNumber, ServiceId};
+use warren_core::objects::app::AppChange;
+use warren_core::time::Tick;
+
+/// What has happened to the mounts of each service.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Conversions {
+    writes: BTreeMap<ServiceId, u64>,
+    /// The revision that converted them last.
+    format: BTreeMap<ServiceId, RevisionNumber>,
+    /// Whether the last thing that a user asked for was a rollback.
+    is_allowed: bool,
+}
+
+impl Conversions {
+    pub(super) fn note(&mut self, command: &Command) {
+        if let Command::RollbackService { .. }
+        | Command::ChangeApp { change: AppChange::Rollback { .. }, .. } = command
+        {
+            self.is_allowed = true;
+        } else if let Command::UpdateService { .. }
+        | Command::ChangeApp { change: AppChange::Release { .. }, .. } = command
+        {
+            self.is_allowed = false;
+        }
+    }
+
+    /// Lets a container convert its mounts, if it does so at this `moment`.
+    pub(super) fn convert(&mut self, assignment: &Assignment, moment: &str) {
+        if assignment.template.env.get("CONVERTS_AT").is_some_and(|when| when == moment) {
+            *self.writes.entry(assignment.service).or_default() += 1;
+            self.format.insert(assignment.service, assignment.revision);
+        }
+    }
+}
+
+impl World {
+    pub(super) fn scan_mounts(&mut self, id: NodeId, assignment: &Assignment) {
+        let writes = self.conversions.writes.get(&assignment.service).copied().unwrap_or_default();
+        let memory =
+            self.nodes.get_mut(&id).and_then(|node| node.worker.memories.get_mut(&assignment.task));
+        if let Some(memory) = memory {
+            memory.scanned(Some(Fingerprint(writes)), Tick::from_ms(self.now));
+        }
+    }
+
+    /// Checks I22 for a container that starts, and lets it convert its mounts.
+    pub(super) fn open_mounts(&mut self, assignment: &Assignment) {
+        let Some(service) = self.state.service(assignment.service) else { return };
+        let format = self
+            .conversions
+            .format
+            .get(&service.id)
+            .and_then(|number| service.revisions.get(number));
+        let is_older = format.is_some_and(|newer| {
+            newer.number > assignment.revision && !newer.template.has_image_of(&assignment.template)
+        });
+
+        if is_older {
+            let is_allowed = self.conversions.is_allowed || !service.spec.guards_mounts();
+            let about = || format!("{} starts {}", assignment.task, assignment.revision);
+            self.expect(ensure(
+                is_allowed,
+                "I22: only a user starts an older image on changed data",
+                about,
+            ));
+            self.conversions.format.remove(&assignment.service);
+        }
+        self.conversions.convert(assignment, "start");
+    }
+}

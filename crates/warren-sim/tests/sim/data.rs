@@ -1,0 +1,145 @@
+//! Releases of images that convert data. The simulator itself checks that no older image gets that data (I22).
+
+use crate::history::secs;
+use crate::managers::draw_plain;
+use crate::releases::{change, deploy, finish, last, member};
+use serde_json::{Value, json};
+use warren_core::command::Command;
+use warren_core::id::RevisionNumber;
+use warren_core::objects::app::{AppChange, Outcome};
+use warren_core::objects::service::Service;
+use warren_core::split_mix::SplitMix;
+use warren_sim::{Behaviour, Cluster};
+
+const V2: RevisionNumber = RevisionNumber(2);
+
+fn web(converts_at: &str) -> Value {
+    json!({
+        "name": "web",
+        "image": "shop",
+        "env": { "CONVERTS_AT": converts_at },
+        "publish": [{ "port": "8000", "to": "80" }],
+        "mounts": [{ "volume": "data", "target": "/data" }],
+    })
+}
+
+fn release(tag: u32, manifests: &[Value]) -> Command {
+    deploy(manifests.iter().map(|manifest| member(manifest.clone(), tag, &[])).collect())
+}
+
+/// Releases version 1 of the manifests, and then starts to release a version 2 that behaves like this.
+fn updating(manifests: &[Value], how: Behaviour, seed: u64) -> Cluster {
+    let mut cluster = Cluster::with_managers(3, 4, seed);
+    cluster.request(release(1, manifests)).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.turn_tasks(V2, how);
+    cluster.request(release(2, manifests)).unwrap();
+    cluster
+}
+
+fn service(cluster: &Cluster) -> &Service {
+    cluster.state().service_named(&"web".parse().unwrap()).unwrap()
+}
+
+fn is_held(cluster: &Cluster) -> bool {
+    service(cluster).rollout.as_ref().is_some_and(|live| live.is_held_for_data())
+}
+
+#[test]
+fn long_migration_is_left_to_finish() {
+    let with_database = json!({ "name": "web", "image": "shop", "env": { "DB_HOST": "db" } });
+    for manifest in [web("start"), with_database] {
+        let mut cluster = updating(&[manifest], Behaviour::Slow { by: secs(900) }, 1);
+        cluster.advance(secs(400));
+        assert!(is_held(&cluster) && cluster.state().may_be_migrating(service(&cluster)));
+
+        cluster.disturb(&"leader-change@1s".parse().unwrap()).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+        assert_eq!(cluster.state().tasks().filter(|task| task.revision == V2).count(), 1);
+    }
+}
+
+#[test]
+fn failure_rolls_back_if_the_data_is_unchanged_or_the_user_allows_it() {
+    let mut allowed = web("start");
+    allowed["update"] = json!({ "on_changed_data": "rollback" });
+    let crash = Behaviour::Crash { after: secs(1) };
+    for (manifest, how) in [
+        (web("never"), crash),
+        (web("never"), Behaviour::NeverReady),
+        (web("start"), Behaviour::NoImage),
+        (allowed, crash),
+    ] {
+        assert_eq!(finish(&mut updating(&[manifest], how, 1)), Outcome::RolledBack, "{how:?}");
+    }
+}
+
+#[test]
+fn changed_data_only_goes_back_on_request() {
+    for (moment, how) in
+        [("start", Behaviour::Crash { after: secs(1) }), ("stop", Behaviour::NeverReady)]
+    {
+        let mut cluster = updating(&[web(moment)], how, 1);
+        cluster.advance(secs(1_000));
+        assert!(is_held(&cluster), "{moment}");
+        cluster.request(release(1, &[web(moment)])).unwrap_err();
+
+        let rollback = |force| change(AppChange::Rollback { to: None, force });
+        cluster.request(rollback(false)).unwrap_err();
+        cluster.request(rollback(true)).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded, "{moment}");
+    }
+}
+
+#[test]
+fn good_version_ends_up_serving_from_any_state() {
+    let behaviours = [
+        Behaviour::Healthy,
+        Behaviour::Crash { after: secs(1) },
+        Behaviour::Crash { after: secs(6) },
+        Behaviour::NeverReady,
+        Behaviour::Slow { by: secs(400) },
+    ];
+    let worker = json!({ "name": "worker", "image": "shop" });
+
+    for seed in 1..=60 {
+        let mut rng = SplitMix::new(seed);
+        let manifests = [web(pick(&mut rng, &["start", "stop", "never"])), worker.clone()];
+        let mut cluster = updating(&manifests, pick(&mut rng, &behaviours), seed);
+        cluster.turn_tasks(RevisionNumber(3), pick(&mut rng, &behaviours));
+        for round in 0..6 {
+            cluster.advance(secs(pick(&mut rng, &[2, 10, 30, 200])));
+            if round == 2 {
+                cluster.submit(release(3, &manifests));
+            } else if rng.between(0, 2) == 0 {
+                cluster.inject(&draw_plain(&mut rng));
+            }
+        }
+
+        cluster.mend();
+        cluster.mend_nodes();
+        cluster.advance(secs(60));
+        // Its revision's number depends on how far the other releases got.
+        for number in cluster
+            .state()
+            .services()
+            .map(|service| service.revisions.len() + 1)
+            .collect::<Vec<_>>()
+        {
+            cluster.disturb(&format!("healthy:v{number}").parse().unwrap()).unwrap();
+        }
+        cluster.request(release(4, &manifests)).unwrap();
+
+        assert_eq!(
+            finish(&mut cluster),
+            Outcome::Succeeded,
+            "seed {seed}: {:?}",
+            last(&cluster).failure
+        );
+        assert_eq!(cluster.report().services[&service(&cluster).id].ready, 1, "seed {seed}");
+    }
+}
+
+fn pick<T: Copy>(rng: &mut SplitMix, choices: &[T]) -> T {
+    choices[usize::try_from(rng.between(0, choices.len() as u64 - 1)).unwrap()]
+}
