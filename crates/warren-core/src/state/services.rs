@@ -202,6 +202,8 @@ impl State {
             return Ok(applied(service, false));
         }
         service.set_replicas(replicas);
+        // A shift that was planned for fewer tasks could now overload the ready ones.
+        self.edit(id, |rollout| rollout.seq += 1);
         self.service_changed(now, id, by, ServiceChange::Scaled { from, to: replicas })
     }
 
