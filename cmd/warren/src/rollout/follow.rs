@@ -204,6 +204,25 @@ pub async fn one(client: &Client, name: &str) -> Result<v1::Rollout> {
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
+/// Waits while a new rollout only lacks the smoke test of its old version, so that a script can promote it right after
+/// the update. Errors are left to the call that follows.
+pub async fn until_begun(client: &Client, name: &str) {
+    const LIMIT: Duration = Duration::from_secs(25);
+    const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+    let is_about_to_begin = |rollout: v1::Rollout| {
+        rollout.phase == "preparing"
+            && rollout.outcome.is_empty()
+            && rollout.waits.iter().all(|wait| wait.starts_with("the smoke test"))
+    };
+    let begun = async {
+        while one(client, name).await.is_ok_and(is_about_to_begin) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(LIMIT, Box::pin(begun)).await;
+}
+
 /// The state of the expected rollout, according to one message. Earlier messages do not matter, so the result is the
 /// same if some are lost with a manager.
 #[derive(Debug)]

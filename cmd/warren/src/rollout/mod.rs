@@ -8,7 +8,7 @@ mod page;
 mod requests;
 mod view;
 
-pub use follow::{AwaitedRollout, Show, follow, number, one};
+pub use follow::{AwaitedRollout, Show, follow, number, one, until_begun};
 pub use page::page;
 pub use requests::requests;
 pub use view::{bar, notes, queued, smoke_problem, stage, status, told};

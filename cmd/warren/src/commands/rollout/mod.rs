@@ -136,6 +136,7 @@ pub struct Promote {
 impl Run for Promote {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        rollout::until_begun(&client, &self.name).await;
         let asked = v1::PromoteRolloutRequest {
             service_id: self.name,
             to_percent: self.to.map(|percent| percent.0.into()),

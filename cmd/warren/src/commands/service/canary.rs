@@ -66,6 +66,7 @@ impl Run for Promote {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         canary(&client, &self.name).await?;
+        rollout::until_begun(&client, &self.name).await;
         let asked = v1::PromoteRolloutRequest {
             service_id: self.name,
             full: true,
