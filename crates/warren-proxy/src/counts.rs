@@ -116,7 +116,7 @@ mod tests {
     fn counted(tasks: &[(u32, u32)]) -> Counted {
         let report = |(revision, ok): &(u32, u32)| {
             let (revision, mut usage) = (RevisionNumber(*revision), Usage::default());
-            usage.outcomes[0] = u64::from(*ok);
+            usage.outcomes[2] = u64::from(*ok);
             usage.latency.add(Histogram::bucket(Duration::from_millis(1)), u64::from(*ok));
             (TaskId(revision.0.into()), TaskReport { revision, usage, is_ejected: false })
         };
@@ -143,7 +143,7 @@ mod tests {
             &BTreeMap::new(),
         );
         assert!(third.is_empty(), "nobody asked");
-        let sums = |total: &Usage| (total.outcomes[0], total.counts().latency.total());
+        let sums = |total: &Usage| (total.outcomes[2], total.counts().latency.total());
         assert!(totals.revisions.values().map(sums).eq([(9, 9), (2, 2)]));
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let mut after = |tasks: &[(u32, u32)], view: TrafficView| -> Vec<(u32, u64)> {
             totals.update(counted(tasks), Endpoints::default(), &view, &BTreeMap::new());
             let known = totals.revisions.iter();
-            known.map(|((_, revision), usage)| (revision.0, usage.outcomes[0])).collect()
+            known.map(|((_, revision), usage)| (revision.0, usage.outcomes[2])).collect()
         };
         assert_eq!(after(&[(1, 5), (2, 1)], view(&[1, 2])), [(1, 5), (2, 1)]);
         assert_eq!(after(&[(1, 6), (2, 1)], view(&[2])), [(1, 6), (2, 1)], "a stream has ended");

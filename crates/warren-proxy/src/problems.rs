@@ -93,9 +93,12 @@ impl Problems {
 /// [`OK`] for a request that the service handled, and `None` for one that its client canceled.
 fn class(label: &'static str) -> Option<&'static str> {
     match OUTCOMES.iter().find(|(known, _)| *known == label).map(|(_, outcome)| outcome) {
-        Some(RequestOutcome::Ok | RequestOutcome::Redirect | RequestOutcome::ClientError) => {
-            Some(OK)
-        }
+        Some(
+            RequestOutcome::Ok
+            | RequestOutcome::Connected
+            | RequestOutcome::Redirect
+            | RequestOutcome::ClientError,
+        ) => Some(OK),
         Some(RequestOutcome::Canceled) => None,
         Some(_) | None => Some(label),
     }

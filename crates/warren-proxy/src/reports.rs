@@ -186,7 +186,7 @@ mod tests {
     fn report(revision: u32, requests: u64) -> Report {
         let (task, revision) = (TaskId(u64::from(revision)), RevisionNumber(revision));
         let mut usage = Usage::default();
-        usage.outcomes[0] = requests;
+        usage.outcomes[2] = requests;
         let tasks = [(task, TaskReport { revision, usage, is_ejected: false })].into();
         let services = [(ServiceName::parse("web").unwrap(), tasks)].into();
         Report { services, ..Report::default() }

@@ -140,6 +140,7 @@ mod tests {
     fn a_rollback_shows_the_failing_endpoint_on_both_versions() {
         let side = |requests, errors, us| {
             Some(v1::RequestFigures {
+                are_connections: false,
                 requests,
                 errors,
                 rejected: 0,

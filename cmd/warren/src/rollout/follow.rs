@@ -453,7 +453,14 @@ mod tests {
     fn guide_samples_are_current() {
         let side = |requests, errors, us| {
             let (median_us, p95_us) = (Some(us), Some(us + 20_000));
-            Some(v1::RequestFigures { requests, errors, rejected: 0, median_us, p95_us })
+            Some(v1::RequestFigures {
+                are_connections: false,
+                requests,
+                errors,
+                rejected: 0,
+                median_us,
+                p95_us,
+            })
         };
         let analysis = v1::RequestAnalysis {
             endpoint: "POST /checkout".into(),

@@ -82,6 +82,8 @@ pub struct Figures {
     pub median: Option<Duration>,
     /// The 95th percentile.
     pub p95: Option<Duration>,
+    /// Whether these are connections rather than requests.
+    pub are_connections: bool,
 }
 
 impl Figures {
@@ -92,6 +94,7 @@ impl Figures {
             rejected: counts.unsuccessful() - counts.errors(),
             median: counts.latency.quantile(0.5),
             p95: counts.latency.quantile(0.95),
+            are_connections: counts.are_connections(),
         }
     }
 }
@@ -105,6 +108,13 @@ impl Evidence {
         if new.requests + stable.requests == 0 {
             let paths = "a route, a published port or the service's short name";
             return format!("requests not compared: no requests came through {paths}");
+        }
+        if new.are_connections || stable.are_connections {
+            let connections = counted(new.requests, "connection");
+            return format!(
+                "requests not compared: not plain HTTP; {} of {connections} failed",
+                new.errors
+            );
         }
         if new.requests.min(stable.requests) < REQUESTS_MIN {
             let (new, stable) = (counted(new.requests, "request"), stable.requests);

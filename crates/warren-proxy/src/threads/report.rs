@@ -37,7 +37,7 @@ pub(crate) struct Report {
 /// Every request outcome, as the `outcome` label in the metrics and as reported to the leader. Successful HTTP
 /// responses are labeled with their status class, except for 304.
 pub(crate) const OUTCOMES: [(&str, RequestOutcome); 11] = [
-    ("ok", RequestOutcome::Ok),
+    ("ok", RequestOutcome::Connected),
     ("1xx", RequestOutcome::Ok),
     ("2xx", RequestOutcome::Ok),
     ("304", RequestOutcome::Ok),
@@ -56,8 +56,9 @@ pub(super) fn outcome_index(outcome: RequestOutcome, status: Option<StatusCode>)
         RequestOutcome::Ok => {
             let class = status.map_or(0, |status| usize::from(status.as_u16() / 100));
             // Only these classes are successes; the later indices belong to errors.
-            if class <= 3 { class } else { 0 }
+            if (1..=3).contains(&class) { class } else { 2 }
         }
+        RequestOutcome::Connected => 0,
         RequestOutcome::ClientError => 4,
         RequestOutcome::ServerError => 5,
         RequestOutcome::Connect => 6,
@@ -68,12 +69,12 @@ pub(super) fn outcome_index(outcome: RequestOutcome, status: Option<StatusCode>)
     }
 }
 
-/// Request statistics for a task or a route. For TCP and UDP, a connection counts as a request.
+/// Request statistics for a task or a route. A connection without HTTP counts once, as `ok`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Usage {
     /// The count of each outcome, in the order of [`OUTCOMES`].
     pub(crate) outcomes: [u64; OUTCOMES.len()],
-    /// Time from the end of the request to the first byte of the response. For TCP, the connect time.
+    /// Time from the end of the request to the first byte of the response.
     pub(crate) latency: Durations,
     /// Time to the end of the response.
     pub(crate) durations: Durations,
@@ -234,12 +235,12 @@ mod tests {
     #[test]
     fn outcome_index_maps_to_the_status_class_and_outcome() {
         for (outcome, status, label) in [
-            (RequestOutcome::Ok, None, "ok"),
+            (RequestOutcome::Connected, None, "ok"),
             (RequestOutcome::Ok, Some(101), "1xx"),
             (RequestOutcome::Ok, Some(204), "2xx"),
             (RequestOutcome::Ok, Some(304), "304"),
             (RequestOutcome::Redirect, Some(302), "3xx"),
-            (RequestOutcome::Ok, Some(999), "ok"),
+            (RequestOutcome::Ok, Some(999), "2xx"),
             (RequestOutcome::ClientError, Some(404), "4xx"),
             (RequestOutcome::ServerError, Some(503), "5xx"),
             (RequestOutcome::ServerError, Some(200), "5xx"),

@@ -108,6 +108,12 @@ impl Task {
         }
     }
 
+    fn note_response(&self) {
+        self.health.set(Health::default());
+        self.node_health.set(Health::default());
+        self.responded.set(Some(Instant::now()));
+    }
+
     pub(super) fn report(&self) -> TaskReport {
         let is_ejected = self.health.get().is_ejected(Instant::now()) && !self.has_left();
         TaskReport {
@@ -176,8 +182,14 @@ impl Attempt {
         }
     }
 
-    /// Records that the task responded or accepted a connection. `status` is the HTTP response status, and `uploaded`
-    /// is when the last of the request body, if any, was passed to the task.
+    /// Records that the task accepted a connection. The time to connect isn't comparable to that of a response.
+    pub(super) fn connected(&mut self) {
+        self.task.note_response();
+        self.outcome = RequestOutcome::Connected;
+    }
+
+    /// Records that the task responded. `status` is the HTTP response status, and `uploaded` is when the last of the
+    /// request body, if any, was passed to the task.
     pub(super) fn responded(
         &mut self,
         outcome: RequestOutcome,
@@ -185,9 +197,7 @@ impl Attempt {
         uploaded: Option<Instant>,
     ) {
         self.record_latency(self.waited(uploaded));
-        self.task.health.set(Health::default());
-        self.task.node_health.set(Health::default());
-        self.task.responded.set(Some(Instant::now()));
+        self.task.note_response();
         (self.outcome, self.status) = (outcome, status);
     }
 

@@ -28,7 +28,7 @@ pub(super) async fn serve(
     let mut next = choice.map(|choice| choice.attempt);
     while let Some(mut attempt) = next {
         if let Ok(mut task) = connect(attempt.backend.address, worker.limits.connect).await {
-            attempt.responded(RequestOutcome::Ok, None, None);
+            attempt.connected();
             let header = sends_header.then(|| proxy_protocol::header(client, port.address));
             if task.write_all(&header.unwrap_or_default()).await.is_ok() {
                 relay(stream, task, &attempt, &worker.limits).await;

@@ -132,7 +132,7 @@ fn begin(worker: &Worker, port: &Port, client: SocketAddr) -> Option<(Rc<Session
     };
     let socket = connect().ok()?;
     // Many protocols never reply, so a client counts as a success as soon as it has a task.
-    attempt.ends_as(RequestOutcome::Ok);
+    attempt.ends_as(RequestOutcome::Connected);
     let (timer, task) = (Rc::new(IdleTimer::new()), Rc::clone(&attempt.task));
     let session = Session { socket, timer, unanswered: Cell::default(), task };
     Some((Rc::new(session), attempt))

@@ -401,7 +401,8 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
     }
 }
 
-fn figures(Figures { requests, errors, rejected, median, p95 }: Figures) -> v1::RequestFigures {
+fn figures(figures: Figures) -> v1::RequestFigures {
+    let Figures { requests, errors, rejected, median, p95, are_connections } = figures;
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     v1::RequestFigures {
         requests,
@@ -409,6 +410,7 @@ fn figures(Figures { requests, errors, rejected, median, p95 }: Figures) -> v1::
         rejected,
         median_us: median.map(micros),
         p95_us: p95.map(micros),
+        are_connections,
     }
 }
 

@@ -15,7 +15,7 @@ use strum::{Display, EnumCount, EnumIter};
 #[derive(Display, EnumCount, EnumIter)]
 #[strum(serialize_all = "snake_case")]
 pub enum RequestOutcome {
-    /// HTTP 1xx, 2xx or 304, a successful gRPC call, or a TCP connection that a task accepted.
+    /// HTTP 1xx, 2xx or 304, or a successful gRPC call.
     Ok,
     /// HTTP 4xx, 501 or 505, or a gRPC status that blames the client.
     ClientError,
@@ -31,6 +31,8 @@ pub enum RequestOutcome {
     Canceled,
     /// HTTP 3xx, except 304.
     Redirect,
+    /// A TCP connection or UDP flow that reached a task, in a protocol that Warren doesn't read.
+    Connected,
 }
 
 impl RequestOutcome {
@@ -39,7 +41,9 @@ impl RequestOutcome {
     pub const fn is_error(self) -> bool {
         match self {
             Self::ServerError | Self::Connect | Self::Timeout | Self::Reset => true,
-            Self::Ok | Self::Redirect | Self::ClientError | Self::Canceled => false,
+            Self::Ok | Self::Connected | Self::Redirect | Self::ClientError | Self::Canceled => {
+                false
+            }
         }
     }
 }
@@ -183,7 +187,7 @@ pub struct EndpointCounts {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     outcomes: [u64; RequestOutcome::COUNT],
-    /// The time to the first byte of the response, or to connect for TCP.
+    /// The time to the first byte of the response. Connections have none.
     pub latency: Histogram,
     /// The requests that have been waiting far too long for a response and aren't in `latency` yet. In a cell's counts
     /// this is a delta, so it can be negative: a late response was already counted as slow.
@@ -225,7 +229,18 @@ impl Counts {
     /// The attempts that didn't get what they asked for: errors, 4xx and redirects.
     #[must_use]
     pub fn unsuccessful(&self) -> u64 {
-        self.total() - self.of(RequestOutcome::Ok)
+        self.total() - self.successful()
+    }
+
+    /// The attempts that got what they asked for, as far as Warren can tell.
+    pub(crate) const fn successful(&self) -> u64 {
+        self.of(RequestOutcome::Ok) + self.of(RequestOutcome::Connected)
+    }
+
+    /// Whether most of the attempts that reached a task were connections, whose requests Warren can't see.
+    #[must_use]
+    pub fn are_connections(&self) -> bool {
+        2 * self.of(RequestOutcome::Connected) > self.total() - self.of(RequestOutcome::Connect)
     }
 
     /// Adds all counts of `other`.
@@ -285,6 +300,6 @@ mod tests {
     fn canceled_request_counts_as_neither_request_nor_error() {
         let mut counts = Counts::default();
         RequestOutcome::iter().for_each(|outcome| counts.record(outcome));
-        assert_eq!((counts.total(), counts.errors()), (7, 4));
+        assert_eq!((counts.total(), counts.errors()), (8, 4));
     }
 }

@@ -340,6 +340,9 @@ impl Case {
         if !scene.has_control() {
             reason += ". No old task had traffic to compare with, so the cause may be elsewhere";
         }
+        if self.all.stable.are_connections() {
+            reason = reason.replace("request", "connection");
+        }
         self.culprit = culprit.map(|(endpoint, pair)| (endpoint.to_string(), comparison(pair)));
         self.finding = Some((trigger, reason));
     }

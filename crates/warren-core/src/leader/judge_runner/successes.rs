@@ -5,7 +5,7 @@
 
 use super::endpoints::Pair;
 use crate::analysis::judge::{Finding, Metric, Sides, WAYS};
-use crate::analysis::request_counts::{Counts, RequestOutcome};
+use crate::analysis::request_counts::Counts;
 
 /// How many bad responses it takes, without a successful one, if the stable version's rate of them is below this.
 const HOPELESS: (u64, f64) = (5, 0.1);
@@ -21,14 +21,14 @@ pub(super) struct Successes {
 }
 
 fn success_rate(counts: &Counts) -> f64 {
-    counts.of(RequestOutcome::Ok) as f64 / counts.total().max(1) as f64
+    counts.successful() as f64 / counts.total().max(1) as f64
 }
 
 impl Successes {
     /// Adds all requests of a cell.
     pub(super) fn add(&mut self, cell: &Pair) {
         if cell.stable.total() > 0 {
-            self.had += cell.new.of(RequestOutcome::Ok);
+            self.had += cell.new.successful();
             self.expected += success_rate(&cell.stable) * cell.new.total() as f64;
         }
     }
@@ -49,9 +49,9 @@ impl Successes {
         let is_known = metric == Metric::Errors || stable.total() >= HOPELESS.0;
         let is_hopeless =
             is_known && requests.new.bad[0] >= HOPELESS.0 && requests.stable.share(0) < HOPELESS.1;
-        let has_missed = stable.of(RequestOutcome::Ok) >= HOPELESS.0
+        let has_missed = stable.successful() >= HOPELESS.0
             && success_rate(stable) * new.total() as f64 >= MISSED;
-        let has_none = new.of(RequestOutcome::Ok) == 0 && (is_hopeless || has_missed);
+        let has_none = new.successful() == 0 && (is_hopeless || has_missed);
         // Three standard deviations of a Poisson count below half.
         let has_few = (self.had as f64) < self.expected / 2.0 - 3.0 * self.expected.sqrt();
         (has_none || has_few).then_some(Finding {
