@@ -7,6 +7,7 @@
 //! | `listener` | accepts TCP connections and distributes them to the threads |
 //! | `ingress` | serves ports 80 and 443, which all routes share |
 //! | `http`, `tcp`, `udp` | forward requests, connections and packets |
+//! | `tap` | counts the HTTP requests in a TCP connection without changing it |
 //! | `worker` | per-thread state and load balancing |
 //! | `port`, `task` | the state of a published address and of a task, with retries and counts |
 //! | `clients` | shares connections and requests fairly between client addresses |
@@ -28,6 +29,7 @@ mod proxy_protocol;
 mod reason;
 mod relay;
 mod report;
+mod tap;
 mod task;
 mod tcp;
 mod udp;

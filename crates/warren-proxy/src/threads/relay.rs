@@ -2,6 +2,7 @@
 
 use super::idle_timer::IdleTimer;
 use super::limits::Limits;
+use super::tap::Side;
 use super::task::Attempt;
 use std::io;
 use std::rc::Rc;
@@ -13,36 +14,42 @@ use tokio::sync::Notify;
 const BUFFER: usize = 16 * 1024;
 
 /// Copies bytes in both directions until both sides have finished, one connection is reset, the connection is idle for
-/// too long, or the task is about to stop.
+/// too long, or the task is about to stop. `inspect` gets the result of each read, which is empty at the end.
 pub(super) async fn relay(
     client: impl AsyncRead + AsyncWrite,
     task: impl AsyncRead + AsyncWrite,
     attempt: &Attempt,
     limits: &Limits,
+    inspect: impl Fn(Side, &[u8]),
 ) {
     let timer = Rc::new(IdleTimer::new());
-    let moved = |received: u64, sent: u64| attempt.moved(received, sent);
+    let on_read = |side: Side, bytes: &[u8]| {
+        match side {
+            Side::Client => attempt.moved(bytes.len() as u64, 0),
+            Side::Task => attempt.moved(0, bytes.len() as u64),
+        }
+        inspect(side, bytes);
+    };
     tokio::select! {
-        () = copy(client, task, &timer, limits.half_closed, moved) => {}
+        () = copy(client, task, &timer, limits.half_closed, on_read) => {}
         () = attempt.end_of_stream(Rc::clone(&timer), limits.idle) => {}
     }
 }
 
 /// Copies bytes in both directions, with half-close: a client may finish sending and still wait for the response.
-/// `moved` counts the bytes received from the client and sent to it.
 async fn copy(
     client: impl AsyncRead + AsyncWrite,
     task: impl AsyncRead + AsyncWrite,
     timer: &IdleTimer,
     half_closed: Duration,
-    moved: impl Fn(u64, u64),
+    on_read: impl Fn(Side, &[u8]),
 ) {
     let has_responded = Notify::new();
     let (from_client, to_client) = split(client);
     let (from_task, to_task) = split(task);
-    let request = pump(from_client, to_task, timer, |bytes| moved(bytes, 0));
+    let request = pump(from_client, to_task, timer, |bytes| on_read(Side::Client, bytes));
     let response = async {
-        let result = pump(from_task, to_client, timer, |bytes| moved(0, bytes)).await;
+        let result = pump(from_task, to_client, timer, |bytes| on_read(Side::Task, bytes)).await;
         result.inspect(|()| has_responded.notify_one())
     };
     tokio::select! {
@@ -63,17 +70,19 @@ async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     timer: &IdleTimer,
-    moved: impl Fn(u64),
+    on_read: impl Fn(&[u8]),
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER];
     loop {
-        let length = from.read(&mut buffer).await?;
+        let read = from.read(&mut buffer).await;
+        on_read(&buffer[..*read.as_ref().unwrap_or(&0)]);
+
+        let length = read?;
         if length == 0 || send(&mut to, &buffer[..length]).await.is_err() {
             let _ = to.shutdown().await;
             return Ok(());
         }
         timer.reset();
-        moved(length as u64);
     }
 }
 

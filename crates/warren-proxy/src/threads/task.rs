@@ -33,6 +33,8 @@ pub(super) struct Task {
     departure: watch::Sender<Option<Departure>>,
     /// Whether it runs the stable revision of its service.
     is_stable: Cell<bool>,
+    /// Whether its service has a rollout.
+    has_rollout: Cell<bool>,
     pub(super) usage: RefCell<Usage>,
 }
 
@@ -67,6 +69,7 @@ impl Task {
             drain: Cell::default(),
             departure: watch::Sender::new(None),
             is_stable: Cell::default(),
+            has_rollout: Cell::default(),
             usage: RefCell::default(),
         }
     }
@@ -74,6 +77,13 @@ impl Task {
     /// How many requests, streams and connections are open.
     pub(super) fn in_flight(&self) -> u32 {
         self.usage.borrow().in_flight
+    }
+
+    /// Copies what a route says about the task's service.
+    pub(super) fn follow(&self, route: &Route) {
+        self.drain.set(route.drain);
+        self.is_stable.set(route.stable == Some(self.backend.revision));
+        self.has_rollout.set(route.has_rollout);
     }
 
     /// Records whether the traffic view lists the task.
@@ -142,9 +152,19 @@ pub(super) struct Attempt {
     hangs: Cell<bool>,
     /// The latency bucket, once it's known.
     latency: Cell<Option<usize>>,
-    /// Whether the service has a rollout.
-    has_rollout: bool,
+    role: Cell<Role>,
     random: u64,
+}
+
+/// Which counters an attempt changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It's in flight, and then has an outcome.
+    Whole,
+    /// A TCP connection with HTTP in it. It's in flight, and its requests have the outcomes.
+    Carrier,
+    /// One of those requests.
+    Carried,
 }
 
 impl Attempt {
@@ -155,8 +175,7 @@ impl Attempt {
         of_route: Option<Rc<RefCell<Usage>>>,
         random: u64,
     ) -> Self {
-        task.drain.set(route.drain);
-        task.is_stable.set(route.stable == Some(backend.revision));
+        task.follow(route);
         let attempt = Self {
             task,
             backend,
@@ -167,11 +186,26 @@ impl Attempt {
             can_move: route.app == AppProtocol::Udp,
             hangs: Cell::default(),
             latency: Cell::default(),
-            has_rollout: route.has_rollout,
+            role: Cell::new(Role::Whole),
             random,
         };
         attempt.change(|usage| usage.in_flight += 1);
         attempt
+    }
+
+    /// Begins a request within this connection, which then isn't counted itself.
+    pub(super) fn begin_request(&self) -> Self {
+        self.role.set(Role::Carrier);
+        Self {
+            task: Rc::clone(&self.task),
+            of_route: None,
+            begun: Instant::now(),
+            outcome: RequestOutcome::Canceled,
+            hangs: Cell::default(),
+            latency: Cell::default(),
+            role: Cell::new(Role::Carried),
+            ..*self
+        }
     }
 
     /// Updates the task's counters, and the route's if there is one.
@@ -273,7 +307,7 @@ impl Attempt {
 
     /// During a rollout, also counts the finished attempt for the endpoint with this method and path.
     pub(super) fn count_endpoint(&self, endpoints: &RefCell<Endpoints>, request: (&str, &str)) {
-        if self.has_rollout
+        if self.task.has_rollout.get()
             && let Some(slot) =
                 endpoints.borrow_mut().slot(&self.task.service, self.backend.task, request)
         {
@@ -338,8 +372,12 @@ async fn end_of_drain(
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        self.change(|usage| usage.in_flight -= 1);
-        self.count(self.outcome);
+        if self.role.get() != Role::Carried {
+            self.change(|usage| usage.in_flight -= 1);
+        }
+        if self.role.get() != Role::Carrier {
+            self.count(self.outcome);
+        }
     }
 }
 

@@ -6,7 +6,9 @@ use super::port::Port;
 use super::proxy_protocol;
 use super::reason::Reason;
 use super::relay::relay;
+use super::tap::Tap;
 use super::worker::Worker;
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -31,7 +33,9 @@ pub(super) async fn serve(
             attempt.connected();
             let header = sends_header.then(|| proxy_protocol::header(client, port.address));
             if task.write_all(&header.unwrap_or_default()).await.is_ok() {
-                relay(stream, task, &attempt, &worker.limits).await;
+                let tap = RefCell::new(Tap::new(worker, &attempt));
+                let inspect = |side, bytes: &[u8]| tap.borrow_mut().read(side, bytes);
+                relay(stream, task, &attempt, &worker.limits, inspect).await;
             }
             return;
         }

@@ -183,6 +183,16 @@ impl Worker {
             let tasks = self.tasks.borrow();
             tasks.values().for_each(|task| task.set_listed(tables.normal.lists(task.backend.task)));
         }
+
+        // A TCP connection outlives the route that it began with, and its requests are counted by the current one.
+        for route in tables.normal.iter().filter(|route| !route.app.has_requests()) {
+            for backend in route.backends() {
+                if let Some(task) = self.tasks.borrow().get(&backend.task) {
+                    task.follow(route);
+                }
+            }
+        }
+
         let before = Rc::clone(&self.routes.borrow().normal);
         let mut ports = self.ports_of_routes.borrow_mut();
         // A deleted route's lookup may now match one with a shorter path, or the route may belong to another service.

@@ -412,6 +412,6 @@ async fn tunnel(exchange: Box<Exchange>, client: OnUpgrade, task: OnUpgrade) {
     if let Some(attempt) = &exchange.attempt
         && let Ok((client, task)) = tokio::try_join!(client, task)
     {
-        relay(TokioIo::new(client), TokioIo::new(task), attempt, limits).await;
+        relay(TokioIo::new(client), TokioIo::new(task), attempt, limits, |_, _| {}).await;
     }
 }

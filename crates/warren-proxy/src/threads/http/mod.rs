@@ -22,5 +22,6 @@ mod upload;
 mod upstream;
 
 pub(super) use mirrors::Mirrors;
+pub(super) use outcome::of_status;
 pub(super) use pool::Pool;
 pub(super) use server::serve;

@@ -6,13 +6,20 @@ use warren_core::analysis::request_counts::RequestOutcome;
 
 /// The outcome for a response head. `None` for a gRPC call whose status comes in the trailers.
 pub(super) fn of_head(status: StatusCode, headers: &HeaderMap) -> Option<RequestOutcome> {
+    if status == StatusCode::OK && is_grpc(headers) {
+        return of_grpc(headers);
+    }
+    Some(of_status(status))
+}
+
+/// The outcome of a response other than gRPC's.
+pub(in crate::threads) fn of_status(status: StatusCode) -> RequestOutcome {
     match status.as_u16() {
-        200 if is_grpc(headers) => of_grpc(headers),
-        ..300 | 304 => Some(RequestOutcome::Ok),
-        300..400 => Some(RequestOutcome::Redirect),
+        ..300 | 304 => RequestOutcome::Ok,
+        300..400 => RequestOutcome::Redirect,
         // Any client can provoke these two, with an unknown method or HTTP version.
-        400..500 | 501 | 505 => Some(RequestOutcome::ClientError),
-        500.. => Some(RequestOutcome::ServerError),
+        400..500 | 501 | 505 => RequestOutcome::ClientError,
+        500.. => RequestOutcome::ServerError,
     }
 }
 

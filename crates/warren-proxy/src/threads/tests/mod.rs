@@ -13,6 +13,7 @@ mod routes;
 mod rules;
 mod skew;
 mod streams;
+mod tap;
 
 use super::*;
 use std::collections::BTreeSet;

@@ -1,0 +1,226 @@
+//! Counts the HTTP/1 requests on a plain TCP port, so that rollouts can be judged by them.
+//!
+//! The tap only reads along. It never changes, delays or waits for a byte, and gives up on a connection at the first
+//! thing that it doesn't understand.
+
+mod parser;
+
+use super::http::of_status;
+use super::task::Attempt;
+use super::worker::Worker;
+use hyper::StatusCode;
+use parser::{Framing, NotHttp, Parser, Visitor};
+use std::collections::VecDeque;
+use tokio::time::Instant;
+use warren_core::analysis::request_counts::RequestOutcome;
+
+/// The maximum number of pipelined requests. Browsers don't pipeline at all.
+const PIPELINE_MAX: usize = 16;
+
+/// The sender of some bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Client,
+    Task,
+}
+
+/// Reads both directions of one connection.
+pub(super) struct Tap<'c> {
+    requests: Parser,
+    responses: Parser,
+    pipeline: Pipeline<'c>,
+    has_stopped: bool,
+}
+
+/// Matches responses to requests, and counts them.
+struct Pipeline<'c> {
+    worker: &'c Worker,
+    connection: &'c Attempt,
+    /// The requests without a complete response, oldest first.
+    open: VecDeque<Exchange>,
+    /// The status of the response that's arriving.
+    status: StatusCode,
+    is_reused: bool,
+}
+
+struct Exchange {
+    attempt: Attempt,
+    /// The method and the target, as in `GET /cart?item=1`.
+    request: String,
+    /// Since when the client has waited for the task. Absent while it's still sending.
+    waiting_since: Option<Instant>,
+    /// How the response's body is delimited, once its head has arrived.
+    response: Option<Framing>,
+    /// Whether the client has closed its side of the connection.
+    is_abandoned: bool,
+}
+
+impl<'c> Tap<'c> {
+    pub(super) fn new(worker: &'c Worker, connection: &'c Attempt) -> Self {
+        let pipeline = Pipeline {
+            worker,
+            connection,
+            open: VecDeque::new(),
+            status: StatusCode::OK,
+            is_reused: false,
+        };
+        Self {
+            requests: Parser::default(),
+            responses: Parser::default(),
+            pipeline,
+            has_stopped: false,
+        }
+    }
+
+    /// Reads the bytes that one side has sent. None mean that it has closed or reset the connection.
+    pub(super) fn read(&mut self, side: Side, bytes: &[u8]) {
+        if self.has_stopped {
+            return;
+        }
+
+        let pipeline = &mut self.pipeline;
+        self.has_stopped = match side {
+            Side::Client if bytes.is_empty() => pipeline.client_closed(),
+            Side::Task if bytes.is_empty() => {
+                pipeline.task_closed();
+                true
+            }
+            Side::Client => self.requests.feed(bytes, &mut Requests(pipeline)).is_err(),
+            Side::Task => {
+                let parsed = self.responses.feed(bytes, &mut Responses(pipeline));
+                pipeline.note_progress();
+                parsed.is_err()
+            }
+        };
+
+        if self.has_stopped {
+            pipeline.finish();
+            pipeline.open.clear();
+        }
+    }
+}
+
+impl Pipeline<'_> {
+    /// Counts the oldest request.
+    fn finish(&mut self) {
+        let Some(exchange) = self.open.pop_front() else { return };
+        let (method, target) = exchange.request.split_once(' ').unwrap_or_default();
+        let path = target.split('?').next().unwrap_or_default();
+        exchange.attempt.count_endpoint(&self.worker.endpoints, (method, path));
+        self.is_reused = true;
+    }
+
+    fn note_progress(&mut self) {
+        if let Some(exchange) = self.open.front_mut().filter(|exchange| exchange.response.is_some())
+        {
+            exchange.waiting_since = Some(Instant::now());
+        }
+    }
+
+    /// Returns whether the client has given up. One that half-closes right after its request still wants the response.
+    fn client_closed(&mut self) -> bool {
+        let worker = self.worker;
+        let Some(exchange) = self.open.front_mut() else { return true };
+        let Some(since) = exchange.waiting_since else { return true };
+
+        let patience = match exchange.response {
+            None => worker.limits.give_up,
+            Some(Framing::Length(_)) => worker.limits.stall,
+            // An event stream may be silent for as long as it likes.
+            Some(Framing::Chunked | Framing::UntilClose) => return true,
+        };
+        if since.elapsed() >= patience {
+            exchange.attempt.client_hung_up(
+                &worker.limits,
+                |attempt| worker.unusual(attempt),
+                Some(since),
+            );
+            return true;
+        }
+
+        // Many servers abort the request now, which isn't their fault.
+        exchange.is_abandoned = true;
+        false
+    }
+
+    fn task_closed(&mut self) {
+        let Some(exchange) = self.open.front_mut() else { return };
+        let is_cut_short = match exchange.response {
+            Some(framing) => framing != Framing::UntilClose,
+            // A server may close an idle connection just as the next request arrives, and clients then retry.
+            None => exchange.waiting_since.is_some() && !self.is_reused,
+        };
+        if is_cut_short && !exchange.is_abandoned && !exchange.attempt.task.has_left() {
+            exchange.attempt.ends_as(RequestOutcome::Reset);
+        }
+    }
+}
+
+struct Requests<'p, 'c>(&'p mut Pipeline<'c>);
+
+impl Visitor for Requests<'_, '_> {
+    fn start_line(&mut self, line: &[u8]) -> Result<(), NotHttp> {
+        let request = parser::request_line(line)?.to_owned();
+        if self.0.open.len() == PIPELINE_MAX {
+            return Err(NotHttp);
+        }
+
+        let attempt = self.0.connection.begin_request();
+        self.0.open.push_back(Exchange {
+            attempt,
+            request,
+            waiting_since: None,
+            response: None,
+            is_abandoned: false,
+        });
+        Ok(())
+    }
+
+    fn head(&mut self, declared: Option<Framing>) -> Result<Framing, NotHttp> {
+        Ok(declared.unwrap_or(Framing::Length(0)))
+    }
+
+    fn end(&mut self) {
+        if let Some(exchange) = self.0.open.back_mut() {
+            exchange.waiting_since = Some(Instant::now());
+        }
+    }
+}
+
+struct Responses<'p, 'c>(&'p mut Pipeline<'c>);
+
+impl Visitor for Responses<'_, '_> {
+    fn start_line(&mut self, line: &[u8]) -> Result<(), NotHttp> {
+        self.0.status = parser::status_line(line)?;
+        Ok(())
+    }
+
+    fn head(&mut self, declared: Option<Framing>) -> Result<Framing, NotHttp> {
+        let status = self.0.status;
+        let exchange = self.0.open.front_mut().ok_or(NotHttp)?;
+        let is_upgrade = status == StatusCode::SWITCHING_PROTOCOLS;
+        if status.is_informational() && !is_upgrade {
+            return Ok(Framing::Length(0));
+        }
+
+        // A slow upload is the client's doing, so a response that arrives during one took no time.
+        let since = exchange.waiting_since.unwrap_or_else(Instant::now);
+        exchange.attempt.responded(of_status(status), Some(status), Some(since));
+        if is_upgrade {
+            return Err(NotHttp);
+        }
+
+        let has_no_body =
+            matches!(status.as_u16(), 204 | 304) || exchange.request.starts_with("HEAD ");
+        let framing =
+            if has_no_body { Framing::Length(0) } else { declared.unwrap_or(Framing::UntilClose) };
+        exchange.response = Some(framing);
+        Ok(framing)
+    }
+
+    fn end(&mut self) {
+        if !self.0.status.is_informational() {
+            self.0.finish();
+        }
+    }
+}
