@@ -38,6 +38,7 @@ impl Totals {
         let mut news: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let unknown = Usage::default();
         self.revisions.values_mut().for_each(|total| total.in_flight = 0);
+        let mut repeats = std::mem::take(&mut endpoints.repeats);
         for (name, tasks) in &counted {
             let (last, mut endpoints) = (self.last.get(name), endpoints.take(name));
             let stable = view.services.get(name).and_then(|service| service.stable);
@@ -47,12 +48,16 @@ impl Totals {
                 let (revision, in_flight, counts) = (report.revision, new.in_flight, new.counts());
                 self.revisions.entry((name.clone(), revision)).or_default().add(&new);
                 let is_news = counts != Counts::default();
+                let repeats = repeats.remove(&task).unwrap_or_default();
                 if is_news {
-                    self.histories.add(name, task, &counts, stable == Some(revision));
+                    let mut judged = counts.clone();
+                    judged.subtract(&repeats);
+                    self.histories.add(name, task, &judged, stable == Some(revision));
                 }
                 if wanted.contains_key(name) && (is_news || in_flight > 0) {
                     let endpoints = endpoints.remove(&task).unwrap_or_default();
-                    let counts = TaskCounts { task, revision, in_flight, counts, endpoints };
+                    let counts =
+                        TaskCounts { task, revision, in_flight, counts, endpoints, repeats };
                     news.entry(name.clone()).or_default().push(render(&counts));
                 }
             }

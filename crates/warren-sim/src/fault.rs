@@ -187,7 +187,7 @@ impl FromStr for Fault {
 /// Parses `KIND:REVISION[:PATH]=VALUE`.
 fn answer(text: &str) -> Result<Fault, String> {
     let parse = || {
-        let (fault, value) = text.split_once('=')?;
+        let (fault, value) = text.rsplit_once('=')?;
         let mut parts = fault.splitn(3, ':');
         let (kind, revision, path) = (parts.next()?, parts.next()?.parse().ok()?, parts.next());
         let share = || value.strip_suffix('%')?.parse().ok();

@@ -152,6 +152,7 @@ mod tests {
                 in_flight: 3,
                 counts,
                 endpoints: Vec::new(),
+                repeats: Counts::default(),
             }
         });
         let service = ServiceName::parse("web").unwrap();

@@ -108,8 +108,14 @@ mod tests {
         let mut counts = Counts::default();
         counts.add(RequestOutcome::Ok, requests);
         let revision = RevisionNumber(1);
-        let task =
-            TaskCounts { task: TaskId(1), revision, in_flight: 0, counts, endpoints: Vec::new() };
+        let task = TaskCounts {
+            task: TaskId(1),
+            revision,
+            in_flight: 0,
+            counts,
+            endpoints: Vec::new(),
+            repeats: Counts::default(),
+        };
         let service = ServiceName::parse(service).unwrap();
         let span = Duration::from_secs(2);
         ServiceCounts { service, split_epoch: 1, span, tasks: vec![task] }

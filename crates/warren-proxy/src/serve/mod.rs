@@ -313,8 +313,7 @@ impl DataPlane {
     /// Sends the periodic reports. Exits if the data directory has been deleted and no node process is connected.
     async fn tick(&mut self) -> ControlFlow<()> {
         self.recorder.run_upkeep();
-        let (report, endpoints) =
-            tokio::join!(self.threads.report(), self.threads.take_endpoints());
+        let (report, endpoints) = self.threads.report_with_endpoints().await;
         let applied = self.reports.applied(&report, |service| self.dns.last_named(service));
         let problems = self.reports.problems(&report, Instant::now());
         let counted = self.reports.counted(report, endpoints, Instant::now());

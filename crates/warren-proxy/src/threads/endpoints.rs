@@ -1,4 +1,4 @@
-//! Counts requests per HTTP endpoint while a service has a rollout.
+//! Counts requests per HTTP endpoint while a service has a rollout, and errors at all times.
 
 use std::collections::BTreeMap;
 use warren_core::analysis::request_counts::{Counts, ENDPOINTS_MAX, EndpointCounts, HttpEndpoint};
@@ -19,6 +19,8 @@ type Tasks = BTreeMap<TaskId, EndpointCounts>;
 #[derive(Default)]
 pub(crate) struct Endpoints {
     services: BTreeMap<ServiceName, BTreeMap<HttpEndpoint, Tasks>>,
+    /// The failures that the judges shouldn't see, by task.
+    pub(crate) repeats: BTreeMap<TaskId, Counts>,
     /// A scratch buffer, so that requests don't allocate.
     name: String,
 }
@@ -48,6 +50,10 @@ impl Endpoints {
 
     /// Merges in another thread's counts.
     pub(super) fn merge(&mut self, other: Self) {
+        for (task, more) in other.repeats {
+            self.repeats.entry(task).or_default().merge(&more);
+        }
+
         for (service, slots) in other.services {
             let known = self.services.entry(service).or_default();
             for (task, more) in slots.into_values().flatten() {

@@ -46,6 +46,7 @@ use crate::certificates::{self, Certificates};
 use crate::routing::Routing;
 use futures::future::join_all;
 use socket2::SockRef;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::num::NonZeroUsize;
@@ -57,6 +58,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use warren_core::analysis::request_counts::RepeatFilter;
 use warren_wire::internal::SocketUse;
 
 /// Capacity of a thread's job queue, which mostly holds new connections. A thread works through that many in a few
@@ -103,6 +105,7 @@ impl Threads {
             tls: certificates::acceptor(certificates).map_err(io::Error::other)?,
             upstream_tls: certificates::connectors().map_err(io::Error::other)?,
             verifier: Arc::default(),
+            repeats: Arc::new(RepeatFilter::new(RandomState::new().hash_one(0))),
         };
         let closing = CancellationToken::new();
         let jobs = (1..=count.get()).map(|number| {
@@ -179,12 +182,20 @@ impl Threads {
         sum
     }
 
-    /// The requests per endpoint since the last call.
-    pub(crate) async fn take_endpoints(&self) -> Endpoints {
-        let mut sum = Endpoints::default();
-        let all = self.on_each(|worker| worker.endpoints.take()).await;
-        all.into_iter().for_each(|endpoints| sum.merge(endpoints));
-        sum
+    /// The counters, and the requests per endpoint since the last call. Each thread reads both at the same moment,
+    /// because repeats are subtracted from the counters.
+    pub(crate) async fn report_with_endpoints(&self) -> (Report, Endpoints) {
+        let mut reports = Report::default();
+        let mut all_endpoints = Endpoints::default();
+        let read = |worker: &Worker| {
+            worker.refresh();
+            (worker.report(), worker.endpoints.take())
+        };
+        for (report, endpoints) in self.on_each(read).await {
+            reports.add(report);
+            all_endpoints.merge(endpoints);
+        }
+        (reports, all_endpoints)
     }
 
     /// Shuts down gracefully: stops accepting and drains open connections. A client's next response tells it to

@@ -11,7 +11,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use warren_core::analysis::request_counts::{Histogram, RequestOutcome};
+use warren_core::analysis::request_counts::{
+    Counts, Histogram, RepeatFilter, Request, RequestOutcome,
+};
 use warren_core::spec::{AppProtocol, ServiceName};
 use warren_core::traffic::route::{Backend, Route};
 
@@ -152,6 +154,8 @@ pub(super) struct Attempt {
     hangs: Cell<bool>,
     /// The latency bucket, once it's known.
     latency: Cell<Option<usize>>,
+    /// Whether the client's connection or cookie has chosen the version, rather than the traffic split.
+    pub(super) is_pinned: bool,
     role: Cell<Role>,
     random: u64,
 }
@@ -186,6 +190,7 @@ impl Attempt {
             can_move: route.app == AppProtocol::Udp,
             hangs: Cell::default(),
             latency: Cell::default(),
+            is_pinned: false,
             role: Cell::new(Role::Whole),
             random,
         };
@@ -203,6 +208,7 @@ impl Attempt {
             outcome: RequestOutcome::Canceled,
             hangs: Cell::default(),
             latency: Cell::default(),
+            is_pinned: true,
             role: Cell::new(Role::Carried),
             ..*self
         }
@@ -305,19 +311,50 @@ impl Attempt {
         });
     }
 
-    /// During a rollout, also counts the finished attempt for the endpoint with this method and path.
-    pub(super) fn count_endpoint(&self, endpoints: &RefCell<Endpoints>, request: (&str, &str)) {
-        if self.task.has_rollout.get()
-            && let Some(slot) =
-                endpoints.borrow_mut().slot(&self.task.service, self.backend.task, request)
-        {
-            slot.counts.record(self.outcome);
-            if let Some(bucket) = self.latency.get() {
-                slot.counts.latency.add(bucket, 1);
+    /// Also counts the finished attempt for its endpoint, or else as a repeat.
+    pub(super) fn count_endpoint(
+        &self,
+        endpoints: &mut Endpoints,
+        filter: &RepeatFilter,
+        request: &Request<'_>,
+    ) {
+        if self.is_repeat(filter, request) {
+            return self.add_to(endpoints.repeats.entry(self.backend.task).or_default());
+        }
+        if !self.task.has_rollout.get() && !self.outcome.is_error() {
+            return;
+        }
+
+        let endpoint = (request.method, request.path());
+        let Some(slot) = endpoints.slot(&self.task.service, self.backend.task, endpoint) else {
+            return;
+        };
+        self.add_to(&mut slot.counts);
+        let status = self.status.map(|status| status.as_u16());
+        slot.status =
+            status.filter(|status| *status >= 300 && *status != 304).unwrap_or(slot.status);
+    }
+
+    /// Passes the outcome to the filter, and returns its verdict.
+    fn is_repeat(&self, filter: &RepeatFilter, request: &Request<'_>) -> bool {
+        let service = &self.task.service;
+        let may_be_provoked = match self.outcome {
+            RequestOutcome::Ok | RequestOutcome::Redirect => {
+                filter.record_success(service, request);
+                false
             }
-            let status = self.status.map(|status| status.as_u16());
-            slot.status =
-                status.filter(|status| *status >= 300 && *status != 304).unwrap_or(slot.status);
+            RequestOutcome::ServerError | RequestOutcome::Reset | RequestOutcome::Timeout => true,
+            // A scanner's 404s cancel out, unless all of them reach the new version.
+            RequestOutcome::ClientError => self.is_pinned && !self.task.is_stable.get(),
+            RequestOutcome::Connect | RequestOutcome::Connected | RequestOutcome::Canceled => false,
+        };
+        may_be_provoked && filter.record_failure(service, self.backend.revision, request)
+    }
+
+    fn add_to(&self, counts: &mut Counts) {
+        counts.record(self.outcome);
+        if let Some(bucket) = self.latency.get() {
+            counts.latency.add(bucket, 1);
         }
     }
 

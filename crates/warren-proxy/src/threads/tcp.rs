@@ -33,7 +33,7 @@ pub(super) async fn serve(
             attempt.connected();
             let header = sends_header.then(|| proxy_protocol::header(client, port.address));
             if task.write_all(&header.unwrap_or_default()).await.is_ok() {
-                let tap = RefCell::new(Tap::new(worker, &attempt));
+                let tap = RefCell::new(Tap::new(worker, &attempt, client.ip()));
                 let inspect = |side, bytes: &[u8]| tap.borrow_mut().read(side, bytes);
                 relay(stream, task, &attempt, &worker.limits, inspect).await;
             }

@@ -26,7 +26,7 @@ use tokio::time::{Instant, interval, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use warren_core::analysis::request_counts::{Histogram, PATIENCE};
+use warren_core::analysis::request_counts::{Histogram, PATIENCE, RepeatFilter, Request};
 use warren_core::id::{NodeId, TaskId};
 use warren_core::spec::{IngressRoute, Protocol};
 use warren_core::split_mix::SplitMix;
@@ -48,6 +48,7 @@ pub(super) struct Shared {
     /// Connect to tasks that speak HTTPS, with HTTP/1 and with HTTP/2.
     pub(super) upstream_tls: [TlsConnector; 2],
     pub(super) verifier: Arc<crate::passwords::Verifier>,
+    pub(super) repeats: Arc<RepeatFilter>,
 }
 
 /// The task chosen for a new request or connection, plus anything else that a rollout requires.
@@ -376,6 +377,11 @@ impl Worker {
         if is_connect && !attempt.backend.is_local && now - attempt.begun >= self.limits.connect {
             self.change_health(&attempt.task.node_health, |health| health.failed(now, true));
         }
+    }
+
+    /// Counts a finished HTTP request for its endpoint.
+    pub(super) fn count_endpoint(&self, attempt: &Attempt, request: &Request<'_>) {
+        attempt.count_endpoint(&mut self.endpoints.borrow_mut(), &self.shared.repeats, request);
     }
 
     /// Counts a request or a connection that Warren refuses without trying a task.

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_core::analysis::judge::{CELL, History, Recorder};
 use warren_core::analysis::request_counts::{
-    Counts, EndpointCounts, HttpEndpoint, RequestOutcome, ServiceCounts, TaskCounts,
+    Counts, EndpointCounts, HttpEndpoint, RepeatFilter, Request, RequestOutcome, ServiceCounts,
+    TaskCounts,
 };
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
@@ -35,7 +36,7 @@ pub(crate) struct Page(Arc<str>, Option<HttpEndpoint>);
 impl Page {
     pub(crate) fn new(path: &str) -> Self {
         let mut name = String::new();
-        HttpEndpoint::write(&mut name, "GET", path);
+        HttpEndpoint::write(&mut name, "GET", path.split('?').next().unwrap_or_default());
         Self(path.into(), HttpEndpoint::parse(&name))
     }
 }
@@ -51,6 +52,7 @@ pub(crate) struct Requests {
     /// Whether the proxies' reports are lost.
     pub(crate) are_lost: bool,
     turns: BTreeMap<NodeId, Turns>,
+    repeats: BTreeMap<NodeId, Arc<RepeatFilter>>,
     /// How each revision responds, for one path or all. There's at most one fault of each kind for each.
     faults: Vec<(RevisionNumber, Option<String>, Answering)>,
     /// When each task that's warming up had its first request, in milliseconds.
@@ -70,6 +72,7 @@ impl Default for Requests {
             client: None,
             are_lost: false,
             turns: BTreeMap::new(),
+            repeats: BTreeMap::new(),
             faults: Vec::new(),
             first_requests: BTreeMap::new(),
             outliers: BTreeMap::new(),
@@ -127,7 +130,9 @@ impl World {
         let key = (node, counts.service.clone());
         let recorder = self.requests.recorders.entry(key).or_default();
         for task in &counts.tasks {
-            recorder.add(task.task, &task.counts, stable == Some(task.revision));
+            let mut judged = task.counts.clone();
+            judged.subtract(&task.repeats);
+            recorder.add(task.task, &judged, stable == Some(task.revision));
         }
         recorder.end_cell();
     }
@@ -172,6 +177,7 @@ impl World {
                 in_flight: 0,
                 counts: Counts::default(),
                 endpoints: Vec::new(),
+                repeats: Counts::default(),
             });
             if took >= RESPONSE_TIMEOUT {
                 counted.counts.hanging += 1;
@@ -181,7 +187,15 @@ impl World {
             counts.record(outcome);
             counts.latency.record(took);
             counted.counts.merge(&counts);
-            let Some(endpoint) = endpoint.as_ref().filter(|_| route.has_rollout) else { continue };
+            if self.is_repeat(node, route, to, path, outcome) {
+                counted.repeats.merge(&counts);
+                continue;
+            }
+            if !route.has_rollout && !outcome.is_error() {
+                continue;
+            }
+
+            let Some(endpoint) = endpoint else { continue };
             match counted.endpoints.iter_mut().find(|known| known.endpoint == *endpoint) {
                 Some(known) => {
                     known.counts.merge(&counts);
@@ -200,6 +214,29 @@ impl World {
             span: CELL,
             tasks: tasks.into_values().collect(),
         }
+    }
+
+    /// Passes a request of the one persistent client through the node's filter. All other clients only come once.
+    fn is_repeat(
+        &mut self,
+        node: NodeId,
+        route: &Route,
+        to: &Backend,
+        target: &str,
+        outcome: RequestOutcome,
+    ) -> bool {
+        if self.requests.client.as_ref().is_none_or(|(page, _)| *page.0 != *target) {
+            return false;
+        }
+
+        let filter =
+            self.requests.repeats.entry(node).or_insert_with(|| RepeatFilter::new(node.0).into());
+        let request = Request { client: [192, 0, 2, 1].into(), method: "GET", target };
+        if outcome == RequestOutcome::Ok {
+            filter.record_success(&route.service, &request);
+        }
+        outcome == RequestOutcome::ServerError
+            && filter.record_failure(&route.service, to.revision, &request)
     }
 
     /// How a task responds to one request, with which HTTP status if it's unsuccessful, and how long that takes.

@@ -151,6 +151,7 @@ impl Model {
             in_flight,
             counts,
             endpoints: Vec::new(),
+            repeats: Counts::default(),
         });
         let (service, tasks) = (self.service().spec.name.clone(), tasks.into_iter().collect());
         if self.is_reporting {

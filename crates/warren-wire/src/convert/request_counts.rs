@@ -50,6 +50,7 @@ pub fn render(counted: &TaskCounts) -> internal::TaskRequests {
         counts,
         hanging: counted.counts.hanging,
         endpoints: endpoints.collect(),
+        repeats: (counted.repeats.total() > 0).then(|| render_counts(&counted.repeats)),
     }
 }
 
@@ -86,10 +87,11 @@ pub fn split(mut counts: internal::RequestCounts) -> Vec<internal::RequestCounts
     let tasks = std::mem::take(&mut counts.tasks);
     let (mut parts, mut part, mut size) = (Vec::new(), counts.clone(), 0);
     for task in tasks {
-        size += 1 + task.endpoints.len();
+        let entries = 1 + task.endpoints.len() + usize::from(task.repeats.is_some());
+        size += entries;
         if size > TASKS_MAX {
             parts.push(std::mem::replace(&mut part, counts.clone()));
-            size = 1 + task.endpoints.len();
+            size = entries;
         }
         part.tasks.push(task);
     }
@@ -179,7 +181,11 @@ fn parse_task(message: &internal::TaskRequests) -> Result<TaskCounts, FieldError
     at_most("endpoints", message.endpoints.len(), "endpoints of a task", ENDPOINTS_MAX)?;
     let endpoints = each("endpoints", &message.endpoints, parse_endpoint)?;
     let (task, revision) = (TaskId(message.task), RevisionNumber(message.revision));
-    Ok(TaskCounts { task, revision, in_flight: message.in_flight, counts, endpoints })
+    let repeats = match &message.repeats {
+        Some(repeats) => parse_counts(&repeats.outcomes, &repeats.buckets, &repeats.counts)?,
+        None => Counts::default(),
+    };
+    Ok(TaskCounts { task, revision, in_flight: message.in_flight, counts, endpoints, repeats })
 }
 
 fn parse_endpoint(message: &internal::EndpointRequests) -> Result<EndpointCounts, FieldError> {
@@ -230,7 +236,14 @@ mod tests {
         (0..BUCKETS).for_each(|bucket| counts.latency.add(bucket, u32::MAX));
         counts.hanging = -(1 << 32);
         let (task, revision) = (TaskId(u64::MAX), RevisionNumber(u32::MAX));
-        TaskCounts { task, revision, in_flight: u32::MAX, counts, endpoints: Vec::new() }
+        TaskCounts {
+            task,
+            revision,
+            in_flight: u32::MAX,
+            counts,
+            endpoints: Vec::new(),
+            repeats: Counts::default(),
+        }
     }
 
     fn message(tasks: usize) -> internal::RequestCounts {

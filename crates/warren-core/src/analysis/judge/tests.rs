@@ -67,6 +67,7 @@ fn report(counts: impl IntoIterator<Item = (u64, Counts)>) -> (NodeId, ServiceCo
         revision: RevisionNumber(1),
         in_flight: 0,
         endpoints: Vec::new(),
+        repeats: Counts::default(),
         counts,
     });
     let service = ServiceName::parse("web").unwrap();

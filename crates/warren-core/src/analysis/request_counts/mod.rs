@@ -1,8 +1,10 @@
 //! Request outcomes and latencies of a service. Every node's proxy counts in this form, and the counts can be merged.
 
 mod endpoint;
+mod repeats;
 
 pub use endpoint::{ENDPOINTS_MAX, HttpEndpoint};
+pub use repeats::{RepeatFilter, Request};
 
 use crate::id::{RevisionNumber, TaskId};
 use crate::spec::ServiceName;
@@ -168,8 +170,10 @@ pub struct TaskCounts {
     pub in_flight: u32,
     /// The outcomes of the others.
     pub counts: Counts,
-    /// Those of `counts` that went to the service's busiest HTTP endpoints. Empty outside of rollouts.
+    /// Those of `counts` that went to the service's busiest HTTP endpoints. Outside of rollouts, only errors.
     pub endpoints: Vec<EndpointCounts>,
+    /// Those of `counts` that the [`RepeatFilter`] keeps from the judges. They belong to none of `endpoints`.
+    pub repeats: Counts,
 }
 
 /// The requests that one task got for one endpoint.
@@ -251,7 +255,7 @@ impl Counts {
     }
 
     /// Removes `part` of the requests. No count falls below zero.
-    pub(crate) fn subtract(&mut self, part: &Self) {
+    pub fn subtract(&mut self, part: &Self) {
         for (count, less) in self.outcomes.iter_mut().zip(part.outcomes) {
             *count = count.saturating_sub(less);
         }

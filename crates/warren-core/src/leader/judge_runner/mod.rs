@@ -94,6 +94,9 @@ impl Judges {
 
     /// Adds what the proxy of a node has counted since its last report.
     pub(crate) fn add(&mut self, node: NodeId, mut counts: ServiceCounts) {
+        for task in &mut counts.tasks {
+            task.counts.subtract(&task.repeats);
+        }
         if self.counts > COUNTS_MAX / 2 {
             counts.tasks.iter_mut().for_each(|task| task.endpoints = Vec::new());
         }

@@ -141,7 +141,14 @@ async fn live_traffic_is_shown_by_revision_and_counted_only_while_somebody_watch
         service: "web".parse().unwrap(),
         split_epoch: 1,
         span: Duration::from_secs(60),
-        tasks: vec![TaskCounts { task, revision, in_flight: 3, counts, endpoints: Vec::new() }],
+        tasks: vec![TaskCounts {
+            task,
+            revision,
+            in_flight: 3,
+            counts,
+            endpoints: Vec::new(),
+            repeats: Counts::default(),
+        }],
     };
     cluster.watched.add(NodeId(1), &counted, cluster.raft.now());
     let message = next(&mut messages).await.unwrap().unwrap();

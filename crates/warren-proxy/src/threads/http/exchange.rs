@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_core::analysis::request_counts::RequestOutcome;
+use warren_core::analysis::request_counts::{self, RequestOutcome};
 use warren_core::traffic::route::Backend;
 use warren_wire::internal::SocketUse;
 
@@ -272,8 +272,12 @@ impl Drop for Exchange {
             }
         }
         if let Some(attempt) = &self.attempt {
-            attempt
-                .count_endpoint(&client.worker.endpoints, (self.method.as_str(), self.uri.path()));
+            let request = request_counts::Request {
+                client: self.address,
+                method: self.method.as_str(),
+                target: self.uri.path_and_query().map_or("", |target| target.as_str()),
+            };
+            client.worker.count_endpoint(attempt, &request);
         }
         let entry = Entry {
             client: self.address,

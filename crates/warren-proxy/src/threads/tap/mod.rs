@@ -11,8 +11,9 @@ use super::worker::Worker;
 use hyper::StatusCode;
 use parser::{Framing, NotHttp, Parser, Visitor};
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use tokio::time::Instant;
-use warren_core::analysis::request_counts::RequestOutcome;
+use warren_core::analysis::request_counts::{Request, RequestOutcome};
 
 /// The maximum number of pipelined requests. Browsers don't pipeline at all.
 const PIPELINE_MAX: usize = 16;
@@ -36,6 +37,7 @@ pub(super) struct Tap<'c> {
 struct Pipeline<'c> {
     worker: &'c Worker,
     connection: &'c Attempt,
+    client: IpAddr,
     /// The requests without a complete response, oldest first.
     open: VecDeque<Exchange>,
     /// The status of the response that's arriving.
@@ -56,10 +58,11 @@ struct Exchange {
 }
 
 impl<'c> Tap<'c> {
-    pub(super) fn new(worker: &'c Worker, connection: &'c Attempt) -> Self {
+    pub(super) fn new(worker: &'c Worker, connection: &'c Attempt, client: IpAddr) -> Self {
         let pipeline = Pipeline {
             worker,
             connection,
+            client,
             open: VecDeque::new(),
             status: StatusCode::OK,
             is_reused: false,
@@ -105,8 +108,8 @@ impl Pipeline<'_> {
     fn finish(&mut self) {
         let Some(exchange) = self.open.pop_front() else { return };
         let (method, target) = exchange.request.split_once(' ').unwrap_or_default();
-        let path = target.split('?').next().unwrap_or_default();
-        exchange.attempt.count_endpoint(&self.worker.endpoints, (method, path));
+        self.worker
+            .count_endpoint(&exchange.attempt, &Request { client: self.client, method, target });
         self.is_reused = true;
     }
 

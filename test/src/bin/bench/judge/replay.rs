@@ -60,6 +60,7 @@ impl Service {
             revision: RevisionNumber(1),
             in_flight: 0,
             endpoints: Vec::new(),
+            repeats: Counts::default(),
             counts: Counts::default(),
         });
         let (service, counted) = (ServiceName::parse("web")?, counted.collect());

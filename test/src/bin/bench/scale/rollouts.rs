@@ -179,7 +179,14 @@ async fn send_requests(api: &Api, fleet: &Fleet) -> anyhow::Result<()> {
         });
         let endpoints = endpoints.collect();
         let (id, revision) = (task.id.parse()?, RevisionNumber(task.revision));
-        let counted = TaskCounts { task: id, revision, in_flight: 0, counts, endpoints };
+        let counted = TaskCounts {
+            task: id,
+            revision,
+            in_flight: 0,
+            counts,
+            endpoints,
+            repeats: Counts::default(),
+        };
         requests.entry(task.service).or_default().push(render(&counted));
     }
     fleet.forward(requests)
