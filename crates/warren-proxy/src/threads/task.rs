@@ -85,7 +85,7 @@ impl Task {
     pub(super) fn follow(&self, route: &Route) {
         self.drain.set(route.drain);
         self.is_stable.set(route.stable == Some(self.backend.revision));
-        self.has_rollout.set(route.has_rollout);
+        self.has_rollout.set(route.incoming.is_some());
     }
 
     /// Records whether the traffic view lists the task.

@@ -56,12 +56,20 @@ pub(super) struct Choice {
     pub(super) attempt: Attempt,
     /// Whether a match rule has chosen the version.
     pub(super) is_by_rule: bool,
-    /// The ID that the client should get, if it is a new sticky user.
-    pub(super) new_user: Option<String>,
+    pub(super) cookies: Cookies,
     /// Whether the client's affinity cookie names the task.
     pub(super) is_pinned: bool,
     /// The task to mirror the request to.
     pub(super) mirror: Option<Backend>,
+}
+
+/// The cookies that the response should set because of a rollout.
+#[derive(Default)]
+pub(super) struct Cookies {
+    /// The ID of a new sticky user.
+    pub(super) user: Option<String>,
+    /// What keeps a browser on its version, as `NAME=VALUE`.
+    pub(super) version: Option<String>,
 }
 
 /// Per-thread state.
@@ -261,14 +269,23 @@ impl Worker {
             |backend: &Backend| ejecting.is_none_or(|(now, _)| !self.is_ejected(backend, now));
         let load = |backend: &Backend| self.in_flight(backend);
         let pinned = route.pinned(caller).filter(|backend| is_usable(backend));
-        let backend = pinned.or_else(|| route.choose(draw, caller, is_usable, load))?;
+        let by_cookie =
+            pinned.or_else(|| route.choose_for_browser(caller, draw.random, is_usable, load));
+        let backend = by_cookie.or_else(|| route.choose(draw, caller, is_usable, load))?;
         let bound = route.bound(caller).map(|(_, reason)| reason);
-        port.take_turn(bound.is_none() && pinned.is_none());
+        port.take_turn(bound.is_none() && by_cookie.is_none());
+
+        let mut attempt = self.attempt(port, route, *backend);
+        attempt.is_pinned = by_cookie.is_some();
         Some(Choice {
-            attempt: self.attempt(port, route, *backend),
+            attempt,
+            cookies: Cookies {
+                user: route.new_cookie(caller),
+                version: route.browser_cookie(caller, backend),
+            },
             is_by_rule: bound == Some(RoutingReason::Rule),
             is_pinned: pinned.is_some(),
-            new_user: route.new_cookie(caller),
+
             mirror: route.mirror(backend, self.random(), load).copied(),
         })
     }

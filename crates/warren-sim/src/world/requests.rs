@@ -191,7 +191,7 @@ impl World {
                 counted.repeats.merge(&counts);
                 continue;
             }
-            if !route.has_rollout && !outcome.is_error() {
+            if route.incoming.is_none() && !outcome.is_error() {
                 continue;
             }
 

@@ -6,10 +6,12 @@
 //!
 //! 1. The request satisfies a match rule. It gets the new revision.
 //! 2. Users are sticky. A user whose hash is below the new revision's weight gets the new revision.
-//! 3. The traffic split, by shuffled turns: of 100 requests at 10 %, exactly 10 reach the canary.
+//! 3. The client is a browser, and its cookie says which revision has served its page.
+//! 4. The traffic split, by shuffled turns: of 100 requests at 10 %, exactly 10 reach the canary.
 
 mod affinity;
 mod asset;
+mod browser;
 mod rules;
 mod turns;
 
@@ -60,8 +62,8 @@ pub struct Route {
     pub split_epoch: u64,
     /// The last accepted revision of the service.
     pub stable: Option<RevisionNumber>,
-    /// Whether a rollout is replacing that revision.
-    pub has_rollout: bool,
+    /// The revision that a rollout is replacing it with.
+    pub incoming: Option<RevisionNumber>,
     /// How long a task that has lost its traffic may keep its open connections.
     pub drain: Duration,
     /// The groups with at least one ready task. All have a nonzero weight, except the new revision if there are rules.
@@ -330,7 +332,7 @@ impl Route {
             app,
             split_epoch: service.split_epoch,
             stable: service.stable,
-            has_rollout: service.incoming.is_some() && service.incoming != service.stable,
+            incoming: service.incoming.filter(|new| Some(*new) != service.stable),
             drain: service.drain,
             total: groups.iter().map(|group| group.weight).sum(),
             groups,

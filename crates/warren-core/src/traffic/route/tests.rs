@@ -438,3 +438,52 @@ fn fuzz_path_and_cookies() {
         true
     });
 }
+
+/// Sends a request as a browser would, and stores the response's cookie. Returns the revision that it reaches.
+fn browse(route: &Route, cookie: &mut String, accept: &str, draw: Draw) -> RevisionNumber {
+    let sent = cookie.clone();
+    let headers = |name: &str| match name {
+        "cookie" => vec![sent.as_str()],
+        "accept" => vec![accept],
+        _ => Vec::new(),
+    };
+    let caller = Caller { headers: &headers, new_id: Some(draw.random), ..anybody() };
+
+    let pinned = route.choose_for_browser(&caller, draw.random, |_| true, |_| 0);
+    let backend = pinned.or_else(|| route.choose(draw, &caller, |_| true, |_| 0)).unwrap();
+    if let Some(new) = route.browser_cookie(&caller, backend) {
+        *cookie = new;
+    }
+    backend.revision
+}
+
+#[test]
+fn browsers_change_version_once_and_only_between_pages() {
+    let mut rng = crate::split_mix::SplitMix::new(1);
+    let mut draw = || Draw { turn: rng.draw(), random: rng.draw() };
+    let mut browsers = vec![(String::new(), OLD); 2000];
+
+    for (share, expected) in [(Some(0), 0), (Some(100), 200), (None, 500), (Some(800), 1600)] {
+        let mut view = view(share);
+        web(&mut view).incoming = Some(NEW);
+        let route = route(&view, &[]);
+
+        for (cookie, page) in &mut browsers {
+            assert_eq!(browse(&route, cookie, "*/*", draw()), *page);
+            let next = browse(&route, cookie, "text/html", draw());
+            assert!(next >= *page);
+            *page = next;
+        }
+        let moved = browsers.iter().filter(|(_, page)| *page == NEW).count();
+        assert!(moved.abs_diff(expected) < 70, "{moved} at {share:?}");
+    }
+}
+
+#[test]
+fn cookie_reaches_no_revision_without_traffic() {
+    let route = route(&with_rules(Some(0), SplitRules::default()), &[]);
+    for accept in ["*/*", "text/html"] {
+        let mut forged = "warren_version_web=2.0.2".to_owned();
+        assert_eq!(browse(&route, &mut forged, accept, Draw { turn: 0, random: 0 }), OLD);
+    }
+}

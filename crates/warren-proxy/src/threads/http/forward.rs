@@ -16,7 +16,7 @@ use super::upstream::{self, Target, TaskBody};
 use crate::threads::proxy_protocol;
 use crate::threads::reason::Reason;
 use crate::threads::relay::relay;
-use crate::threads::worker::Choice;
+use crate::threads::worker::{Choice, Cookies};
 use http_body_util::{Either, Full};
 use hyper::body::{Body as _, Bytes};
 use hyper::header::{self, HeaderMap, HeaderValue};
@@ -72,8 +72,7 @@ struct TaskResponse {
     found: (Response<TaskBody>, Connection),
     /// The client side of a protocol upgrade.
     upgrade: Option<OnUpgrade>,
-    /// The ID of a new sticky user.
-    user: Option<String>,
+    cookies: Cookies,
     /// Whether a match rule has chosen the version.
     is_by_rule: bool,
     /// Whether the client's affinity cookie needs no change.
@@ -244,7 +243,7 @@ async fn forward(
         let (copy, task) = (repeat(&request, &Rc::new(Progress::new())), &choice.attempt.task);
         mirror::send(worker, &task.service, plan.target(other.address, false), copy);
     }
-    let (user, is_by_rule, is_pinned) = (choice.new_user, choice.is_by_rule, choice.is_pinned);
+    let Choice { cookies, is_by_rule, is_pinned, .. } = choice;
     let mut attempt = exchange.try_at(choice.attempt);
     let mut is_fresh = false;
     loop {
@@ -260,7 +259,7 @@ async fn forward(
                     // Boxed, because few requests need this large future.
                     found = Box::pin(find_asset(exchange, &plan, &copy)).await.unwrap_or(found);
                 }
-                return Ok(TaskResponse { found, upgrade, user, is_by_rule, keeps_pin });
+                return Ok(TaskResponse { found, upgrade, cookies, is_by_rule, keeps_pin });
             }
             Ok(_) => Failure::new(Reason::Reset),
             Err(failure) => failure,
@@ -332,7 +331,13 @@ async fn resume_login(exchange: &Exchange) -> Option<(Choice, Exclusive)> {
         route.backends().find(|one| **one == backend).copied()
     })?;
     Some((
-        Choice { attempt, is_by_rule: false, is_pinned: true, new_user: None, mirror: None },
+        Choice {
+            attempt,
+            is_by_rule: false,
+            is_pinned: true,
+            cookies: Cookies::default(),
+            mirror: None,
+        },
         own,
     ))
 }
@@ -368,7 +373,7 @@ fn is_expected<B>(response: &Response<B>, wants_upgrade: bool) -> bool {
 
 /// Turns a task's response into the response for the client.
 fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body> {
-    let TaskResponse { found: (mut response, connection), upgrade, user, is_by_rule, keeps_pin } =
+    let TaskResponse { found: (mut response, connection), upgrade, cookies, is_by_rule, keeps_pin } =
         from_task;
     let has_status = exchange.responded(response.status(), response.headers());
     *response.version_mut() = Version::HTTP_11;
@@ -382,8 +387,11 @@ fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body
         }
         compresses = !response.body().is_end_stream() && shape.compresses(response.headers_mut());
     }
-    if let Some(user) = user {
+    if let Some(user) = cookies.user {
         headers::set_user(response.headers_mut(), &user);
+    }
+    if let Some(cookie) = cookies.version {
+        headers::set_version(response.headers_mut(), &cookie);
     }
     if is_by_rule {
         headers::make_private(response.headers_mut());

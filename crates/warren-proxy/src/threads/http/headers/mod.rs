@@ -304,6 +304,17 @@ pub(super) fn is_publicly_cacheable(headers: &HeaderMap) -> bool {
     said.iter().any(lasts) && !said.iter().any(is_private)
 }
 
+/// Sets the session cookie that keeps a browser on one version. On a cacheable response, it would either be handed to
+/// everyone or prevent caching.
+pub(super) fn set_version(headers: &mut HeaderMap, cookie: &str) {
+    if !is_publicly_cacheable(headers)
+        && let Ok(cookie) =
+            HeaderValue::try_from(format!("{cookie}; Path=/; HttpOnly; SameSite=Lax"))
+    {
+        headers.append(header::SET_COOKIE, cookie);
+    }
+}
+
 /// Keeps a response out of shared caches, because other users mustn't see this version yet.
 pub(super) fn make_private(headers: &mut HeaderMap) {
     headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
