@@ -86,6 +86,8 @@ pub enum Outcome {
 pub struct Loaded {
     /// Its status, 200 to 299.
     pub status: u16,
+    /// How many redirects came before it.
+    pub redirects: u8,
     /// How many of its scripts load.
     pub scripts: u8,
     /// The first script that doesn't.
@@ -126,6 +128,14 @@ impl SmokeStatus {
 }
 
 impl Report {
+    /// Whether a page loads after more redirects than it took in `old`.
+    pub(crate) fn adds_redirects(&self, old: &Self) -> bool {
+        self.pages.iter().any(|(id, new)| match (old.pages.get(id), new) {
+            (Some(Outcome::Loaded(old)), Outcome::Loaded(new)) => new.redirects > old.redirects,
+            _ => false,
+        })
+    }
+
     fn bounded(&self) -> Self {
         let lowest = |ports: &BTreeSet<u16>| ports.iter().copied().take(PORTS_MAX).collect();
         let sockets = self.sockets.as_ref().map(|sockets| Sockets {

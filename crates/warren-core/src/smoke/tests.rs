@@ -11,7 +11,7 @@ fn publishing(ports: &[&str]) -> ServiceSpec {
 
 fn loaded(scripts: u8, is_broken: bool) -> Outcome {
     let broken = is_broken.then(|| BrokenScript { path: "/app.js".to_owned(), status: Some(404) });
-    Outcome::Loaded(Loaded { status: 200, scripts, broken, lacks_style: false })
+    Outcome::Loaded(Loaded { status: 200, redirects: 0, scripts, broken, lacks_style: false })
 }
 
 fn judge(old: Option<&Outcome>, new: &Outcome, is_healthy: bool) -> Finding {

@@ -22,6 +22,8 @@ pub(super) struct Response {
     pub(super) status: StatusCode,
     pub(super) location: Option<Url>,
     pub(super) is_html: bool,
+    /// How many redirects were followed to get it.
+    pub(super) redirects: u8,
     /// The start of the body. Empty unless the status is 2xx.
     pub(super) body: Vec<u8>,
 }
@@ -83,5 +85,5 @@ async fn read(url: &Url, response: hyper::Response<Incoming>) -> Result<Response
             break;
         }
     }
-    Ok(Response { url: url.clone(), status: head.status, location, is_html, body })
+    Ok(Response { redirects: 0, url: url.clone(), status: head.status, location, is_html, body })
 }

@@ -18,7 +18,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long its scripts and style sheets may take together.
 const ASSETS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of redirects that count as a loop.
-const REDIRECTS_MAX: usize = 10;
+const REDIRECTS_MAX: u8 = 10;
 
 /// Requests `page` from the task at `address`, and then the scripts and style sheets of its own site.
 pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
@@ -36,7 +36,11 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         return Outcome::Empty;
     }
 
-    let mut loaded = Loaded { status: response.status.as_u16(), ..Loaded::default() };
+    let mut loaded = Loaded {
+        status: response.status.as_u16(),
+        redirects: response.redirects,
+        ..Loaded::default()
+    };
     if response.is_html {
         // Tokenizing takes milliseconds, which the agent's other work shouldn't wait for.
         let assets =
@@ -77,17 +81,18 @@ async fn load_assets(task: SocketAddr, assets: html::Assets, loaded: &mut Loaded
 
 /// Follows redirects within the origin of `url`, up to a 2xx. Any other end is the error.
 async fn follow(task: SocketAddr, mut url: Url) -> Result<Response, Outcome> {
-    for _ in 0..REDIRECTS_MAX {
+    for redirects in 0..REDIRECTS_MAX {
         let response = get(task, &url).await.map_err(|failure| match failure {
             Failure::Connect => Outcome::Closed,
             Failure::Protocol => Outcome::NotHttp,
         })?;
         if response.status.is_success() {
-            return Ok(response);
+            return Ok(Response { redirects, ..response });
         }
 
-        let Some(next) = response.location.filter(|_| response.status.is_redirection()) else {
-            return Err(Outcome::Status(response.status.as_u16()));
+        let next = match response.location {
+            Some(next) if response.status.is_redirection() => next,
+            Some(_) | None => return Err(Outcome::Status(response.status.as_u16())),
         };
         if next.origin() != url.origin() {
             return Err(Outcome::Elsewhere);

@@ -254,6 +254,12 @@ impl Counts {
         self.hanging = self.hanging.saturating_add(other.hanging);
     }
 
+    /// Counts the redirects as successful responses.
+    pub(crate) fn accept_redirects(&mut self) {
+        let redirects = std::mem::take(&mut self.outcomes[RequestOutcome::Redirect as usize]);
+        self.add(RequestOutcome::Ok, redirects);
+    }
+
     /// Removes `part` of the requests. No count falls below zero.
     pub fn subtract(&mut self, part: &Self) {
         for (count, less) in self.outcomes.iter_mut().zip(part.outcomes) {

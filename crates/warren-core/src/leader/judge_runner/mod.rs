@@ -182,7 +182,10 @@ impl Judges {
                 case.was_idle =
                     tasks.values().any(|judged| !judged.is_new) && collected.is_idle(view);
             }
-            let reports = reports.remove(&service.spec.name).unwrap_or_default();
+            let mut reports = reports.remove(&service.spec.name).unwrap_or_default();
+            if redirects_on_purpose(service, live) {
+                accept_redirects(&mut reports);
+            }
             case.end_cell(&scene, &reports);
             if live.evidence.is_some() || case.has_begun() {
                 judgements.insert(live.id, case.judgement(&scene));
@@ -229,4 +232,22 @@ fn stable_tasks(view: LeaderView<'_>, service: &Service, live: &Rollout) -> BTre
 fn is_heard(view: LeaderView<'_>, task: &Task) -> bool {
     let is_up = view.state.node(task.node).is_some_and(|node| node.up);
     !task.serves() || !is_up || view.observed.tasks.contains_key(&task.id)
+}
+
+/// Whether the smoke test has followed the new revision's redirects to a page, as from `/` to `/en/`. Counts alone
+/// can't tell that from a redirect loop.
+fn redirects_on_purpose(service: &Service, live: &Rollout) -> bool {
+    let report = |number| service.revisions.get(&number)?.smoke.as_ref();
+    report(live.to)
+        .zip(live.from.and_then(report))
+        .is_some_and(|(new, old)| new.adds_redirects(old))
+}
+
+fn accept_redirects(reports: &mut [(NodeId, ServiceCounts)]) {
+    for task in reports.iter_mut().flat_map(|(_, report)| &mut report.tasks) {
+        task.counts.accept_redirects();
+        for endpoint in &mut task.endpoints {
+            endpoint.counts.accept_redirects();
+        }
+    }
 }
