@@ -156,7 +156,8 @@ async fn in_progress(client: &Client, release: &v1::Release, width: usize) -> Ve
     let mut lines = Vec::new();
     for step in &release.steps {
         let rollout = match step.progress.as_str() {
-            "unchanged" | "done" | "reverted" | "kept" => continue,
+            "unchanged" | "done" if step.detail.is_empty() => continue,
+            "reverted" | "kept" => continue,
             "updating" | "reverting" => rollout::one(client, &step.service).await.ok(),
             _ => None,
         };

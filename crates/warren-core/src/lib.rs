@@ -32,6 +32,7 @@ pub mod metrics;
 pub mod objects;
 pub mod observed;
 pub mod plan;
+mod recheck;
 pub mod report;
 pub mod rollout;
 pub mod safe_text;

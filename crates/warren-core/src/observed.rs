@@ -3,6 +3,7 @@
 
 use crate::analysis::checks::Measurements;
 use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
+use crate::objects::baseline::ErrorCount;
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{Comparison, Evidence, Trigger};
@@ -28,6 +29,8 @@ pub struct Observed {
     pub judgements: OrdMap<RolloutId, Judgement>,
     /// The rollouts of services for which no proxy remembers a request, or has reported one since.
     pub idle: OrdSet<RolloutId>,
+    /// The requests for baselines that lack them, by service and the time at which its baseline began.
+    pub past_requests: OrdMap<(ServiceId, ClusterTime), ErrorCount>,
     /// Alerts about recently accepted revisions that aren't committed yet.
     pub alerts: OrdMap<RolloutId, String>,
     /// The newest measurements of the metrics of rollouts, which are not part of the state yet.
@@ -264,6 +267,7 @@ impl Observed {
         !self.tasks.ptr_eq(&before.tasks)
             || !self.runs.ptr_eq(&before.runs)
             || self.alerts != before.alerts
+            || self.past_requests != before.past_requests
             || !self.scaling().eq(before.scaling())
             || self.since != before.since
             || self.told_from != before.told_from

@@ -3,7 +3,7 @@
 use crate::id::RevisionNumber;
 use crate::objects::service::{Revision, Service};
 use crate::rollout::{Kind, Mounts, Rollout};
-use crate::smoke::{Outcome, PortRule, SmokeTest, Trial, pages, served_ports};
+use crate::smoke::{Outcome, Page, PortRule, SmokeTest, Trial, pages, served_ports};
 use crate::spec::Strategy;
 use crate::timings::Timings;
 use std::collections::BTreeSet;
@@ -20,6 +20,15 @@ impl Service {
         // Replicas may differ in which ports they open, and an accepted version must not stay down for that.
         let ports = one_of(&served_ports(&self.spec, &revision.template) & &open_ports(revision));
         let mut test = SmokeTest { ports, ..SmokeTest::default() };
+        if let Some(baseline) = &self.baseline
+            && self.stable == Some(number)
+        {
+            test.pages = self.baseline_pages();
+            if !test.pages.is_empty() {
+                test.asked_at = Some(baseline.recheck.unwrap_or(baseline.since));
+                test.repeats = baseline.recheck.is_some();
+            }
+        }
 
         if let Some(live) = self.lacks_baseline().filter(|live| live.from == Some(number)) {
             test.rollout = Some(live.id);
@@ -28,6 +37,28 @@ impl Service {
             }
         }
         test
+    }
+
+    /// The pages of the stable revision that the baseline needs now: first all of them, and for the recheck those that
+    /// worked.
+    pub(crate) fn baseline_pages(&self) -> Vec<Page> {
+        let stable = self.stable.and_then(|stable| self.revisions.get(&stable));
+        let Some((baseline, revision)) = self.baseline.as_ref().zip(stable) else {
+            return Vec::new();
+        };
+
+        let mut pages = pages(&self.spec, &revision.template);
+        pages.retain(|page| match (&baseline.pages, baseline.recheck) {
+            (None, None) => {
+                let last = revision.smoke.as_ref().and_then(|report| report.pages.get(&page.id()));
+                !page.is_guess || last != Some(&Outcome::NotHttp)
+            }
+            (Some(before), Some(_)) => {
+                before.pages.get(&page.id()).is_some_and(Outcome::is_success)
+            }
+            (Some(_), None) | (None, Some(_)) => false,
+        });
+        pages
     }
 
     /// The rollout in which a revision has to prove itself. It may have ended: failed tasks must not become ready then.
@@ -56,8 +87,8 @@ impl Service {
             return SmokeTest {
                 rollout: Some(rollout.id),
                 ports: one_of(kept),
-                pages: Vec::new(),
                 trial: Some(Trial { may_migrate: rollout.data.exists(), ..Trial::default() }),
+                ..SmokeTest::default()
             };
         }
 
@@ -86,7 +117,13 @@ impl Service {
             withholds: !is_only_choice,
             may_migrate: rollout.data.exists(),
         };
-        SmokeTest { rollout: Some(rollout.id), ports, pages, trial: Some(trial) }
+        SmokeTest {
+            rollout: Some(rollout.id),
+            ports,
+            pages,
+            trial: Some(trial),
+            ..SmokeTest::default()
+        }
     }
 }
 

@@ -40,6 +40,8 @@ pub(super) fn smoke_target(
         container: container.id.clone(),
         address: assignment.address,
         rollout: assignment.smoke.rollout,
+        asked_at: assignment.smoke.asked_at,
+        repeats: assignment.smoke.repeats,
         pages: assignment.smoke.pages.clone(),
     })
 }

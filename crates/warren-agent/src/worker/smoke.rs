@@ -10,6 +10,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use warren_core::id::{RolloutId, ServiceId, TaskId};
 use warren_core::smoke::{Outcome, Page, Report};
+use warren_core::time::ClusterTime;
 use warren_drivers::runtime::{ContainerKey, ContainerRuntime};
 
 /// The pause between attempts is a tenth of the time since the first, within these bounds.
@@ -17,6 +18,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The minimum pause after an attempt that made the task serve pages.
 const PAUSE_AFTER_PAGES: Duration = Duration::from_secs(1);
+/// The pause while the pages of an accepted task keep working. Each attempt shows up in its access log.
+const PAUSE_WHILE_WORKING: Duration = Duration::from_secs(10);
 /// How many tasks of one service are tested at once. A limit for the node would let one service hold up all others.
 const CONCURRENT_PER_SERVICE: usize = 4;
 
@@ -28,6 +31,8 @@ pub(super) struct Target {
     pub(super) container: ContainerKey,
     pub(super) address: Ipv4Addr,
     pub(super) rollout: Option<RolloutId>,
+    pub(super) asked_at: Option<ClusterTime>,
+    pub(super) repeats: bool,
     pub(super) pages: Vec<Page>,
 }
 
@@ -53,6 +58,19 @@ struct Test {
     /// The pause before the next attempt.
     pause: Duration,
     attempt: Option<AbortHandle>,
+}
+
+impl Test {
+    fn pause_after(&self, attempt: &Attempt) -> Duration {
+        let outcomes = || attempt.report.iter().flat_map(|report| report.pages.values());
+        let has_served = outcomes().any(|outcome| *outcome != Outcome::Closed);
+        if self.target.repeats && has_served && outcomes().all(Outcome::is_success) {
+            return PAUSE_WHILE_WORKING;
+        }
+
+        let shortest = if has_served { PAUSE_AFTER_PAGES } else { PAUSE_MIN };
+        (self.began.elapsed() / 10).clamp(shortest, PAUSE_MAX)
+    }
 }
 
 impl Drop for Test {
@@ -109,10 +127,7 @@ impl SmokeTester {
                 continue;
             }
 
-            let mut outcomes = attempt.report.iter().flat_map(|report| report.pages.values());
-            let has_served = outcomes.any(|outcome| *outcome != Outcome::Closed);
-            let shortest = if has_served { PAUSE_AFTER_PAGES } else { PAUSE_MIN };
-            test.pause = (test.began.elapsed() / 10).clamp(shortest, PAUSE_MAX);
+            test.pause = test.pause_after(&attempt);
             test.attempt = None;
             return Some(attempt);
         }
@@ -134,5 +149,5 @@ async fn attempt(target: &Target, runtime: &dyn ContainerRuntime) -> Option<Repo
     }
 
     let pages = futures::future::join_all(loads).await.into_iter().collect();
-    Some(Report { rollout: target.rollout, sockets, pages })
+    Some(Report { rollout: target.rollout, asked_at: target.asked_at, sockets, pages })
 }

@@ -238,6 +238,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         Command::Checkpoint
         | Command::Once { .. }
         | Command::AcceptRevision { .. }
+        | Command::ChangeBaseline { .. }
         | Command::Autoscale { .. }
         | Command::ForgetService { .. }
         | Command::PlaceTasks { .. }

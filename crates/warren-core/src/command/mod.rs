@@ -18,6 +18,7 @@ pub use witnessed::Witnessed;
 use crate::feature_level::FeatureLevel;
 use crate::id::{Generation, HookCallId, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId};
 use crate::objects::app::AppChange;
+use crate::objects::baseline::BaselineChange;
 use crate::objects::certificate::CertificateChange;
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
 use crate::objects::image::PushedImage;
@@ -35,6 +36,7 @@ use crate::spec::{
     RoleName, ServiceSpec, VolumeName,
 };
 use crate::state::ClusterId;
+use crate::time::ClusterTime;
 use crate::timings::Timings;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -127,6 +129,15 @@ pub enum Command {
         expect: Generation,
         /// The revision.
         revision: RevisionNumber,
+    },
+    /// Changes the baseline of a service.
+    ChangeBaseline {
+        /// The service.
+        service: ServiceId,
+        /// When the baseline began, which tells it from a later one.
+        since: ClusterTime,
+        /// The change.
+        change: BaselineChange,
     },
     /// Deletes the record of a deleted service after all of its tasks have exited.
     ForgetService {

@@ -36,14 +36,14 @@ impl SmokeGate {
     }
 
     pub(super) fn status(&self, test: &SmokeTest) -> SmokeStatus {
-        let report = self.current_report(test).filter(|_| test.rollout.is_some());
+        let report = if test.wants_report() { self.current_report(test) } else { None };
         SmokeStatus { verdict: self.verdict, report: report.cloned() }
     }
 
     /// Whether the node should make another attempt.
     pub(super) fn needs_attempt(&self, test: &SmokeTest) -> bool {
-        let owes_report = test.rollout.is_some() && self.current_report(test).is_none();
-        owes_report || (test.is_gate() && self.verdict != Verdict::Passed)
+        let owes_report = test.wants_report() && self.current_report(test).is_none();
+        owes_report || test.repeats || (test.is_gate() && self.verdict != Verdict::Passed)
     }
 
     pub(super) fn record(&mut self, report: Report) {
@@ -95,7 +95,9 @@ impl SmokeGate {
     }
 
     fn current_report(&self, test: &SmokeTest) -> Option<&Arc<Report>> {
-        self.report.as_ref().filter(|report| report.rollout == test.rollout)
+        self.report
+            .as_ref()
+            .filter(|report| report.rollout == test.rollout && report.asked_at == test.asked_at)
     }
 
     fn pass(&mut self) {

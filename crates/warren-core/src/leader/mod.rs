@@ -3,5 +3,6 @@
 pub(crate) mod check_runner;
 pub(crate) mod judge_runner;
 pub mod observer;
+mod past_requests;
 pub mod reconcile;
 pub mod schedules;

@@ -10,6 +10,7 @@ use crate::id::{NodeId, ServiceId, TaskId};
 use crate::incidents::Incidents;
 use crate::leader::check_runner::Measurer;
 use crate::leader::judge_runner::Judges;
+use crate::leader::past_requests::PastRequests;
 use crate::leader_view::LeaderView;
 use crate::objects::task::{Desired, Incident, TaskPhase};
 use crate::observed::{Observed, Run, TaskObserved, Usage};
@@ -39,6 +40,7 @@ pub struct Observer {
     measurer: Measurer,
     autoscalers: Autoscalers,
     incidents: Incidents,
+    past_requests: PastRequests,
 }
 
 impl Observer {
@@ -55,6 +57,7 @@ impl Observer {
             measurer,
             autoscalers: Autoscalers::default(),
             incidents: Incidents::default(),
+            past_requests: PastRequests::default(),
         }
     }
 
@@ -162,7 +165,9 @@ impl Observer {
         self.autoscalers.count(view, node, &counts);
         let Some(service) = state.service_named(&counts.service) else { return };
         self.measurer.count(view, service, &counts);
-        if service.analysed().or_else(|| service.released(now)).is_some() {
+        if service.analysed().or_else(|| service.released(now)).is_some()
+            || service.baseline.is_some()
+        {
             self.judges.add(node, counts);
         }
     }
@@ -211,6 +216,7 @@ impl Observer {
     ) {
         if let Some(service) = state.service_named(service) {
             let view = LeaderView { state, observed: &self.observed, now };
+            self.past_requests.add(state, service, node, history);
             self.judges.remember(view, service, (node, history));
             if let Some(live) = service.analysed().filter(|it| self.judges.was_idle(view, it.id)) {
                 self.changed |= self.observed.idle.insert(live.id).is_none();
@@ -221,6 +227,9 @@ impl Observer {
     /// Judges new revisions by what proxies have counted, measures their metrics, and autoscales. Call this every
     /// [`CELL`](crate::analysis::judge::CELL), also without counts.
     pub fn judge(&mut self, state: &State, now: ClusterTime) {
+        self.observed.past_requests = self.past_requests.complete(state);
+        self.changed |= !self.observed.past_requests.is_empty();
+
         let alerts = self.judges.alerts(LeaderView { state, observed: &self.observed, now });
         self.changed |= alerts != self.observed.alerts;
         self.observed.alerts = alerts;

@@ -277,6 +277,27 @@ impl Release {
         self.external_volumes().any(|external| external == volume)
     }
 
+    /// The index of the step that has most likely broken `front`, among those that `is_candidate` accepts.
+    pub(crate) fn suspect_for(
+        &self,
+        front: &ServiceName,
+        is_candidate: impl Fn(&Step) -> bool,
+    ) -> Option<usize> {
+        let (_, front) = self.step(front)?;
+        let likelihood = |step: &Step| {
+            let name = &step.member.spec.name;
+            let is_front = *name == front.member.spec.name;
+            (
+                step.changes_template(),
+                is_front,
+                front.member.depends_on(name),
+                !step.changes_image_of_data(),
+            )
+        };
+        let candidates = self.steps.iter().enumerate().filter(|(_, step)| is_candidate(step));
+        candidates.max_by_key(|(_, step)| likelihood(step)).map(|(index, _)| index)
+    }
+
     /// The step of a service, with its index.
     #[must_use]
     pub fn step(&self, name: &ServiceName) -> Option<(usize, &Step)> {

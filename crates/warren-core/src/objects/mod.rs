@@ -2,6 +2,7 @@
 
 pub(crate) mod actor;
 pub mod app;
+pub mod baseline;
 pub mod certificate;
 pub mod credentials;
 pub mod event;

@@ -4,6 +4,7 @@ pub use crate::objects::actor::Actor;
 
 use crate::analysis::checks::TaskQuery;
 use crate::id::{Generation, NodeId, RevisionNumber, RolloutId, ServiceId, Slot, TaskId};
+use crate::objects::baseline::Baseline;
 use crate::objects::policy::Verified;
 use crate::objects::run::Runs;
 use crate::objects::scaling::Scaling;
@@ -154,6 +155,8 @@ pub struct Service {
     pub rollout: Option<Arc<Rollout>>,
     /// Ended rollouts, oldest first, at most [`ROLLOUTS_KEPT`](crate::rollout::ROLLOUTS_KEPT).
     pub past: Vec<Arc<Rollout>>,
+    /// How it did before the change that's being judged, of itself or of another service of its app.
+    pub baseline: Option<Baseline>,
     /// The queued update.
     pub queued: Option<Box<QueuedUpdate>>,
     /// The freeze of this service's rollouts, if any.
@@ -331,6 +334,7 @@ impl Service {
     #[must_use]
     pub fn needs_counts(&self) -> bool {
         let scales = self.spec.autoscale.as_ref().is_some_and(Autoscale::needs_counts);
-        scales || self.analysed().is_some() || (self.spec.is_proxied() && self.measured().is_some())
+        let is_compared = self.measured().is_some() || self.baseline.is_some();
+        scales || self.analysed().is_some() || (self.spec.is_proxied() && is_compared)
     }
 }

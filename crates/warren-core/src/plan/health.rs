@@ -35,7 +35,7 @@ pub(super) fn health(
     let lapses = |task: &TaskView<'_>| {
         let is_recent =
             task.is_wanted() && task.ready_since().is_none_or(|at| at > live.attempt_at);
-        task.heard.filter(|_| is_recent).map_or(0, |heard| heard.lapses)
+        if is_recent { task.heard.map_or(0, |heard| heard.lapses) } else { 0 }
     };
     let flaps = |task: &TaskView<'_>| lapses(task) >= LAPSES_MAX;
     // If old tasks flap too, the cause is probably a dependency.

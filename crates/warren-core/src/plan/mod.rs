@@ -4,6 +4,7 @@
 //! remembered between plans. A converged cluster has an empty plan.
 
 mod autoscale;
+mod baseline;
 mod data;
 mod drain;
 mod health;
@@ -16,10 +17,12 @@ mod slots;
 mod smoke;
 mod start;
 mod task_view;
+mod verify;
 mod wanted_slots;
 
 use crate::command::Command;
 use crate::id::{NodeId, RevisionNumber, ServiceId, TaskId};
+use crate::leader_view::LeaderView;
 use crate::objects::node::{Availability, Node};
 use crate::objects::service::Service;
 use crate::objects::task::{StopReason, Task};
@@ -141,6 +144,10 @@ impl<'a> Planner<'a> {
         let tasks = Arc::new(task_view::by_service(state, observed));
         let (settled, drained, plan) = (RefCell::default(), OnceCell::new(), Plan::default());
         Self { state, observed, now, tasks, nodes: None, settled, drained, plan }
+    }
+
+    const fn view(&self) -> LeaderView<'a> {
+        LeaderView { state: self.state, observed: self.observed, now: self.now }
     }
 
     fn node(&self, id: NodeId) -> Option<&'a Node> {

@@ -3,9 +3,10 @@
 //! Going forward, a member gets its new spec as soon as its dependencies count, and its ordinary rollout does the rest.
 //! After a failure, the members that were changed return to their old specs, dependents first.
 
-use super::Planner;
 use super::slots::{count, is_done};
 use super::task_view::TaskView;
+use super::verify::verify;
+use super::{Planner, baseline};
 use crate::command::Command;
 use crate::objects::app::{
     App, AppChange, Condition, Outcome, Progress, Release, Step, Transition,
@@ -47,7 +48,9 @@ struct ReleasePlanner<'p, 'a> {
 
 impl<'a> ReleasePlanner<'_, 'a> {
     fn forward(&mut self) -> Vec<Transition> {
-        let (steps, hold) = (&self.release.steps, self.hold());
+        let steps = &self.release.steps;
+        let hold = self.hold().or_else(|| self.await_baselines());
+
         // For each step, the dependency that it waits for. An unchanged member passes on what it would wait for.
         let mut blockers: Vec<Option<(usize, Condition)>> = Vec::new();
         let mut transitions = Vec::new();
@@ -79,7 +82,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
             }
         }
         if steps.iter().all(|step| matches!(step.progress, Progress::Unchanged | Progress::Done)) {
-            transitions.push(Transition::End(Outcome::Succeeded));
+            transitions.extend(verify(self.planner, self.app, self.release));
         }
         transitions
     }
@@ -107,6 +110,13 @@ impl<'a> ReleasePlanner<'_, 'a> {
             }
         }
         Some(format!("rollouts are frozen: {}", state.freeze()?.reason))
+    }
+
+    /// Holds the release until it's known which of the app's pages work without it.
+    fn await_baselines(&mut self) -> Option<String> {
+        let any = self.planner.state.services_of(&self.app.name).next()?;
+        self.planner.wake(baseline::awaited_until(self.planner, any)?);
+        Some("waiting for the smoke test of the running version, for comparison".to_owned())
     }
 
     fn start(
@@ -353,6 +363,10 @@ impl<'a> ReleasePlanner<'_, 'a> {
             );
         }
 
+        if step.revision != Some(service.current) {
+            return None;
+        }
+
         // A worker has to match the web server whose image it shares.
         let template = &service.spec.template;
         let is_tied = |other: &&Step| {
@@ -360,12 +374,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
                 kept.forbids_undoing(other) && kept.spec.template.has_image_of(template)
             })
         };
-        let tied = self
-            .release
-            .steps
-            .iter()
-            .find(is_tied)
-            .filter(|_| step.revision == Some(service.current))?;
+        let tied = self.release.steps.iter().find(is_tied)?;
         Some(format!("it runs the same image as {}", tied.member.spec.name))
     }
 

@@ -1,22 +1,22 @@
 //! Plans a service during a rollout. The rollout takes its next step first. If it has none to take, the tasks are
 //! adjusted to its goal.
 
-use super::Planner;
 use super::health::{Health, failed_before_retry, health};
 use super::slots::{Goal, SlotPlanner, is_done, to_u32};
 use super::task_view::TaskView;
 use super::wanted_slots::WantedSlots;
+use super::{Planner, baseline};
 use super::{data, smoke};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
 use crate::objects::task::StopReason;
 use crate::report::{ServiceReport, Wait, WaitReason};
-use crate::rollout::ReplacementLimits;
 use crate::rollout::{
     self, EVIDENCE_EVERY, Evidence, Facts, MetricFacts, Mounts, Next, RevisionTasks, Rollout,
     TaskGoal, Transition,
 };
+use crate::rollout::{Kind, ReplacementLimits};
 use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy, TriggerAction};
 use crate::time::ClusterTime;
 use crate::traffic;
@@ -329,8 +329,7 @@ pub(super) fn facts<'a>(
         settled_at,
         unacked: unacked.into_iter().flatten().map(|node| planner.state.host(node)).collect(),
         pre_start: super::runs::pre_start(service, live),
-        baseline_until: smoke::baseline_deadline(service, tasks)
-            .filter(|until| *until > planner.now),
+        baseline_until: baseline_until(planner, service, live, tasks),
         advance: service.spec.advance,
         frozen: planner.state.freeze_of(service.id),
         is_analysed: analysed.is_some(),
@@ -346,6 +345,18 @@ pub(super) fn facts<'a>(
         migration: health.migration,
         unready_until: health.until,
     }
+}
+
+/// Until when a new rollout waits for smoke tests to compare with: of its old revision, and of the rest of its app.
+fn baseline_until(
+    planner: &Planner<'_>,
+    service: &Service,
+    live: &Rollout,
+    tasks: &[TaskView<'_>],
+) -> Option<ClusterTime> {
+    let own = smoke::baseline_deadline(service, tasks).filter(|until| *until > planner.now);
+    let is_new = live.kind == Kind::Update && live.since == live.started;
+    if is_new { own.max(baseline::awaited_until(planner, service)) } else { own }
 }
 
 /// Counts the tasks of one revision.

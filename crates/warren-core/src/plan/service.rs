@@ -38,6 +38,7 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
     } else {
         rest(planner, service, tasks)
     };
+    super::baseline::plan(planner, service, tasks);
     super::runs::plan(planner, service, &mut report);
     super::autoscale::plan(planner, service, tasks, &mut report);
     if let Some(release) = service.released(planner.now)

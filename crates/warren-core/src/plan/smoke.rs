@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// How long a rollout waits for an old task's report: a little longer than a node waits for a page. After that, the
 /// baseline is what the old revision did when it was rolled out.
-const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Stores the first report about each of the two revisions, so that it survives the leader and the task.
 pub(super) fn new_report(

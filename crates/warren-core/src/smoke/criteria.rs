@@ -3,6 +3,7 @@
 use super::report::{Loaded, Outcome, Report, Sockets, port_list};
 use super::targets::{Page, PageId};
 use crate::id::RolloutId;
+use crate::time::ClusterTime;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +14,10 @@ use std::time::Duration;
 pub struct SmokeTest {
     /// The rollout that wants a report.
     pub rollout: Option<RolloutId>,
+    /// When a [`Baseline`](crate::objects::baseline::Baseline) asked for a report, if one has.
+    pub asked_at: Option<ClusterTime>,
+    /// Whether the node keeps making attempts after the task has passed. They're only reported.
+    pub repeats: bool,
     /// Where the task must listen to be ready.
     pub ports: PortRule,
     /// The pages to request.
@@ -69,6 +74,11 @@ impl SmokeTest {
     #[must_use]
     pub fn is_gate(&self) -> bool {
         self.ports != PortRule::None || (self.trial.is_some() && !self.pages.is_empty())
+    }
+
+    /// Whether the leader wants to know the result of an attempt.
+    pub(crate) const fn wants_report(&self) -> bool {
+        self.rollout.is_some() || self.asked_at.is_some()
     }
 
     /// Whether the task must not be interrupted for being slow to start.
@@ -175,7 +185,12 @@ impl Trial {
 }
 
 /// Whether a page does worse than on the old task. Without an `old` outcome, only clear faults count.
-fn is_worse(page: &Page, old: Option<&Outcome>, new: &Outcome, is_healthy: bool) -> bool {
+pub(crate) fn is_worse(
+    page: &Page,
+    old: Option<&Outcome>,
+    new: &Outcome,
+    is_healthy: bool,
+) -> bool {
     if new.is_server_error() {
         return old != Some(new);
     }

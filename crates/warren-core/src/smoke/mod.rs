@@ -8,7 +8,7 @@ mod report;
 mod summary;
 mod targets;
 
-pub(crate) use criteria::Finding;
+pub(crate) use criteria::{Finding, is_worse};
 pub use criteria::{PortRule, SmokeTest, Trial};
 pub use report::{BrokenScript, Loaded, Outcome, Report, SmokeStatus, Sockets, Verdict};
 pub use summary::summary;

@@ -2,6 +2,7 @@
 
 use super::targets::{PAGES_MAX, PageId};
 use crate::id::RolloutId;
+use crate::time::ClusterTime;
 use crate::units::counted;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,7 @@ const PATH_BYTES_MAX: usize = 48;
 pub struct SmokeStatus {
     /// The verdict of its node.
     pub verdict: Verdict,
-    /// The latest attempt, if a rollout asked for it.
+    /// The latest attempt, if the leader asked for it.
     pub report: Option<Arc<Report>>,
 }
 
@@ -43,6 +44,8 @@ pub enum Verdict {
 pub struct Report {
     /// The rollout that asked for it.
     pub rollout: Option<RolloutId>,
+    /// When a baseline asked for it.
+    pub asked_at: Option<ClusterTime>,
     /// What the task listens on. Absent if the node can't see that, as with a remote engine or gVisor.
     pub sockets: Option<Sockets>,
     /// The outcome of each page.
@@ -156,13 +159,14 @@ impl Report {
             }
             pages.insert(*id, outcome);
         }
-        Self { rollout: self.rollout, sockets, pages }
+        Self { rollout: self.rollout, asked_at: self.asked_at, sockets, pages }
     }
 }
 
 impl Outcome {
     /// Whether it's a 2xx or a 3xx that leads somewhere.
-    pub(crate) const fn is_success(&self) -> bool {
+    #[must_use]
+    pub const fn is_success(&self) -> bool {
         matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere)
     }
 

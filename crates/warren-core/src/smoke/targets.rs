@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
-/// The maximum number of front pages per task. Further routes usually lead to the same application.
+/// The maximum number of front pages per task. Further routes usually reach the same application.
 const FRONT_PAGES_MAX: usize = 4;
 /// The maximum number of pages per task, including the user's own.
 pub(super) const PAGES_MAX: usize = FRONT_PAGES_MAX + Smoke::PATHS_MAX;

@@ -64,6 +64,9 @@ impl State {
                 self.hold_service(service, &why);
                 Ok(applied)
             }
+            ChangeBaseline { service, since, change } => {
+                self.change_baseline(now, service, since, change)
+            }
             StartQueued { service, expect } => self.start_queued(now, service, expect),
             SetFreeze { service, reason, by, seen } => {
                 self.set_freeze(now, service, reason, by, seen.as_ref())
@@ -106,7 +109,7 @@ impl State {
             | CreateFile { .. } | UpdateFile { .. } | RemoveFile { .. } | ChangeVolume { .. }
             | ChangeLogin { .. } | ChangePolicy(_) | PushImage(_) | RemoveImage { .. }
             | ChangeRuns { .. } | ChangeApp { .. } | ChangeSource { .. } | ChangeCertificate(_)
-            | ChangeAnalysisTemplate { .. } | Autoscale { .. } => Ok(Applied::Done),
+            | ChangeAnalysisTemplate { .. } | Autoscale { .. } | ChangeBaseline { .. } => Ok(Applied::Done),
             CreateService { spec, by } => self.create_service(now, *spec, by),
             UpdateService { service, expect, spec, by, cause, freeze_override } => {
                 self.update_service(now, service, expect, *spec, by, cause, freeze_override)

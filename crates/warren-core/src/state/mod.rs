@@ -7,6 +7,7 @@ mod analysis;
 mod analysis_templates;
 mod apply;
 mod apps;
+mod baselines;
 mod ceiling;
 mod certificates;
 mod changes;

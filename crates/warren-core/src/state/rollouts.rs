@@ -72,6 +72,7 @@ impl State {
         };
         service.set_current(rollout.to);
         service.rollout = Some(Arc::new(rollout));
+        self.begin_update_baselines(now, id);
         self.stored.traffic_epoch += 1;
         self.record_rollout(now, id, by.clone(), RolloutEvent::Started);
         if let Some(reason) = overrides {

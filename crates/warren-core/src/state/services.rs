@@ -305,6 +305,7 @@ fn new_service(id: ServiceId, spec: ServiceSpec, now: Now, by: &Actor) -> Servic
         accepted: Vec::new(),
         rollout: None,
         past: Vec::new(),
+        baseline: None,
         queued: None,
         frozen: None,
         round: 0,

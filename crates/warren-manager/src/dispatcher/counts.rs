@@ -38,13 +38,16 @@ impl Dispatcher {
             let number = self.asked.get(&name).copied().filter(|number| *number != 0);
             asked.insert(name, number.unwrap_or(fresh));
         }
-        // Each rollout needs the history as of its start.
+        // Each rollout and each baseline needs the history as of its start.
         let before = std::mem::take(&mut self.analysed);
         for service in state.services() {
-            let Some(live) = service.analysed() else { continue };
-            self.analysed.insert(live.id);
-            if !before.contains(&live.id) {
-                asked.entry(service.spec.name.to_string()).and_modify(|number| *number = fresh);
+            let rollout = service.analysed().map(|live| live.started);
+            let baseline = service.baseline.as_ref().map(|baseline| baseline.since);
+            for start in rollout.into_iter().chain(baseline) {
+                self.analysed.insert((service.id, start));
+                if !before.contains(&(service.id, start)) {
+                    asked.entry(service.spec.name.to_string()).and_modify(|number| *number = fresh);
+                }
             }
         }
         if state.nodes().nth(CHARTED_NODES_MAX).is_none() {

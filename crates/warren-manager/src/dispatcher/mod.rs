@@ -38,10 +38,10 @@ use tokio_util::sync::CancellationToken;
 use warren_core::State;
 use warren_core::analysis::judge::CELL;
 use warren_core::command::{Applied, Rejection};
-use warren_core::id::{NodeId, RolloutId};
+use warren_core::id::{NodeId, ServiceId};
 use warren_core::leader::observer::Observer;
 use warren_core::observed::Observed;
-use warren_core::time::millis;
+use warren_core::time::{ClusterTime, millis};
 use warren_raft::{ProposeError, Raft};
 use warren_wire::convert::agent_report::AgentReport;
 use warren_wire::internal;
@@ -158,8 +158,8 @@ pub(crate) struct Dispatcher {
     watchers: watch::Receiver<Services>,
     /// The services whose requests all nodes count, as in `CountRequests`.
     asked: BTreeMap<String, u64>,
-    /// The rollouts that the counts were requested for.
-    analysed: BTreeSet<RolloutId>,
+    /// The services whose history nodes were asked for, each with the start of the rollout or baseline that needs it.
+    analysed: BTreeSet<(ServiceId, ClusterTime)>,
     /// When these counts were last judged.
     judged: Instant,
     /// In-flight queries to metrics servers.

@@ -118,7 +118,7 @@ pub struct Cluster {
     /// Whether proxies count requests.
     counts: bool,
     /// The services for which the leader has asked proxies for their history.
-    asked: BTreeSet<ServiceName>,
+    asked: BTreeSet<(ServiceName, ClusterTime)>,
     /// Whether the last event was only a heartbeat. The checks do not look at those, because there are so many.
     was_heartbeat: bool,
     rng: SplitMix,

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use warren_core::analysis::judge::CELL;
 use warren_core::id::{NodeId, TaskId};
 use warren_core::spec::READ_EVERY;
-use warren_core::spec::ServiceName;
 use warren_core::time::millis;
 
 impl Cluster {
@@ -18,7 +17,7 @@ impl Cluster {
     }
 
     /// Sets the requests per second of one more client, which only requests `path`.
-    pub(crate) fn set_client(&mut self, path: &str, per_second: f64) {
+    pub fn set_client(&mut self, path: &str, per_second: f64) {
         self.world.requests.client = Some((Page::new(path), per_second));
     }
 
@@ -28,7 +27,7 @@ impl Cluster {
     }
 
     /// Makes proxies count requests all the time and keep a history, as real ones do.
-    pub(crate) fn remember_requests(&mut self) {
+    pub fn remember_requests(&mut self) {
         self.world.requests.are_remembered = true;
         self.count_soon();
     }
@@ -40,19 +39,19 @@ impl Cluster {
 
     /// Starts to count requests, if a rollout needs that.
     pub(super) fn count_soon(&mut self) {
-        let is_needed = self.world.requests.are_remembered || !self.analysed().is_empty();
+        let is_needed = self.world.requests.are_remembered || self.has_analysis();
         if is_needed && !self.counts {
             self.counts = true;
             self.later(CELL, ClusterEvent::Cell);
         }
     }
 
-    /// The services whose new revision is analysed or measured, or that scale by their requests.
-    fn analysed(&self) -> BTreeSet<ServiceName> {
-        let analysed = self.world.state.services();
-        let analysed =
-            analysed.filter(|service| service.needs_counts() || service.measured().is_some());
-        analysed.map(|service| service.spec.name.clone()).collect()
+    /// Whether a new revision is analysed or measured, or a service scales by its requests.
+    fn has_analysis(&self) -> bool {
+        self.world
+            .state
+            .services()
+            .any(|service| service.needs_counts() || service.measured().is_some())
     }
 
     /// Ends a cell: leaders judge what they have heard, and proxies report what they have counted. If a rollout has
@@ -60,9 +59,18 @@ impl Cluster {
     pub(super) fn end_cell(&mut self) {
         self.counts = false;
         (0..self.managers.len()).for_each(|manager| self.judge(manager));
-        let analysed = self.analysed();
-        let new = analysed.difference(&self.asked).filter(|_| self.world.requests.are_remembered);
-        let new: Vec<ServiceName> = new.cloned().collect();
+        let mut analysed = BTreeSet::new();
+        for service in self.world.state.services() {
+            let rollout = service.analysed().map(|live| live.started);
+            let starts =
+                rollout.into_iter().chain(service.baseline.as_ref().map(|baseline| baseline.since));
+            analysed.extend(starts.map(|start| (service.spec.name.clone(), start)));
+        }
+        let mut new = Vec::new();
+        if self.world.requests.are_remembered {
+            new.extend(analysed.difference(&self.asked).map(|(name, _)| name.clone()));
+        }
+
         if self.world.now % millis(READ_EVERY) < millis(CELL) {
             for (node, read) in self.world.read_metrics() {
                 self.send_up(node, ToLeader::Metrics(read));

@@ -1,7 +1,9 @@
 //! The smoke tests of simulated nodes. A container listens from when it's first ready. Its pages load unless its
 //! environment sets `FRONT_PAGE_STATUS`: faults of requests stand for the pages that the smoke test doesn't see.
+//! `BACKEND_STATUS` sets the status of all other services' pages, as PHP-FPM does behind a web server.
 
 use super::World;
+use warren_core::State;
 use warren_core::assignment::Assignment;
 use warren_core::id::NodeId;
 use warren_core::smoke::{Loaded, Outcome, PortRule, Report, Sockets};
@@ -20,7 +22,7 @@ impl World {
             }
             let container = self.containers.get(task).filter(|container| container.ready);
             if let Some(run) = container.and_then(|container| container.run()) {
-                memory.smoke_tested(run, report(assignment));
+                memory.smoke_tested(run, report(&self.state, assignment));
                 has_tested = true;
             }
         }
@@ -28,7 +30,7 @@ impl World {
     }
 }
 
-fn report(assignment: &Assignment) -> Report {
+fn report(state: &State, assignment: &Assignment) -> Report {
     let test = &assignment.smoke;
     let open = match &test.ports {
         PortRule::None => [].into(),
@@ -36,15 +38,26 @@ fn report(assignment: &Assignment) -> Report {
         PortRule::OneOf(ports) | PortRule::All(ports) => ports.clone(),
     };
 
-    let status =
-        assignment.template.env.get("FRONT_PAGE_STATUS").and_then(|status| status.parse().ok());
-    let outcome = match status {
+    let mut backends =
+        state.tasks().filter(|task| task.serves() && task.service != assignment.service);
+    let of_backend = backends.find_map(|task| {
+        state
+            .service(task.service)?
+            .revisions
+            .get(&task.revision)?
+            .template
+            .env
+            .get("BACKEND_STATUS")
+    });
+    let status = assignment.template.env.get("FRONT_PAGE_STATUS").or(of_backend);
+    let outcome = match status.and_then(|status| status.parse().ok()) {
         Some(status) => Outcome::Status(status),
         None => Outcome::Loaded(Loaded { status: 200, ..Loaded::default() }),
     };
 
     Report {
         rollout: test.rollout,
+        asked_at: test.asked_at,
         sockets: Some(Sockets { open, ..Sockets::default() }),
         pages: test.pages.iter().map(|page| (page.id(), outcome.clone())).collect(),
     }

@@ -41,7 +41,7 @@ impl History {
     }
 
     /// The cells, oldest first.
-    pub fn cells(&self) -> impl Iterator<Item = &HistoryCell> {
+    pub fn cells(&self) -> impl DoubleEndedIterator<Item = &HistoryCell> {
         self.cells.iter()
     }
 

@@ -264,6 +264,7 @@ impl State {
 
         self.disown_external_volumes(name, &release);
         self.create_linked_volumes(now, name, &release);
+        self.begin_release_baselines(now, name, &release);
 
         if self.app(name).is_ok_and(|app| app.live().is_some()) {
             self.end_release(now, name, Outcome::Superseded);

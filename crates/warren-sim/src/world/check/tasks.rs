@@ -42,6 +42,7 @@ impl World {
             | Command::MoveTasks { .. }
             | Command::DeleteService { .. }
             | Command::AcceptRevision { .. }
+            | Command::ChangeBaseline { .. }
             | Command::ForgetService { .. }
             | Command::LoseTasks { .. }
             | Command::ForgetTasks { .. }

@@ -1,0 +1,73 @@
+//! Compares the pages of a service with its [`Baseline`](crate::objects::baseline::Baseline), after its app has changed.
+
+use crate::leader_view::LeaderView;
+use crate::objects::service::Service;
+use crate::observed::TaskObserved;
+use crate::smoke::{self, Outcome, Page};
+
+/// How the pages of a service do now, from best to worst. Each text is an explanation for users.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Recheck {
+    /// All that worked before still do, if any did.
+    Passed,
+    /// A page says that its backend isn't ready, or waits for it.
+    Unavailable(String),
+    /// A page does worse than before.
+    Failing(String),
+    /// No running task has reported since the change.
+    Unknown,
+}
+
+impl Recheck {
+    /// The result of the service's best task, because the fault of a single one isn't the release's.
+    pub(crate) fn of(view: LeaderView<'_>, service: &Service) -> Self {
+        let Some(baseline) = &service.baseline else { return Self::Passed };
+        if baseline.recheck.is_none() {
+            return Self::Unknown;
+        }
+        let pages = service.baseline_pages();
+        if pages.is_empty() || service.spec.mode.replicas() == Some(0) {
+            return Self::Passed;
+        }
+
+        let tasks = view.state.tasks_of(service.id).filter(|task| task.serves());
+        let heard = tasks.filter_map(|task| view.observed.tasks.get(&task.id));
+        heard
+            .filter_map(|heard| Self::of_task(service, &pages, heard))
+            .min()
+            .unwrap_or(Self::Unknown)
+    }
+
+    fn of_task(service: &Service, pages: &[Page], heard: &TaskObserved) -> Option<Self> {
+        let baseline = service.baseline.as_ref()?;
+        let before = baseline.pages.as_ref()?;
+        let report =
+            heard.smoke.report.as_ref().filter(|report| report.asked_at == baseline.recheck)?;
+        let has_check = heard.healthy.is_some() || service.spec.template.readiness.is_some();
+        let is_healthy = has_check && heard.ready_since.is_some();
+
+        let mut worst = Self::Passed;
+        for page in pages {
+            let new = report.pages.get(&page.id())?;
+            if !smoke::is_worse(page, before.pages.get(&page.id()), new, is_healthy) {
+                continue;
+            }
+
+            let why = format!("{}GET {} on {} {new}", smoke::PREFIX, page.path, service.spec.name);
+            let is_waiting = matches!(new, Outcome::Status(503 | 504) | Outcome::Timeout);
+            worst = worst.max(if is_waiting { Self::Unavailable(why) } else { Self::Failing(why) });
+        }
+        Some(worst)
+    }
+
+    /// Why `service` hasn't passed, if it hasn't.
+    pub(crate) fn problem(&self, service: &Service) -> Option<String> {
+        match self {
+            Self::Passed => None,
+            Self::Unavailable(why) | Self::Failing(why) => Some(why.clone()),
+            Self::Unknown => {
+                Some(format!("no task of {} has repeated its smoke test", service.spec.name))
+            }
+        }
+    }
+}

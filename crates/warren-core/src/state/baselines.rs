@@ -1,0 +1,100 @@
+//! Begins and stores the baselines of the services that a change may affect.
+
+use super::{Now, State};
+use crate::command::{Applied, Rejection};
+use crate::id::ServiceId;
+use crate::objects::app::Release;
+use crate::objects::baseline::{Baseline, BaselineChange};
+use crate::objects::service::Service;
+use crate::rollout::Kind;
+use crate::spec::{Analysis, AppName};
+use crate::time::ClusterTime;
+use std::sync::Arc;
+
+impl State {
+    /// The services of the same app, including `service` itself. Without an app, it's the only one.
+    pub(crate) fn app_services<'s>(&'s self, service: &'s Service) -> Vec<&'s Service> {
+        let Some(app) = &service.app else { return vec![service] };
+        self.services_of(app).map(Arc::as_ref).filter(|sibling| !sibling.deleting).collect()
+    }
+
+    /// The newest release of a service's app.
+    pub(crate) fn last_release_of(&self, service: &Service) -> Option<&Arc<Release>> {
+        self.app(service.app.as_ref()?).ok()?.releases.last()
+    }
+
+    /// Whether the service's app has a release in progress.
+    pub(crate) fn is_releasing(&self, service: &Service) -> bool {
+        self.last_release_of(service).is_some_and(|release| release.end.is_none())
+    }
+
+    /// Begins the baselines for a release. Call this before the one that it replaces has ended.
+    pub(super) fn begin_release_baselines(&mut self, now: Now, name: &AppName, release: &Release) {
+        let Ok(app) = self.app(name) else { return };
+        let is_compared = release.restores.is_none() && app.succeeded().next().is_some();
+        let replaces_unfinished = app.live().is_some();
+
+        let ids: Vec<_> = self.services_of(name).map(|service| service.id).collect();
+        for id in ids {
+            let Ok(service) = self.service_mut(id) else { continue };
+            match &mut service.baseline {
+                _ if !is_compared => service.baseline = None,
+                // What an unfinished release has broken isn't normal.
+                Some(baseline) if replaces_unfinished => baseline.recheck = None,
+                Some(_) | None => service.begin_baseline(now.at),
+            }
+        }
+    }
+
+    /// Begins the baselines for a rollout that has just started, unless a release already has.
+    pub(super) fn begin_update_baselines(&mut self, now: Now, id: ServiceId) {
+        let Some(updated) = self.service(id).filter(|service| !self.is_releasing(service)) else {
+            return;
+        };
+        let is_compared = updated.rollout.as_ref().is_some_and(|live| {
+            live.kind == Kind::Update && live.settings.analysis.mode != Analysis::Off
+        });
+        if !is_compared {
+            return;
+        }
+
+        let ids: Vec<_> = self.app_services(updated).iter().map(|service| service.id).collect();
+        for other in ids {
+            if let Ok(service) = self.service_mut(other)
+                && (other == id || service.baseline.is_none())
+            {
+                service.begin_baseline(now.at);
+            }
+        }
+    }
+
+    pub(super) fn change_baseline(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        since: ClusterTime,
+        change: BaselineChange,
+    ) -> Result<Applied, Rejection> {
+        let service = self.service_mut(id)?;
+        let Some(baseline) = service.baseline.as_mut().filter(|baseline| baseline.since == since)
+        else {
+            return Err(Rejection::Stale(format!("{id} has another baseline")));
+        };
+
+        match change {
+            BaselineChange::Pages(report) => baseline.pages = Some(report),
+            BaselineChange::Requests(requests) => baseline.requests = Some(requests),
+            BaselineChange::Recheck => baseline.recheck = Some(now.at),
+            BaselineChange::Remove => service.baseline = None,
+        }
+        Ok(Applied::Done)
+    }
+}
+
+impl Service {
+    fn begin_baseline(&mut self, since: ClusterTime) {
+        let has_host_port = self.spec.template.ports.iter().any(|port| port.host.is_some());
+        let has_clients = self.stable.is_some() && (self.spec.is_proxied() || has_host_port);
+        self.baseline = has_clients.then(|| Baseline { since, ..Baseline::default() });
+    }
+}
