@@ -24,6 +24,9 @@ pub struct WaitArgs {
     /// Wait until the work is done (default)
     #[arg(long, conflicts_with = "detach")]
     pub wait: bool,
+    /// Also wait for the probation after an update, and fail if it's rolled back then
+    #[arg(long, conflicts_with = "detach")]
+    pub wait_probation: bool,
     /// Stop waiting after this time; the work continues (exit code 4) [default: 10m, no limit for a rollout]
     #[arg(long, value_name = "TIME", value_parser = crate::flags::parse::duration,
         conflicts_with = "detach")]
@@ -72,7 +75,7 @@ impl Goal {
     /// the versions.
     pub fn of(service: &v1::Service) -> Self {
         let generation = service.generation;
-        match &service.rollout {
+        match service.active_rollout() {
             Some(rollout) if rollout.from_revision != 0 => Self::Serving { generation },
             Some(_) | None => Self::Settled { generation },
         }
@@ -502,7 +505,13 @@ mod tests {
     #[test]
     fn consecutive_waits_share_one_timeout() {
         let limit = Some(Duration::from_secs(60));
-        let wait = WaitArgs { detach: false, wait: true, wait_timeout: limit, begun: None };
+        let wait = WaitArgs {
+            detach: false,
+            wait: true,
+            wait_probation: false,
+            wait_timeout: limit,
+            begun: None,
+        };
         assert_eq!(wait.left(), limit);
         let begun = Instant::now().checked_sub(Duration::from_secs(61));
         assert!(begun.is_some() && wait.together().begun.is_some());

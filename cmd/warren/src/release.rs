@@ -5,6 +5,7 @@ use crate::client::{Client, patient, request};
 use crate::error::{Error, Exit, Result};
 use crate::progress::{ProgressLines, WaitArgs};
 use crate::rollout::migration::{self, MigrationLog};
+use crate::rollout::probation;
 use crate::{output, rollout, runs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -40,7 +41,7 @@ pub async fn follow(client: &Client, app: &str, number: u32, wait: &WaitArgs) ->
     let left = wait.left().unwrap_or(Duration::MAX);
     let mut live = output::live().then(ProgressLines::new);
     let ended = tokio::select! {
-        ended = Box::pin(watch(client, app, number, live.as_mut())) => ended,
+        ended = Box::pin(watch(client, app, number, wait, live.as_mut())) => ended,
         () = tokio::time::sleep(left) => Err(Error::new(Exit::Unfinished, continues)),
         _ = tokio::signal::ctrl_c() => Err(Error::new(Exit::Unfinished, continues)),
     };
@@ -52,6 +53,7 @@ async fn watch(
     client: &Client,
     name: &str,
     number: u32,
+    wait: &WaitArgs,
     mut live: Option<&mut ProgressLines>,
 ) -> Result {
     let (mut shown, mut stages, mut has_failed) = (BTreeMap::new(), BTreeSet::new(), false);
@@ -91,10 +93,10 @@ async fn watch(
             }
         }
         if release.ended_unix_ms != 0 || release.status == "waiting" {
-            return match ending(&app, release) {
-                Ok(()) => Ok(()),
-                Err(error) => Err(with_advice(client, release, error).await),
-            };
+            if wait.wait_probation && probation::await_end(client, release).await? {
+                continue;
+            }
+            return conclude(client, &app, release, wait).await;
         }
         if checked.elapsed() > ROLLOUT_POLL_INTERVAL {
             for (service, stage) in traffic_stages(client, release, &mut log).await? {
@@ -274,6 +276,25 @@ async fn explain(client: &Client, app: &str, known: &str) -> String {
     shape
 }
 
+/// Prints the last line about a release that has ended, or returns its error.
+async fn conclude(
+    client: &Client,
+    app: &v1::App,
+    release: &v1::Release,
+    wait: &WaitArgs,
+) -> Result {
+    let rollouts = probation::rollouts(client, release).await?;
+    if wait.wait_probation {
+        probation::check_passed(release, &rollouts)?;
+    }
+
+    let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());
+    match ending(app, release, &rollout::explain::probation(probations)) {
+        Ok(()) => Ok(()),
+        Err(error) => Err(with_advice(client, release, error).await),
+    }
+}
+
 /// Adds the advice about the rollout that made the release fail.
 async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -> Error {
     let Ok(failed) = rollout::one(client, &release.failed_service).await else { return error };
@@ -291,7 +312,7 @@ async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -
     error
 }
 
-fn ending(app: &v1::App, release: &v1::Release) -> Result {
+fn ending(app: &v1::App, release: &v1::Release, probation: &str) -> Result {
     let (name, number) = (&app.name, release.number);
     let ran = release.steps.iter().filter(|step| step.run != 0).map(|step| step.service.as_str());
     let ran = match ran.collect::<Vec<_>>().join(", ") {
@@ -318,7 +339,7 @@ fn ending(app: &v1::App, release: &v1::Release) -> Result {
             let took = release.ended_unix_ms.saturating_sub(release.started_unix_ms);
             let took = output::duration(Duration::from_millis(took));
             let at = app.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
-            output::say(format_args!("Release {number} of {name} is live{at} ({took})"));
+            output::say(format_args!("Release {number} of {name} is live{at} ({took}){probation}"));
             Ok(())
         }
         "waiting" => {

@@ -37,7 +37,7 @@ impl Service {
     }
 
     fn state_in_rollout(&self, revision: RevisionNumber) -> Option<&'static str> {
-        let live = self.rollout.as_ref().filter(|live| live.phase != Phase::Queued)?;
+        let live = self.active_rollout().filter(|live| live.phase != Phase::Queued)?;
         let has_switched =
             !live.phase.is_back() && (live.phase.is_accepted() || live.weight == Weight::FULL);
         if live.from == Some(revision) && live.to != revision {

@@ -6,7 +6,7 @@ use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
 use crate::objects::baseline::ErrorCount;
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
-use crate::rollout::{Comparison, Evidence, Trigger};
+use crate::rollout::{Comparison, Evidence, Standing, Trigger};
 use crate::smoke::SmokeStatus;
 use crate::time::ClusterTime;
 use crate::units::{Bytes, MilliCpu};
@@ -31,6 +31,8 @@ pub struct Observed {
     pub idle: OrdSet<RolloutId>,
     /// The requests for baselines that lack them, by service and the time at which its baseline began.
     pub past_requests: OrdMap<(ServiceId, ClusterTime), ErrorCount>,
+    /// How the revisions on probation are doing.
+    pub standings: OrdMap<RolloutId, Standing>,
     /// Alerts about recently accepted revisions that aren't committed yet.
     pub alerts: OrdMap<RolloutId, String>,
     /// The newest measurements of the metrics of rollouts, which are not part of the state yet.
@@ -147,6 +149,8 @@ pub struct TaskObserved {
     pub has_changed_mounts: bool,
     /// Restarts in place within the policy's window.
     pub restarts: u32,
+    /// How often it has exited abnormally, as far as its agent knows.
+    pub crashes: u32,
     /// How often it has stopped being ready, as far as this leader knows.
     pub lapses: u32,
     /// Whether its state is unknown because the node's runtime is unresponsive.

@@ -29,6 +29,8 @@ pub struct Timings {
     /// How long a new revision is monitored by default after the last old task has left traffic. The longer this is,
     /// the likelier an unrelated outage gets blamed on it.
     pub watch: Duration,
+    /// How long an accepted revision can still be rolled back, by default.
+    pub probation: Duration,
     /// The autoscaler's averaging window. Its other waits are multiples of this.
     pub autoscale: Duration,
 }
@@ -44,6 +46,7 @@ impl Timings {
         compare: Duration::from_secs(180),
         warm_up: Duration::from_secs(120),
         watch: Duration::from_secs(60),
+        probation: Duration::from_secs(300),
         autoscale: Duration::from_secs(60),
     };
 
@@ -58,6 +61,7 @@ impl Timings {
         compare: Duration::ZERO,
         warm_up: Duration::ZERO,
         watch: Duration::from_secs(3),
+        probation: Duration::ZERO,
         autoscale: Duration::from_secs(12),
     };
 
@@ -70,6 +74,12 @@ impl Timings {
             election: Duration::from_secs(2),
             ..self
         }
+    }
+
+    /// The longest outage that isn't blamed on a revision which has worked: a database that's down for a minute, and
+    /// then has to start.
+    pub(crate) fn outage(&self) -> Duration {
+        self.smoke + self.smoke / 4
     }
 
     /// Whether rollouts skip the comparison of revisions, which is only safe in tests.

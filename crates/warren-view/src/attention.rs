@@ -104,7 +104,7 @@ fn of_rollout(rollout: &v1::Rollout, text: String) -> AttentionItem {
 /// Flags a service that is missing tasks with no rollout to explain it.
 fn of_service(service: &v1::Service) -> Option<AttentionItem> {
     let problem = match service.status.as_str() {
-        _ if service.rollout.is_some() => return None,
+        _ if service.active_rollout().is_some() => return None,
         "crash-looping" => "Tasks keep crashing",
         "failed" => "Tasks have failed",
         "pending" if service.ready() < service.desired => "Tasks are missing or not ready",

@@ -171,6 +171,7 @@ fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
             None => (format!("v{new} is accepted"), left),
         },
         ("monitoring", Some(_)) => (format!("v{new} is accepted"), left),
+        ("probation", Some(_)) => (format!("The probation of v{new} ends"), left),
         ("standby", Some(_)) => (format!("The tasks of v{old} stop"), left),
         _ => match rollout.waits.first() {
             Some(wait) => (format!("Now waiting: {wait}."), None),

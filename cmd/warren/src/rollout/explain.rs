@@ -1,5 +1,6 @@
 //! Explains a verdict: both versions' figures, and the last output of a failing task.
 
+use super::span;
 use crate::client::Client;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -28,6 +29,21 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
         }
     }
     text
+}
+
+/// The sentence about what Warren still does for rollouts with these probations. Empty if there are none.
+pub fn probation<'p>(probations: impl Iterator<Item = &'p v1::Probation> + Clone) -> String {
+    let Some(length) = probations.clone().map(|probation| probation.length_ms).min() else {
+        return String::new();
+    };
+    let length = span(length);
+    if probations.into_iter().all(|probation| probation.rolls_back) {
+        format!(". Warren rolls it back if it fails within {length}.")
+    } else {
+        format!(
+            ". If it fails within {length}, Warren raises an alert, and only rolls back where that's safe and allowed."
+        )
+    }
 }
 
 /// What a user should know after a rollout has failed, besides the reason.

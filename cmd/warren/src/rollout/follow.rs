@@ -76,7 +76,7 @@ pub async fn follow(
         return Ok(());
     }
     let mut screen = Screen::new(show);
-    let ended = Box::pin(until_end(client, name, aim, &mut screen));
+    let ended = Box::pin(until_end(client, name, aim, wait, &mut screen));
     let end = tokio::select! {
         end = crate::runs::with_steps(client, name, Some(&aim.id), wait.begun, ended) => end,
         () = passed(wait.left()) => {
@@ -132,6 +132,7 @@ async fn until_end(
     client: &Client,
     name: &str,
     aim: &AwaitedRollout,
+    wait: &WaitArgs,
     screen: &mut Screen,
 ) -> Result<v1::Rollout> {
     let (service_id, rollout_id) = (name.to_owned(), aim.id.clone());
@@ -173,7 +174,9 @@ async fn until_end(
             }
             Err(failure) => return Err(failure),
         };
-        match standing(name, seen, aim, screen.show == Show::Talk) {
+        let awaits_probation =
+            wait.wait_probation && seen.as_ref().is_some_and(|seen| seen.probation.is_some());
+        match standing(name, seen, aim, screen.show == Show::Talk && !awaits_probation) {
             AwaitedStatus::Queued(before) => screen.before(&before),
             AwaitedStatus::InProgress(seen) => {
                 if screen.show == Show::Talk
@@ -304,6 +307,13 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
     if let Some(step) = aim.step.filter(|_| end.outcome.is_empty()) {
         return Ok(format!("{name}: step {step} is over; {}", super::brief(end)));
     }
+    if end.outcome == "completed" && end.phase == "probation" && !end.reason.is_empty() {
+        return Err(Error::new(
+            Exit::Failed,
+            format!("{name} didn't pass its probation: {}", end.reason),
+        ));
+    }
+
     let reached = match end.outcome.as_str() {
         "completed" => end.to_revision,
         "rolled-back" | "cancelled" => end.from_revision,
@@ -314,10 +324,11 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
         return Ok(match end.outcome.as_str() {
             "cancelled" => format!("{name}: {} was cancelled before anything changed", end.id),
             _ => format!(
-                "{name}: v{reached} ({}) is live after {after}{}{}",
+                "{name}: v{reached} ({}) is live after {after}{}{}{}",
                 image(if reached == end.to_revision { &end.to_image } else { &end.from_image }),
                 explain::acceptance(end),
-                kept(end, reached)
+                kept(end, reached),
+                explain::probation(end.probation.iter())
             ),
         });
     }

@@ -5,6 +5,7 @@ mod follow;
 mod metrics;
 pub mod migration;
 mod page;
+pub mod probation;
 mod requests;
 mod view;
 

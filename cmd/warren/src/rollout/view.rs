@@ -63,6 +63,7 @@ pub fn stage(rollout: &v1::Rollout) -> Option<String> {
         }
         "monitoring" => format!("monitoring v{new} with all traffic"),
         "standby" | "finalizing" => format!("v{new} is accepted"),
+        "probation" => format!("v{new} is on probation"),
         "rolling-back" | "rollback-stalled" => "rolling back".to_owned(),
         _ => return None,
     })

@@ -357,6 +357,10 @@ fn moved(to: &Transition, live: Option<&Rollout>) -> Option<String> {
         }
         // The reason for a rollback is in the entry that started it.
         Transition::Finish => format!("end outcome={}", live?.outcome()?.0),
+        Transition::Revoke { reason, .. } => format!("revoke version={new}{}", why(reason)),
+        Transition::FinishInDoubt { why: reason } => {
+            format!("end outcome=completed{}", why(reason))
+        }
         Transition::Suspect { reason } => format!("suspect version={new}{}", why(reason)),
         Transition::Clock { .. }
         | Transition::Available(_)
@@ -365,6 +369,7 @@ fn moved(to: &Transition, live: Option<&Rollout>) -> Option<String> {
         | Transition::SmokeTested { .. }
         | Transition::MigrationEnded
         | Transition::MountsChanged
+        | Transition::OldTasksCrash
         | Transition::Alert { .. } => return None,
     })
 }

@@ -60,7 +60,7 @@ impl Rule {
         if up > count {
             return decision(up, Cause::Load, load.reason());
         }
-        let may_shrink = service.rollout.is_none() && load.missing.is_none();
+        let may_shrink = service.active_rollout().is_none() && load.missing.is_none();
         let is_ignored = service.scaling.ignores_memory_of == Some(service.current);
         let memory = load.memory.zip(targets.memory).filter(|_| !is_ignored);
         let mut floor = targets.min;

@@ -3,7 +3,7 @@
 use crate::time::Tick;
 use std::time::Duration;
 
-/// The pause between scans while the task runs. They stop at the first change, or when its revision is accepted.
+/// The pause between scans while the task runs. They stop at the first change, or at the end of its probation.
 const SCAN_EVERY: Duration = Duration::from_secs(3);
 
 /// A hash of the names, sizes, owners and modification times of all files in a task's writable mounts. It's only

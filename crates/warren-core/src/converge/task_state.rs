@@ -46,6 +46,8 @@ pub struct TaskStatus {
     pub oom_kills: u32,
     /// The number of restarts in place within the policy's window.
     pub restarts: u32,
+    /// How often it has exited abnormally, as far as this agent knows.
+    pub crashes: u32,
     /// Whether the task has exited and is waiting for a restart in place.
     pub waiting: bool,
     /// Whether the runtime is unresponsive. The other fields then contain the last known values.
@@ -63,6 +65,8 @@ pub struct TaskState {
     end: Option<TaskEnd>,
     /// The times of the restarts within the window, oldest first.
     restarts: VecDeque<Tick>,
+    /// The number of abnormal exits.
+    crashes: u32,
     /// The earliest time of the next step.
     due: Option<Tick>,
     /// Whether a container exists whose exit hasn't been counted yet.
@@ -453,6 +457,8 @@ impl TaskState {
             cause.message += ", but a server must keep running in the foreground";
         }
 
+        self.crashes = self.crashes.saturating_add(cause.failed.into());
+
         let policy = &assignment.restart;
         self.unhealthy = false;
         self.forget_restarts(policy.window, now);
@@ -572,6 +578,7 @@ impl TaskState {
             healthy: self.checks.healthy(template).filter(|_| up),
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),
             detail,
+            crashes: self.crashes,
             has_changed_mounts: self.mounts.has_changed(),
             end: self.end.clone().map(|end| TaskEnd { mounts_unchanged, ..end }),
         }

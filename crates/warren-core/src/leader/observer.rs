@@ -230,6 +230,10 @@ impl Observer {
         self.observed.past_requests = self.past_requests.complete(state);
         self.changed |= !self.observed.past_requests.is_empty();
 
+        let standings = self.judges.standings(LeaderView { state, observed: &self.observed, now });
+        self.changed |= standings != self.observed.standings;
+        self.observed.standings = standings;
+
         let alerts = self.judges.alerts(LeaderView { state, observed: &self.observed, now });
         self.changed |= alerts != self.observed.alerts;
         self.observed.alerts = alerts;
@@ -319,6 +323,7 @@ impl Observer {
             smoke: status.smoke.clone(),
             has_changed_mounts: status.has_changed_mounts,
             restarts: status.restarts,
+            crashes: status.crashes,
             unseen: status.unseen,
             detail: status.detail.clone(),
         };

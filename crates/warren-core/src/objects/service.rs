@@ -207,7 +207,7 @@ impl Service {
     /// Whether its current revision is the stable one, and no old task is about to stop.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let is_over = self.rollout.as_ref().is_none_or(|live| live.phase == Phase::Standby);
+        let is_over = self.active_rollout().is_none_or(|live| live.phase == Phase::Standby);
         self.stable == Some(self.current) && is_over && !self.deleting
     }
 
@@ -293,18 +293,32 @@ impl Service {
             .then_some(live)
     }
 
+    /// The current rollout, while it controls the tasks. One on probation only watches them, and holds nothing up.
+    #[must_use]
+    pub fn active_rollout(&self) -> Option<&Arc<Rollout>> {
+        self.rollout.as_ref().filter(|live| live.phase != Phase::Probation)
+    }
+
+    /// The current rollout, from the acceptance of its revision to the end of its probation.
+    #[must_use]
+    pub fn on_probation(&self) -> Option<&Arc<Rollout>> {
+        self.rollout.as_ref().filter(|live| live.phase.is_accepted() && live.has_probation())
+    }
+
     /// The current rollout, or else the last one.
     #[must_use]
     pub fn latest_rollout(&self) -> Option<&Arc<Rollout>> {
         self.rollout.as_ref().or_else(|| self.past.last())
     }
 
-    /// The latest rollout, for 15 minutes after it has accepted an update, or until it has raised an alert.
+    /// The latest rollout, from the end of its probation until 15 minutes after it has accepted an update, or until it
+    /// has raised an alert.
     #[must_use]
     pub fn released(&self, now: ClusterTime) -> Option<&Arc<Rollout>> {
         const WATCHED: Duration = Duration::from_secs(15 * 60);
         let latest = self.latest_rollout()?;
-        let is_recent = latest.accepted.is_some_and(|at| now < at.after(WATCHED));
+        let is_recent = self.on_probation().is_none()
+            && latest.accepted.is_some_and(|at| now < at.after(WATCHED));
         let is_judged =
             latest.kind == Kind::Update && latest.settings.analysis.mode != Analysis::Off;
         (is_recent && is_judged && latest.alert.is_none() && !self.deleting).then_some(latest)

@@ -41,7 +41,7 @@ pub(super) fn plan(
                 !is_done
                     && it.from == has
                     && (limits.min..=limits.max).contains(&it.to)
-                    && (it.to > has || service.rollout.is_none())
+                    && (it.to > has || service.active_rollout().is_none())
             };
             let Some(mut decision) = advice.decision.clone().filter(is_valid) else {
                 if advice.is_at_max {

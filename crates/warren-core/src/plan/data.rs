@@ -12,7 +12,7 @@ pub(super) fn sees_change(
     live: &Rollout,
     tasks: &[TaskView<'_>],
 ) -> bool {
-    if live.data.mounts != Mounts::Watched || live.phase.is_accepted() {
+    if live.data.mounts != Mounts::Watched || live.is_final() {
         return false;
     }
 

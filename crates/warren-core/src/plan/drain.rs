@@ -120,7 +120,7 @@ impl Planner<'_> {
     fn caches_expired_at(&self, service: ServiceId, settled: ClusterTime) -> ClusterTime {
         let ttl = self.state.timings().ttl;
         let at_rest = settled.after(ttl);
-        let live = self.state.service(service).and_then(|service| service.rollout.as_ref());
+        let live = self.state.service(service).and_then(|service| service.active_rollout());
         let live = live.filter(|live| live.from.is_some());
         let cut_off = SilenceDeadlines::of(self.state).cut_off;
         let long_ones =

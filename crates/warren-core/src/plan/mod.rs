@@ -8,6 +8,7 @@ mod baseline;
 mod data;
 mod drain;
 mod health;
+mod probation;
 mod release;
 mod replace;
 mod rollout;

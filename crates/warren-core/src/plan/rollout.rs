@@ -5,7 +5,7 @@ use super::health::{Health, failed_before_retry, health};
 use super::slots::{Goal, SlotPlanner, is_done, to_u32};
 use super::task_view::TaskView;
 use super::wanted_slots::WantedSlots;
-use super::{Planner, baseline};
+use super::{Planner, baseline, probation};
 use super::{data, smoke};
 use crate::command::Command;
 use crate::id::RevisionNumber;
@@ -35,6 +35,8 @@ pub(super) fn plan<'a>(
     let mut next = if data::sees_change(planner.state, service, live, tasks) {
         // This decides whether a failure may roll back, so it comes first.
         Next::one(Transition::MountsChanged)
+    } else if probation::sees_old_crashes(live, tasks) {
+        Next::one(Transition::OldTasksCrash)
     } else {
         rollout::step(live, &facts)
     };

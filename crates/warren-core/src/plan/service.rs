@@ -25,7 +25,7 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
         delete(planner, service, tasks)
     } else if let Some(until) = blind_until(planner, tasks) {
         listen(planner, service, tasks, until)
-    } else if let Some(live) = &service.rollout {
+    } else if let Some(live) = service.active_rollout() {
         if service.queued.is_some() && live.is_stuck() {
             planner
                 .plan
@@ -36,7 +36,9 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
     } else if service.stable.is_none() && service.next_step(service.current).is_some() {
         unprepared(planner, service)
     } else {
-        rest(planner, service, tasks)
+        let mut report = rest(planner, service, tasks);
+        super::probation::plan(planner, service, tasks, &mut report);
+        report
     };
     super::baseline::plan(planner, service, tasks);
     super::runs::plan(planner, service, &mut report);
@@ -103,7 +105,7 @@ fn unprepared(planner: &Planner<'_>, service: &Service) -> ServiceReport {
     report
 }
 
-/// Plans a service without a rollout.
+/// Plans a service whose tasks no rollout controls.
 fn rest<'a>(
     planner: &mut Planner<'a>,
     service: &'a Service,
@@ -165,7 +167,7 @@ fn status(
     let old = |task: &TaskView<'_>| {
         task.is_wanted() && (task.revision != service.current || task.round != service.round)
     };
-    let updating = service.rollout.as_ref().is_some_and(|live| live.from.is_some());
+    let updating = service.active_rollout().is_some_and(|live| live.from.is_some());
     let done = report.completed + report.failed;
     let proven = count(tasks, |task| task.serves() && task.proven_since().is_some());
     let short = proven + done < report.desired;

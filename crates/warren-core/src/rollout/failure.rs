@@ -107,6 +107,7 @@ pub(super) fn deadline(rollout: &Rollout, frozen: bool) -> Option<ClusterTime> {
         | Phase::Gating
         | Phase::Standby
         | Phase::Finalizing
+        | Phase::Probation
         | Phase::RollingBack
         | Phase::RollbackStalled => false,
     };

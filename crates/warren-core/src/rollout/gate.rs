@@ -71,7 +71,7 @@ pub(super) fn through_gate(rollout: &Rollout, facts: &Facts<'_>, then: Vec<Trans
 /// Makes the new revision the stable one. If no tasks of other revisions are left, the rollout ends at once.
 pub(super) fn accept(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     let alone = facts.from.live + facts.others.live == 0;
-    if alone && !rollout.is_beside() {
+    if alone && !rollout.is_beside() && !rollout.has_probation() {
         vec![Transition::Accept, Transition::Finish]
     } else {
         vec![Transition::Accept]

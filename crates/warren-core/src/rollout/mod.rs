@@ -12,7 +12,8 @@
 //! | rollback, for all strategies | `rollback` | traffic returns first, then tasks are replaced |
 //!
 //! If proxies count the requests to a service, `analysis` lets a new revision show its faults before it gets all of
-//! them. `metrics` compares the metrics of a new revision with the thresholds that users set.
+//! them. `metrics` compares the metrics of a new revision with the thresholds that users set. `probation` can take an
+//! acceptance back.
 
 mod analysis;
 mod blue_green;
@@ -29,6 +30,7 @@ mod next;
 mod object;
 mod phase;
 mod preview;
+pub(crate) mod probation;
 mod rollback;
 pub(crate) mod rolling;
 mod step;
@@ -54,6 +56,7 @@ pub use object::{
 };
 pub use phase::{Back, Kind, Outcome, Pause, Phase, Trigger};
 pub use preview::{Planned, Preview, preview};
+pub use probation::Standing;
 pub use step::steps_of;
 pub(crate) use step::{step, task_goal};
 pub use task_goal::TaskGoal;

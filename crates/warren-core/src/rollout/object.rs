@@ -148,7 +148,7 @@ pub struct Rollout {
     pub eligible_since: Option<ClusterTime>,
     /// The highest number of available tasks of the new revision in this step.
     pub available: u32,
-    /// When the rollout last made progress. The progress deadline counts from here.
+    /// When the rollout last made progress. The progress deadline and the probation count from here.
     pub progress_at: ClusterTime,
     /// The pauses that stop the rollout.
     pub pauses: BTreeMap<Pause, Paused>,
@@ -171,6 +171,8 @@ pub struct Rollout {
     pub skip: Skip,
     /// Whether a user has resumed it after a failure, which overrules the smoke test.
     pub is_overruled: bool,
+    /// Whether the old revision kept crashing, so that crashes in probation are no reason to return to it.
+    pub old_tasks_crash: bool,
     /// What the smoke test saw of the first new task that passed, in words.
     pub smoke_summary: Option<String>,
     /// The evidence from the requests to the new revision so far. Absent before it gets some, and if requests are not
@@ -212,7 +214,7 @@ pub struct Rollout {
 pub struct End {
     /// How the rollout ended.
     pub outcome: Outcome,
-    /// The reason, if the rollout did not complete.
+    /// The reason, if the rollout did not complete, or did so without passing its probation.
     pub reason: String,
     /// When the rollout ended.
     pub at: ClusterTime,
@@ -349,7 +351,7 @@ impl Rollout {
         match (&self.end, self.phase) {
             (Some(end), _) if end.outcome == Outcome::Completed => 100,
             (Some(_), _) => 0,
-            (None, Phase::Standby | Phase::Finalizing) => 100,
+            (None, Phase::Standby | Phase::Finalizing | Phase::Probation) => 100,
             (None, _) if self.is_beside() => u32::from(self.weight.per_mille()) / 10,
             (None, _) => share(self.available),
         }

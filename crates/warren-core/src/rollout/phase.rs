@@ -30,6 +30,8 @@ pub enum Phase {
     Standby,
     /// The tasks of the old revision stop.
     Finalizing,
+    /// Only the new revision runs, and it's the stable one. If it fails now, it's still rolled back.
+    Probation,
     /// Traffic returns to the old revision, then the new tasks stop.
     RollingBack,
     /// The rollback takes longer than a task may take to become ready. A user must intervene.
@@ -46,7 +48,7 @@ impl Phase {
     /// Whether the new revision has been accepted as stable.
     #[must_use]
     pub const fn is_accepted(self) -> bool {
-        matches!(self, Self::Standby | Self::Finalizing)
+        matches!(self, Self::Standby | Self::Finalizing | Self::Probation)
     }
 }
 

@@ -78,6 +78,7 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         | Phase::Holding
         | Phase::Standby
         | Phase::Finalizing
+        | Phase::Probation
         | Phase::RollingBack
         | Phase::RollbackStalled => Next::default(),
     }

@@ -42,7 +42,8 @@ pub(crate) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
         | Phase::Gating
         | Phase::Monitoring
         | Phase::Standby
-        | Phase::Finalizing => {
+        | Phase::Finalizing
+        | Phase::Probation => {
             if rollout.is_beside() {
                 return traffic_split::task_goal(rollout, facts);
             }
@@ -172,6 +173,8 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         (Phase::Preparing, Some(_)) => Next::one(Transition::Enter(Phase::Queued)),
         (Phase::Preparing, None) => prepare(rollout, facts),
         (Phase::Finalizing, _) => finalize(rollout, facts),
+        // It needs none of these facts, so it's planned separately.
+        (Phase::Probation, _) => Next::default(),
         (
             Phase::Updating
             | Phase::Scaling
@@ -251,6 +254,7 @@ fn finalize(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return Next::default().wait(RolloutWait::Kept { revision, until });
     }
     match facts.from.live + facts.others.live {
+        0 if rollout.has_probation() => Next::one(Transition::Unsplit { next: Phase::Probation }),
         0 => Next::one(Transition::Finish),
         left => Next::default().wait(RolloutWait::Leaving { left }),
     }

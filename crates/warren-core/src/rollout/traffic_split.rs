@@ -30,7 +30,7 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     match rollout.phase {
         Phase::Standby => full,
         Phase::Finalizing if kept_until(rollout, facts).is_some() => full,
-        Phase::Finalizing => TaskGoal::Only { revision: to, fast: true },
+        Phase::Finalizing | Phase::Probation => TaskGoal::Only { revision: to, fast: true },
         Phase::Queued
         | Phase::Preparing
         | Phase::Updating
@@ -94,6 +94,7 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         | Phase::Preparing
         | Phase::Updating
         | Phase::Finalizing
+        | Phase::Probation
         | Phase::RollingBack
         | Phase::RollbackStalled => Next::default(),
     }

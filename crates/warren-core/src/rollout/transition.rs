@@ -68,6 +68,20 @@ pub enum Transition {
     CallHooks(HookPoint),
     /// Make the new revision the stable one.
     Accept,
+    /// Take the acceptance back, because the new revision has failed its probation.
+    Revoke {
+        /// The kind of failure.
+        trigger: Trigger,
+        /// The reason, as text.
+        reason: String,
+    },
+    /// End a probation with an alert, because something is still wrong that a rollback may not cure.
+    FinishInDoubt {
+        /// What's wrong.
+        why: String,
+    },
+    /// Record that the tasks of the old revision crash too.
+    OldTasksCrash,
     /// Start a rollback.
     Abort {
         /// What triggered the rollback.

@@ -138,6 +138,20 @@ pub enum RolloutWait {
         /// The number of these tasks.
         left: u32,
     },
+    /// The end of the probation, with nothing wrong.
+    Probation {
+        /// The new revision.
+        revision: RevisionNumber,
+        /// When it ends.
+        until: ClusterTime,
+    },
+    /// Something is wrong during the probation, but isn't a reason to roll back yet.
+    Doubt {
+        /// What's wrong.
+        why: String,
+        /// When the probation ends with an alert.
+        until: ClusterTime,
+    },
     /// The next cut of a gradual rollback.
     NextCut {
         /// When the cut happens.
@@ -216,6 +230,10 @@ impl fmt::Display for RolloutWait {
             Self::Leaving { left } => {
                 write!(f, "{} {} stopping", counted(*left, "task"), is(*left))
             }
+            Self::Probation { revision, .. } => {
+                write!(f, "{revision} is on probation; end that with `warren rollout promote`")
+            }
+            Self::Doubt { why, .. } => write!(f, "on probation, and {why}"),
             Self::NextCut { .. } => f.write_str("the next traffic cut of the gradual rollback"),
             Self::Failed { why } => write!(
                 f,
@@ -251,6 +269,8 @@ impl RolloutWait {
             | Self::Verdict { .. }
             | Self::Metrics { .. }
             | Self::Kept { .. }
+            | Self::Probation { .. }
+            | Self::Doubt { .. }
             | Self::Leaving { .. }
             | Self::NextCut { .. } => None,
         }
@@ -265,6 +285,8 @@ impl RolloutWait {
             | Self::Acks { until, .. }
             | Self::Signs { until, .. }
             | Self::Kept { until, .. }
+            | Self::Probation { until, .. }
+            | Self::Doubt { until, .. }
             | Self::NextCut { until } => Some(*until),
             Self::Frozen { .. }
             | Self::Paused { .. }

@@ -150,7 +150,7 @@ fn left(state: &State, service: &Service) -> Option<SkipReason> {
     if service.deleting {
         return Some(SkipReason::Deleting);
     }
-    if let Some(live) = &service.rollout {
+    if let Some(live) = service.active_rollout() {
         return Some(SkipReason::Rollout(live.id));
     }
     if service.spec.mode == Mode::Global {

@@ -122,6 +122,10 @@ pub struct UpdateSettings {
     /// last step's hold for a canary. For the others, up to 1m if requests are analysed, otherwise 0s.
     #[serde(with = "As::<Option<Span>>", default, skip_serializing_if = "is_unset")]
     pub monitor: Option<Duration>,
+    /// How long after a rolling update or `recreate` a failure still rolls it back. Commands don't wait for this. By
+    /// default 5m.
+    #[serde(with = "As::<Option<Span>>", default, skip_serializing_if = "is_unset")]
+    pub probation: Option<Duration>,
     /// How long blue-green keeps the old version at full size after accepting the new one.
     #[serde(with = "As::<Span>")]
     pub standby: Duration,
@@ -190,6 +194,7 @@ impl Default for UpdateSettings {
             on_update: OnUpdate::Replace,
             steps: Vec::new(),
             monitor: None,
+            probation: None,
             standby: Duration::from_secs(300),
             scale_down_delay: Duration::from_secs(30),
             drain: Duration::ZERO,

@@ -157,9 +157,7 @@ impl Service {
     #[must_use]
     pub fn watches_mounts(&self, revision: RevisionNumber) -> bool {
         self.rollout.as_ref().is_some_and(|live| {
-            live.data.mounts == Mounts::Watched
-                && !live.phase.is_accepted()
-                && live.from != Some(revision)
+            live.data.mounts == Mounts::Watched && !live.is_final() && live.from != Some(revision)
         })
     }
 
@@ -171,16 +169,24 @@ impl Service {
     }
 
     /// Whether undoing a step of a release could give changed data to an older image. Mounts aren't watched after a
-    /// rollout, so those of an accepted image count as changed.
+    /// probation, so from then on they count as changed.
     pub(crate) fn forbids_undoing(&self, step: &Step) -> bool {
         let Some(before) = step.before.as_ref().map(|before| &before.template) else {
             return false;
         };
         let is_newer =
             |stable: &Template| !stable.has_image_of(before) && stable.shares_data_with(before);
-        let has_accepted =
-            self.spec.guards_mounts() && self.stable_template().is_some_and(is_newer);
+        let has_accepted = self.spec.guards_mounts()
+            && self.stable_template().is_some_and(is_newer)
+            && !self.may_revoke_to(before);
         self.spec.mode != Mode::Job && (has_accepted || self.has_changed_mounts())
+    }
+
+    /// Whether the service is on probation after an update from `old`, and hasn't changed any guarded mounts.
+    pub(super) fn may_revoke_to(&self, old: &Template) -> bool {
+        let Some(live) = self.on_probation() else { return false };
+        let from = live.from.and_then(|from| self.revisions.get(&from));
+        live.data.mounts != Mounts::Changed && from.is_some_and(|from| from.template == *old)
     }
 
     /// Refuses an update back to the stable image while the mounts are changed. `app` is set in a release.

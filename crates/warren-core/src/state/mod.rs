@@ -23,6 +23,7 @@ mod nodes;
 mod outbox;
 mod policy;
 mod ports;
+mod probation;
 mod queue;
 mod relocations;
 mod requests;

@@ -21,7 +21,7 @@ impl State {
         if service.deleting {
             return Err(Rejection::Deleting(service.spec.name.clone()));
         }
-        if let Some(live) = service.rollout.clone() {
+        if let Some(live) = service.active_rollout().cloned() {
             return Err(busy(
                 service,
                 &live,

@@ -23,6 +23,14 @@ impl State {
             return self.steer_ended(now, id, &steer, by);
         };
         match steer {
+            RolloutAction::Pause { .. } | RolloutAction::Retry { .. }
+                if live.phase == Phase::Probation =>
+            {
+                return Err(not_now(
+                    &live,
+                    "the update is complete; to keep it whatever happens, promote it",
+                ));
+            }
             RolloutAction::Pause { reason } => {
                 if live.phase.is_back() {
                     return Err(not_now(&live, "a rollback cannot be paused"));
@@ -312,7 +320,8 @@ fn check_promotable(live: &Rollout) -> Result<(), Rejection> {
         | Phase::Holding
         | Phase::Gating
         | Phase::Monitoring
-        | Phase::Standby => Ok(()),
+        | Phase::Standby
+        | Phase::Probation => Ok(()),
     }
 }
 
@@ -350,7 +359,8 @@ fn expect_step(live: &Rollout, expected: Option<u32>) -> Result<(), Rejection> {
 }
 
 pub(super) fn not_now(live: &Rollout, why: &str) -> Rejection {
-    Rejection::NotNow(format!("rollout {} is {}: {why}", live.id, live.phase))
+    let preposition = if live.phase == Phase::Probation { "on " } else { "" };
+    Rejection::NotNow(format!("rollout {} is {preposition}{}: {why}", live.id, live.phase))
 }
 
 fn describe_end(last: &Rollout) -> String {

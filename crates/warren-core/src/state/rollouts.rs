@@ -10,7 +10,8 @@ use crate::objects::service::{Actor, Service, Split};
 use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{
     Abort, Back, Called, DataRisk, End, Kind, Mounts, Outcome, Pause, Paused, Phase, ROLLOUTS_KEPT,
-    Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, steps_of, trial, watch,
+    Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation, steps_of, trial,
+    watch,
 };
 use crate::spec::{Analysis, HookPoint, RestartCondition, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
@@ -49,6 +50,7 @@ impl State {
         self.expand_templates(&mut begin.settings);
         let Ok(service) = self.service_mut(id) else { return rollout_id };
         service.moves.clear();
+        begin.settings.probation = Some(probation::length(&service.spec, &begin.settings, timings));
         let mut steps = steps_of(&begin.settings);
         let compares =
             prepare_analysis(&service.spec, &mut begin, timings) && is_settled && !is_fix;
@@ -103,7 +105,9 @@ impl State {
         let Some(live) = self.service(id).and_then(|service| service.rollout.clone()) else {
             return;
         };
-        let (outcome, reason) = if live.phase.is_accepted() {
+        let (outcome, reason) = if live.phase.is_accepted() && live.has_probation() {
+            (Outcome::Completed, format!("its probation was cut short by {}", begin.to))
+        } else if live.phase.is_accepted() {
             (Outcome::Completed, String::new())
         } else {
             let article = if begin.kind == Kind::Update { "an" } else { "a" };
@@ -208,6 +212,11 @@ impl State {
             Transition::PreStart(step) => self.start_step(now, id, live, step)?,
             Transition::CallHooks(on) => self.call_hooks(now, id, live, on),
             Transition::Accept => self.accept(now, id, live),
+            Transition::Revoke { trigger, reason } => {
+                self.fail_probation(now, id, trigger, &reason)?
+            }
+            Transition::FinishInDoubt { why } => self.finish_in_doubt(now, id, live, &why)?,
+            Transition::OldTasksCrash => self.edit(id, |rollout| rollout.old_tasks_crash = true),
             Transition::Abort { trigger, reason, back } => {
                 self.abort(now, id, live, trigger, reason, back, by)?;
             }
@@ -377,7 +386,11 @@ impl State {
     fn accept(&mut self, now: Now, id: ServiceId, live: &Rollout) {
         self.note_missing_metrics(now, id, live);
         self.note_verdict(now, id, live);
-        self.edit(id, |rollout| rollout.accepted = Some(now.at));
+        self.edit(id, |rollout| {
+            rollout.accepted = Some(now.at);
+            // A user may have overruled a failed probation.
+            rollout.alert = None;
+        });
         let Ok(service) = self.service_mut(id) else { return };
         service.accept(live.to, live.kind, now.at);
         self.record_service(now, id, Actor::warren(), ServiceChange::Accepted(live.to));
@@ -493,6 +506,7 @@ fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: Now) -> Roll
         hook_responses: Vec::new(),
         skip: Skip::None,
         is_overruled: false,
+        old_tasks_crash: false,
         smoke_summary: None,
         evidence: None,
         suspicion: None,

@@ -144,7 +144,7 @@ pub(super) fn rolled_out(service: &Service, changed: bool) -> Applied {
         generation: service.generation,
         revision: service.current,
         changed,
-        rollout: service.rollout.as_ref().map(|live| live.id),
+        rollout: service.active_rollout().map(|live| live.id),
     }
 }
 

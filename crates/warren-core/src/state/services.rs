@@ -214,7 +214,7 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let service = self.writable(id, None)?;
-        if let Some(live) = service.rollout.clone().filter(|live| live.from.is_some()) {
+        if let Some(live) = service.active_rollout().cloned().filter(|live| live.from.is_some()) {
             return Err(busy(service, &live, "wait for its end, then restart"));
         }
         service.round += 1;

@@ -81,7 +81,8 @@ impl State {
         if service.deleting {
             return Err(Rejection::Stale(format!("{id} is being deleted")));
         }
-        let (round, moves, live) = (service.round, service.moves.clone(), service.rollout.clone());
+        let (round, moves, live) =
+            (service.round, service.moves.clone(), service.active_rollout().cloned());
         if let Some(gone) = placements.iter().find(|p| !service.revisions.contains_key(&p.revision))
         {
             return Err(Rejection::Stale(format!("{id} has no {}", gone.revision)));

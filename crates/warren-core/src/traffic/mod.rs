@@ -408,7 +408,7 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
         }
     }
     keep_last_resort(&service.split.weights, observed, &mut endpoints);
-    let live_rollout = service.rollout.as_ref();
+    let live_rollout = service.active_rollout();
     let incoming = live_rollout.filter(|live| live.from.is_some()).map(|live| live.to);
     let changing = service.stable.is_some() && live_rollout.is_some();
     let virtual_address = service.virtual_address;
@@ -445,7 +445,7 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
 /// The rules of the current rollout. They apply as long as it moves towards the new revision, so a rollback moves
 /// everyone back.
 fn split_rules(service: &Service) -> Option<SplitRules> {
-    let live = service.rollout.as_ref().filter(|live| live.kind == Kind::Update)?;
+    let live = service.active_rollout().filter(|live| live.kind == Kind::Update)?;
     let UpdateSettings { match_rules, sticky, mirror, .. } = &service.spec.update;
     let of_step = live.current_step().map(|step| &step.match_rules[..]).unwrap_or_default();
     let match_rules = [&match_rules[..], of_step].concat();

@@ -30,7 +30,7 @@ pub struct ServingTask {
 pub fn serving_tasks(state: &State) -> Vec<ServingTask> {
     let mut found = Vec::new();
     for service in state.services() {
-        let live = service.rollout.as_ref().filter(|live| live.from.is_some());
+        let live = service.active_rollout().filter(|live| live.from.is_some());
         let usual = ScrapeTarget::default();
         let published = service.spec.serving_place(&usual).port;
         for task in state.tasks_of(service.id).filter(|task| task.phase == TaskPhase::Running) {

@@ -63,7 +63,7 @@ impl Api {
         spec: &ServiceSpec,
     ) -> Option<f64> {
         // During a rollout, proxies report to the judge instead, so their history would read as no traffic.
-        if service.stable.is_none() || service.rollout.is_some() || !spec.is_analysed() {
+        if service.stable.is_none() || service.active_rollout().is_some() || !spec.is_analysed() {
             return None;
         }
         let watcher = self.manager.watched.watch(&service.spec.name).ok()?;

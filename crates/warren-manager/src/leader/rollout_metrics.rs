@@ -393,7 +393,7 @@ fn set_metrics(service: &Service, live: &Rollout) {
 fn shares(service: &Service) -> Vec<(String, Weight)> {
     let split = &service.split.weights;
     if split.is_empty() {
-        let rests = service.stable.filter(|_| service.rollout.is_none());
+        let rests = service.stable.filter(|_| service.active_rollout().is_none());
         return rests.map(|stable| (stable.to_string(), Weight::FULL)).into_iter().collect();
     }
     split.iter().map(|(version, weight)| (version.to_string(), *weight)).collect()

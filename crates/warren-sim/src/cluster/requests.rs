@@ -48,10 +48,11 @@ impl Cluster {
 
     /// Whether a new revision is analysed or measured, or a service scales by its requests.
     fn has_analysis(&self) -> bool {
-        self.world
-            .state
-            .services()
-            .any(|service| service.needs_counts() || service.measured().is_some())
+        self.world.state.services().any(|service| {
+            service.needs_counts()
+                || service.measured().is_some()
+                || service.on_probation().is_some()
+        })
     }
 
     /// Ends a cell: leaders judge what they have heard, and proxies report what they have counted. If a rollout has

@@ -121,6 +121,7 @@ fn change(update: &mut UpdateSettings, flag: &str, value: &str) -> Result<(), St
         "healthy-deadline" => update.healthy_deadline = span(value)?,
         "progress-deadline" => update.progress_deadline = span(value)?,
         "monitor" => update.monitor = Some(span(value)?),
+        "probation" => update.probation = Some(span(value)?),
         "standby" => update.standby = span(value)?,
         "scale-down-delay" => update.scale_down_delay = span(value)?,
         "drain" => update.drain = span(value)?,

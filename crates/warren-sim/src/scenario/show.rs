@@ -38,7 +38,8 @@ pub(super) fn is_so(cluster: &Cluster, service: &Service, until: &str) -> bool {
             || (!latest.is_beside() && cluster.state().tasks_of(service.id).any(is_ready));
         let is_there = (until == "traffic" && has_traffic)
             || (until == "all traffic" && latest.phase == Phase::Monitoring);
-        return is_there || latest.outcome().is_some();
+        let is_open = until == "verdict" && service.on_probation().is_some();
+        return is_there || (latest.outcome().is_some() && !is_open);
     }
     if let Some(live) = &service.rollout {
         let step = !live.steps.is_empty() && until == format!("step {}", live.step + 1);

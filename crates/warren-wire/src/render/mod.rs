@@ -102,7 +102,7 @@ impl Sources<'_> {
         if self.leads || service.deleting {
             return report.status.to_string();
         }
-        if service.rollout.as_ref().is_some_and(|live| live.from.is_some()) {
+        if service.active_rollout().is_some_and(|live| live.from.is_some()) {
             return ServiceStatus::Updating.to_string();
         }
         let is_short = report.running < report.desired;

@@ -12,12 +12,12 @@ use warren_core::objects::task::Task;
 use warren_core::observed::Observed;
 use warren_core::report::WaitReason;
 use warren_core::rollout::{
-    Evidence, Figures, Kind, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout, RolloutWait,
-    paused, unanalysed,
+    Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
+    RolloutWait, Standing, paused, unanalysed,
 };
-use warren_core::spec::{Bound, Mode};
+use warren_core::spec::{Bound, FailureAction, Mode};
 use warren_core::spec::{HookUrl, Step};
-use warren_core::time::millis;
+use warren_core::time::{ClusterTime, millis};
 use warren_core::traffic::unacked;
 use warren_core::units::Weight;
 
@@ -81,11 +81,13 @@ impl Sources<'_> {
         let evidence = self.evidence(rollout);
         let why = end.map(|end| end.reason.clone()).filter(|reason| !reason.is_empty());
         let hold = if live { hold_of(rollout) } else { Duration::ZERO };
-        let held = Duration::from_millis(rollout.eligible_at(until)).min(hold);
+        let held = held(rollout, until).min(hold);
         let (from_image, _) = images(rollout.from_image.as_ref());
         let (to_image, to_digest) = images(rollout.to_image.as_ref());
         let plan = rollout.steps.iter().map(|step| self.step(step)).collect();
-        let numbered = !rollout.steps.is_empty() && rollout.phase > Phase::Preparing;
+        let numbered = !rollout.steps.is_empty()
+            && rollout.phase > Phase::Preparing
+            && rollout.phase != Phase::Probation;
         v1::Rollout {
             id: rollout.id.to_string(),
             service_id: service.id.to_string(),
@@ -133,10 +135,25 @@ impl Sources<'_> {
             may_be_migrating: live && self.state.may_be_migrating(service),
             has_unwatched_data: rollout.data.is_elsewhere,
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
+            probation: self.probation(rollout),
             metrics: self.metrics(service, rollout),
             action_needed: if live { self.action_needed(service) } else { String::new() },
             nodes_behind: if live { self.nodes_behind(service) } else { Vec::new() },
         }
+    }
+
+    fn probation(&self, rollout: &Rollout) -> Option<v1::Probation> {
+        rollout.probation_until()?;
+        let doubt = match self.observed.standings.get(&rollout.id) {
+            Some(Standing::Doubtful(why) | Standing::Failed(_, why)) => why.clone(),
+            Some(Standing::Good) | None => String::new(),
+        };
+        Some(v1::Probation {
+            length_ms: millis(hold_of(rollout)),
+            rolls_back: rollout.data.mounts != Mounts::Changed
+                && rollout.settings.failure_action == FailureAction::Rollback,
+            doubt,
+        })
     }
 
     fn data_hold(&self, service: &Service, rollout: &Rollout) -> Option<String> {
@@ -200,13 +217,12 @@ impl Sources<'_> {
         rules.map(status).collect()
     }
 
-    /// The outcome that is certain, because the rollout only keeps tasks without traffic for a while.
+    /// The outcome that commands may report before the rollout has ended.
     fn expected(&self, service: &Service, rollout: &Rollout) -> String {
         let report = self.report.services.get(&service.id);
         let mut waits = report.into_iter().flat_map(|report| &report.waits);
-        let keeps_tasks =
-            waits.any(|wait| rollout_wait(&wait.reason).is_some_and(is_for_kept_tasks));
-        let outcome = rollout.outcome().filter(|_| keeps_tasks);
+        let is_decided = waits.any(|wait| rollout_wait(&wait.reason).is_some_and(is_after_outcome));
+        let outcome = rollout.outcome().filter(|_| is_decided);
         outcome.map(|(outcome, _)| outcome.to_string()).unwrap_or_default()
     }
 
@@ -334,9 +350,14 @@ fn rollout_wait(reason: &WaitReason) -> Option<&RolloutWait> {
     }
 }
 
-/// Whether a rollout is only waiting to keep idle tasks around, for a quick rollback or for inspection.
-fn is_for_kept_tasks(wait: &RolloutWait) -> bool {
-    matches!(wait, RolloutWait::Kept { .. } | RolloutWait::Hold { phase: Phase::Standby, .. })
+/// Whether a rollout is only keeping idle tasks around, or is on probation with nothing wrong.
+fn is_after_outcome(wait: &RolloutWait) -> bool {
+    matches!(
+        wait,
+        RolloutWait::Kept { .. }
+            | RolloutWait::Probation { .. }
+            | RolloutWait::Hold { phase: Phase::Standby, .. }
+    )
 }
 
 /// The hold time of a rollout's current phase.
@@ -346,6 +367,7 @@ fn hold_of(rollout: &Rollout) -> Duration {
             .current_step()
             .map_or_else(|| rollout.settings.monitor.unwrap_or_default(), |step| step.hold),
         Phase::Standby => rollout.settings.standby,
+        Phase::Probation => rollout.settings.probation.unwrap_or_default(),
         Phase::Queued
         | Phase::Preparing
         | Phase::Updating
@@ -356,6 +378,15 @@ fn hold_of(rollout: &Rollout) -> Duration {
         | Phase::Finalizing
         | Phase::RollingBack
         | Phase::RollbackStalled => Duration::ZERO,
+    }
+}
+
+/// How much of that time has passed by `now`.
+fn held(rollout: &Rollout, now: ClusterTime) -> Duration {
+    if rollout.phase == Phase::Probation {
+        now.since(rollout.progress_at)
+    } else {
+        Duration::from_millis(rollout.eligible_at(now))
     }
 }
 
@@ -514,6 +545,14 @@ fn timeline(rollout: &Rollout) -> Vec<v1::Moment> {
         action: moment.what.word(),
     });
     moments.collect()
+}
+
+impl v1::Service {
+    /// Its current rollout, unless that's only on probation.
+    #[must_use]
+    pub fn active_rollout(&self) -> Option<&v1::Rollout> {
+        self.rollout.as_ref().filter(|rollout| rollout.probation.is_none())
+    }
 }
 
 #[cfg(test)]

@@ -56,5 +56,5 @@ impl Run for Abort {
 
 /// Whether the new version is already the stable one.
 fn accepted(live: &v1::Rollout) -> bool {
-    matches!(live.phase.as_str(), "standby" | "finalizing")
+    matches!(live.phase.as_str(), "standby" | "finalizing" | "probation")
 }

@@ -8,7 +8,7 @@ use crate::rollout::{self, AwaitedRollout, Show};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 
-/// Follow a rollout until it ends
+/// Follow a rollout until it ends, including its probation
 ///
 /// On a terminal, the display is updated in place. Otherwise, each change is a line on standard output. If no rollout
 /// is running, this shows the last one. Ctrl-C stops watching, and the rollout continues.
@@ -52,7 +52,13 @@ impl Run for Watch {
             Lines::Text => Show::Data,
             Lines::Json => Show::Json,
         };
-        let wait = WaitArgs { detach: false, wait: true, wait_timeout: self.timeout, begun: None };
+        let wait = WaitArgs {
+            detach: false,
+            wait: true,
+            wait_probation: false,
+            wait_timeout: self.timeout,
+            begun: None,
+        };
         let seen = rollout::one(&client, &self.name).await?;
         // A rollout that prepares its first step is at step 0.
         let step = self.step.then_some(seen.step.max(1));

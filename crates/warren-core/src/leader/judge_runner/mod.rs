@@ -3,12 +3,14 @@
 //!
 //! [`crate::analysis::judge`] is the statistical test. This module decides which requests it sees (`endpoints`), when
 //! slowness counts (`warm_up`), what a late outage means (`outage`), when failures are too many to count (`successes`),
-//! and when there's enough evidence to accept a version (`case`).
+//! and when there's enough evidence to accept a version (`case`). `probation` and then `aftercare` watch it afterwards.
 
 mod aftercare;
 mod case;
 mod endpoints;
+mod error_series;
 mod outage;
+mod probation;
 mod successes;
 mod warm_up;
 
@@ -20,13 +22,14 @@ use crate::lease::is_suspect;
 use crate::objects::service::Service;
 use crate::objects::task::Task;
 use crate::observed::Judgement;
-use crate::rollout::Rollout;
+use crate::rollout::{Rollout, Standing};
 use crate::spec::ServiceName;
 use crate::time::ClusterTime;
 use crate::units::Weight;
 use aftercare::Aftercare;
 use case::{Case, Scene};
 use imbl::OrdMap;
+use probation::Probation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +54,7 @@ const REPORT_MISSED: Duration = Duration::from_secs(7);
 pub(crate) struct Judges {
     cases: BTreeMap<RolloutId, Case>,
     releases: BTreeMap<RolloutId, Aftercare>,
+    probations: BTreeMap<RolloutId, Probation>,
     /// The reports of proxies in the open cell.
     reports: BTreeMap<ServiceName, Vec<(NodeId, ServiceCounts)>>,
     /// The number of tasks and endpoints in these reports.
@@ -128,6 +132,19 @@ impl Judges {
         if collected.nodes.insert(node) {
             collected.history.merge(history, &tasks);
         }
+    }
+
+    /// Returns how the revisions on probation are doing. Call this before each [`Self::end_cell`].
+    pub(crate) fn standings(&mut self, view: LeaderView<'_>) -> OrdMap<RolloutId, Standing> {
+        let mut before = std::mem::take(&mut self.probations);
+        let mut standings = OrdMap::new();
+        for service in view.state.services() {
+            let Some(live) = service.on_probation() else { continue };
+            let mut probation = before.remove(&live.id).unwrap_or_default();
+            standings.insert(live.id, probation.end_cell(view, service, live, &self.reports));
+            self.probations.insert(live.id, probation);
+        }
+        standings
     }
 
     /// Returns the alerts about recent releases that aren't stored yet. Call this before each [`Self::end_cell`].

@@ -128,6 +128,16 @@ pub fn preview(
         None => course.first(&mut preview),
         Some(_) => course.describe(&mut preview),
     }
+
+    let probation = super::probation::length(spec, &spec.update, timings);
+    if service.stable.is_some() && !probation.is_zero() && spec.update.analysis.mode == Analysis::On
+    {
+        preview.notes.push(format!(
+            "afterwards, {} is on probation for {}",
+            course.new,
+            span(probation)
+        ));
+    }
     preview.notes.extend(fewer_tasks(service, spec));
     preview.notes.extend(room::note(state, service, spec, &preview));
     if replicas == 0 {
@@ -169,7 +179,7 @@ fn unchanged(service: &Service, spec: &ServiceSpec) -> String {
         "routes change at once"
     } else if old.address != spec.address {
         "the address changes at once"
-    } else if service.rollout.is_some() && rules(old) != rules(spec) {
+    } else if service.active_rollout().is_some() && rules(old) != rules(spec) {
         "the rules for requests apply at once"
     } else {
         "and they apply from the next rollout"
@@ -206,7 +216,7 @@ fn meanwhile(service: &Service, settings: &UpdateSettings) -> Vec<String> {
     if let Some(queued) = &service.queued {
         notes.push(format!("this update replaces the queued one by {}", queued.by));
     }
-    let Some(live) = service.rollout.as_deref() else { return notes };
+    let Some(live) = service.active_rollout() else { return notes };
     let from = live.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string());
     let (id, to, phase, by) = (live.id, live.to, live.phase, &live.by);
     let which = format!("rollout {id} ({from} to {to}, {phase}, started by {by})");

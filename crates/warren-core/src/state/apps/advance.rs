@@ -48,6 +48,7 @@ impl State {
                         self.delete_service(now, service.id, release.by.clone())?;
                     }
                 }
+                self.restart_probations(now, name);
                 self.end_release(now, name, outcome);
                 return Ok(Applied::Done);
             }
@@ -66,7 +67,7 @@ impl State {
         self.record_app(now, name, Actor::warren(), event);
     }
 
-    pub(super) fn last_release(&mut self, name: &AppName) -> Option<&mut Release> {
+    pub(in crate::state) fn last_release(&mut self, name: &AppName) -> Option<&mut Release> {
         let app = Arc::make_mut(self.stored.apps.get_mut(name)?);
         app.releases.last_mut().map(Arc::make_mut)
     }
@@ -91,8 +92,40 @@ impl State {
                 why,
             );
         }
-        release.failure.get_or_insert_with(|| (service, why.to_owned()));
+        let mut why = why.to_owned();
+        for gone in &release.removed {
+            if let Err(error) = self.restore_pruned(now, name, gone) {
+                why += &format!("; {gone} was pruned, and can't be restored: {error}");
+            }
+        }
+
+        release.failure.get_or_insert((service, why));
         self.record_app(now, name, Actor::warren(), event);
+    }
+
+    /// Recreates a service that a release has pruned before it failed its probation. Its volumes are still there.
+    fn restore_pruned(
+        &mut self,
+        now: Now,
+        app: &AppName,
+        name: &ServiceName,
+    ) -> Result<(), Rejection> {
+        if self.own_service(app, name).is_some_and(|service| !service.deleting) {
+            return Ok(());
+        }
+        let Some((_, step)) = self.app(app)?.succeeded().next().and_then(|old| old.step(name))
+        else {
+            return Ok(());
+        };
+
+        // A one-off command has done its work, and must not run again.
+        let spec = step.member.spec.clone();
+        if spec.is_one_off() {
+            return Ok(());
+        }
+        let update =
+            Update { spec, by: Actor::warren(), cause: String::new(), freeze_override: None };
+        self.put_service(now, app, None, update)
     }
 
     /// The service with this name, if it belongs to `app`. Somebody may have replaced it with one of their own.
@@ -225,6 +258,11 @@ impl State {
         if settings != service.spec {
             self.set_spec(now, id, settings)?;
             self.service_changed(now, id, by.clone(), ServiceChange::Updated(old.number))?;
+        }
+
+        // Unlike a new rollout to the old revision, this keeps watching the mounts until the new tasks have exited.
+        if service.may_revoke_to(&before.template) {
+            self.revoke_acceptance(now, id)?;
         }
         self.release_mounts(now, id, &by);
         if old.number != service.current {

@@ -265,6 +265,7 @@ impl State {
         self.disown_external_volumes(name, &release);
         self.create_linked_volumes(now, name, &release);
         self.begin_release_baselines(now, name, &release);
+        self.end_probations(now, name, release.number);
 
         if self.app(name).is_ok_and(|app| app.live().is_some()) {
             self.end_release(now, name, Outcome::Superseded);

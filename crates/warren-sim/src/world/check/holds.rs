@@ -93,6 +93,9 @@ impl World {
             | Transition::SmokeTested { .. }
             | Transition::MigrationEnded
             | Transition::MountsChanged
+            | Transition::Revoke { .. }
+            | Transition::FinishInDoubt { .. }
+            | Transition::OldTasksCrash
             | Transition::Alert { .. }
             | Transition::Suspect { .. }
             | Transition::Learn(_)

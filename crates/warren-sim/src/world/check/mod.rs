@@ -128,14 +128,20 @@ fn service_of(command: &Command) -> Option<ServiceId> {
     Some(*service)
 }
 
-/// I10: the stable revision changes only when a rollout, or a complete service without a rollout, is accepted.
+/// I10: the stable revision changes only when a rollout, or a complete service without a rollout, is accepted, or
+/// when it returns to its predecessor during a probation.
 fn check_stable(was: &Service, now: &Service, command: &Command) -> Checked {
     let accepts = matches!(
         command,
         Command::MoveRollout { to: Transition::Accept, .. } | Command::AcceptRevision { .. }
     );
     let about = || format!("{:?} became {:?}", was.stable, now.stable);
-    ensure(was.stable == now.stable || accepts, "I10: stable changes only by an accept", about)
+    let is_revoked = was.on_probation().is_some_and(|live| live.from == now.stable);
+    ensure(
+        was.stable == now.stable || accepts || is_revoked,
+        "I10: stable changes only by an accept",
+        about,
+    )
 }
 
 /// I18: an ended rollout never changes, and is kept with its outcome. I20: a rollback can only end as a rollback.

@@ -96,7 +96,7 @@ impl World {
         let Some(service) = self.state.service(id) else { return Ok(()) };
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
         let limits = limits_of(service, replicas);
-        let live = service.rollout.as_ref();
+        let live = service.active_rollout();
         let beside = live.is_some_and(|live| live.is_beside()) || !service.split.weights.is_empty();
         let is_back = live.is_some_and(|live| live.is_rollback());
         let wanted = if beside || (is_back && limits.order == Order::StartFirst) {
@@ -118,7 +118,7 @@ impl World {
     /// With a traffic split, each revision keeps enough for its weight.
     fn check_serving(&self, before: &State, service: &Service) -> Checked {
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
-        let live = service.rollout.as_ref();
+        let live = service.active_rollout();
         if live.is_some_and(|live| live.strategy == Strategy::Recreate) {
             return Ok(());
         }
@@ -160,7 +160,7 @@ impl World {
         reason: StopReason,
     ) -> Checked {
         // Before a rollout starts, all tasks return to the stable revision.
-        let begun = service.rollout.as_ref().is_none_or(|live| live.phase > Phase::Preparing);
+        let begun = service.active_rollout().is_none_or(|live| live.phase > Phase::Preparing);
         if reason != StopReason::Replaced || !begun {
             return Ok(());
         }
@@ -225,7 +225,7 @@ impl World {
 }
 
 fn limits_of(service: &Service, replicas: u32) -> ReplacementLimits {
-    let live = service.rollout.as_ref();
+    let live = service.active_rollout();
     let settings = live.map_or(&service.spec.update, |live| &live.settings);
     ReplacementLimits::new(settings, &service.spec.template, replicas)
 }

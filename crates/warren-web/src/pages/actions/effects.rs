@@ -82,7 +82,8 @@ pub(super) fn of_retry(rollout: &v1::Rollout) -> Vec<String> {
 pub(super) fn of_rollback(rollout: &v1::Rollout, to: u32) -> Vec<String> {
     let (old, new) = (rollout.from_revision, rollout.to_revision);
     let is_over = !rollout.outcome.is_empty();
-    let is_accepted = is_over || ["standby", "finalizing"].contains(&rollout.phase.as_str());
+    let is_accepted =
+        is_over || ["standby", "finalizing", "probation"].contains(&rollout.phase.as_str());
     let mut effects = if to != old || is_accepted {
         vec![format!("A rollout to v{to} begins. It has no steps if v{to} was accepted recently.")]
     } else if ["queued", "preparing"].contains(&rollout.phase.as_str()) {

@@ -85,7 +85,8 @@ impl Action {
         let phase = rollout.phase.as_str();
         let is_live = rollout.outcome.is_empty();
         let is_back = phase.starts_with("roll");
-        let is_open = is_live && !is_back && !["standby", "finalizing"].contains(&phase);
+        let is_open =
+            is_live && !is_back && !["standby", "finalizing", "probation"].contains(&phase);
         let is_paused = !rollout.pauses.is_empty();
         let needs_approval = !rollout.approval_wanted.is_empty();
         match self {

@@ -158,7 +158,7 @@ impl Simulate {
         let nodes = nodes.iter().filter(|node| node.status == "up").count();
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, NODES_MAX);
         let mut notes = Vec::new();
-        if service.rollout.is_some() {
+        if service.active_rollout().is_some() {
             notes.push(
                 "a rollout is in progress: the simulation assumes that it completes".to_owned(),
             );

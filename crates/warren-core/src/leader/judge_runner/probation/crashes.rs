@@ -1,0 +1,120 @@
+//! Decides when the exits of a revision on probation are a reason to roll back.
+
+use crate::analysis::judge::CELL;
+use crate::id::TaskId;
+use crate::leader_view::LeaderView;
+use crate::objects::service::Service;
+use crate::objects::task::{Task, TaskPhase};
+use crate::rollout::{Rollout, Standing, Trigger};
+use crate::spec::RestartCondition;
+use crate::time::ClusterTime;
+use crate::units::span;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A crash or two can happen to any version.
+const CRASHES_MIN: u32 = 3;
+
+/// The abnormal exits of the new tasks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Crashes {
+    /// Each task's count at the last look.
+    known: BTreeMap<TaskId, u32>,
+    streak: Option<Streak>,
+}
+
+/// The crashes since a node or a dependency was last down.
+#[derive(Clone, Debug, Default)]
+struct Streak {
+    count: u32,
+    first: ClusterTime,
+    last: ClusterTime,
+    /// How the last one exited.
+    detail: String,
+}
+
+impl Crashes {
+    /// Counts new crashes and judges them. Those before `counts_from` have another cause.
+    pub(super) fn judge(
+        &mut self,
+        view: LeaderView<'_>,
+        service: &Service,
+        live: &Rollout,
+        counts_from: ClusterTime,
+    ) -> Standing {
+        self.count(view, service, live);
+        if view.now < counts_from {
+            self.streak = None;
+        }
+
+        // An old revision without a report had no ready task when the rollout began.
+        let old_worked = !live.old_tasks_crash
+            && live.from.is_some_and(|from| service.has_report(from, live.id));
+        let timings = view.state.timings();
+
+        if let Some(task) = last_of_dead_service(view, service, live) {
+            let message = task.end.as_ref().map_or("", |end| &end.message);
+            let why = format!("its task has exited for good: {message}");
+            // The failure of a dependency may be reported a moment after the exit that it has caused.
+            let is_own_fault =
+                task.changed >= counts_from && view.now.since(task.changed) >= timings.smoke / 4;
+            return standing(old_worked && is_own_fault, why);
+        }
+
+        let Some(streak) = self.streak.as_ref().filter(|streak| streak.count >= CRASHES_MIN) else {
+            return Standing::Good;
+        };
+        let length = streak.last.since(streak.first);
+        let is_lasting = length > timings.smoke + CELL * 2;
+        if !is_lasting && view.now.since(streak.last) > timings.outage() {
+            self.streak = None;
+            return Standing::Good;
+        }
+
+        let length = span(Duration::from_secs(length.as_secs()));
+        let why = format!("its tasks exited {} times in {length}: {}", streak.count, streak.detail);
+        standing(old_worked && is_lasting, why)
+    }
+
+    fn count(&mut self, view: LeaderView<'_>, service: &Service, live: &Rollout) {
+        let before = std::mem::take(&mut self.known);
+        for task in view.state.tasks_of(service.id).filter(|task| task.revision == live.to) {
+            let Some(heard) = view.observed.tasks.get(&task.id) else { continue };
+            self.known.insert(task.id, heard.crashes);
+
+            let new =
+                heard.crashes.saturating_sub(before.get(&task.id).copied().unwrap_or_default());
+            if new > 0 && task.created >= live.attempt_at {
+                let streak = self
+                    .streak
+                    .get_or_insert_with(|| Streak { first: view.now, ..Streak::default() });
+                streak.count = streak.count.saturating_add(new);
+                streak.last = view.now;
+                let detail = heard.detail.split(": restart ").next().unwrap_or_default();
+                detail.trim_start_matches("restarted: ").clone_into(&mut streak.detail);
+            }
+        }
+    }
+}
+
+fn standing(has_failed: bool, why: String) -> Standing {
+    if has_failed { Standing::Failed(Trigger::HealthCheck, why) } else { Standing::Doubtful(why) }
+}
+
+/// The task that exited last, if none is left and the restart policy won't start another.
+fn last_of_dead_service<'v>(
+    view: LeaderView<'v>,
+    service: &Service,
+    live: &Rollout,
+) -> Option<&'v Task> {
+    let tasks = || view.state.tasks_of(service.id).filter(|task| task.revision == live.to);
+    if tasks().any(|task| task.is_live()) {
+        return None;
+    }
+
+    let last = tasks().max_by_key(|task| task.changed)?;
+    let has_failed = last.phase == TaskPhase::Failed
+        && service.spec.restart.condition == RestartCondition::Never;
+    let has_quit = last.phase == TaskPhase::Completed && service.spec.is_proxied();
+    (has_failed || has_quit).then_some(last)
+}

@@ -1,0 +1,133 @@
+//! Judges the pages and requests of a *front*: a service with clients, which is on probation or depends on one that is.
+
+use crate::analysis::judge::Metric;
+use crate::analysis::request_counts::RequestOutcome;
+use crate::leader::judge_runner::endpoints::{Endpoints, Pair, Report};
+use crate::leader::judge_runner::error_series::{ErrorSeries, exceeds, tolerated_rate};
+use crate::leader_view::LeaderView;
+use crate::objects::baseline::ErrorCount;
+use crate::objects::service::Service;
+use crate::recheck::Recheck;
+use crate::rollout::{Figures, Rollout, Standing, Trigger};
+use crate::time::ClusterTime;
+use crate::units::percent;
+
+/// A version fails after this many 4xx responses without any other, if the old one had served this many requests
+/// during the rollout. A scanner can add 404s, but can't take away the successes of others.
+const REJECTED_MIN: u64 = 15;
+const SERVED_BEFORE_MIN: u64 = 5;
+
+/// What one front has done since the app was last disturbed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Front {
+    /// Since when a page has been worse than before.
+    failing_since: Option<ClusterTime>,
+    /// Whether all pages have worked at some point.
+    has_worked: bool,
+    series: ErrorSeries,
+    /// All requests, as the new side.
+    all: Pair,
+    endpoints: Endpoints,
+}
+
+impl Front {
+    /// Adds the reports of a cell.
+    pub(super) fn count(&mut self, reports: &[Report]) {
+        let mut cell = Pair::default();
+        for task in reports.iter().flat_map(|(_, report)| &report.tasks) {
+            cell.add(true, &task.counts);
+            self.endpoints.add(true, &task.endpoints);
+        }
+        self.endpoints.trim();
+        self.series.push(&cell.new);
+        self.all.add(true, &cell.new);
+    }
+
+    /// `live` is the rollout that's on probation.
+    pub(super) fn judge_pages(
+        &mut self,
+        view: LeaderView<'_>,
+        front: &Service,
+        live: &Rollout,
+    ) -> Standing {
+        let timings = view.state.timings();
+        // A release only ends once its pages have worked.
+        let release = view.state.last_release_of(front);
+        self.has_worked |= release.is_some_and(|release| {
+            release.failure.is_none()
+                && release.steps.iter().any(|step| step.rollout == Some(live.id))
+        });
+
+        let (why, timeout) = match Recheck::of(view, front) {
+            Recheck::Unknown => return Standing::Good,
+            Recheck::Passed => {
+                self.failing_since = None;
+                self.has_worked = true;
+                return Standing::Good;
+            }
+            Recheck::Failing(why) | Recheck::Unavailable(why) if self.has_worked => {
+                (why, timings.outage())
+            }
+            Recheck::Failing(why) => (why, timings.smoke),
+            Recheck::Unavailable(why) => {
+                // Its backend may still be starting, and requests fail until it has.
+                self.series = ErrorSeries::default();
+                if live.data.exists() {
+                    return Standing::Doubtful(why);
+                }
+                (why, live.settings.healthy_deadline)
+            }
+        };
+
+        let since = *self.failing_since.get_or_insert(view.now);
+        if view.now.since(since) >= timeout {
+            Standing::Failed(Trigger::HealthCheck, why)
+        } else {
+            Standing::Doubtful(why)
+        }
+    }
+
+    pub(super) fn judge_requests(&self, view: LeaderView<'_>, front: &Service) -> Standing {
+        let outage = view.state.timings().outage();
+        let evidence = front.on_probation().and_then(|live| live.evidence.as_ref());
+        let during_rollout =
+            evidence.map(|evidence| evidence.comparison.stable).unwrap_or_default();
+        if self.series.covers(outage / 3) && self.rejects_everything(during_rollout) {
+            let why = format!("all {} requests got a 4xx", self.all.new.total());
+            return Standing::Failed(Trigger::ErrorRate, why);
+        }
+
+        let mut before =
+            front.baseline.as_ref().and_then(|baseline| baseline.requests).unwrap_or_default();
+        before += ErrorCount { requests: during_rollout.requests, errors: during_rollout.errors };
+        let tolerated = tolerated_rate(before);
+        if exceeds(self.series.beyond(outage), tolerated) {
+            Standing::Failed(Trigger::ErrorRate, self.describe(front, before))
+        } else if exceeds(self.series.recent(outage), tolerated) {
+            Standing::Doubtful(self.describe(front, before))
+        } else {
+            Standing::Good
+        }
+    }
+
+    fn rejects_everything(&self, before: Figures) -> bool {
+        let rejected = self.all.new.of(RequestOutcome::ClientError);
+        let served_before = before.requests.saturating_sub(before.errors + before.rejected);
+        rejected >= REJECTED_MIN
+            && rejected == self.all.new.total()
+            && served_before >= SERVED_BEFORE_MIN
+    }
+
+    fn describe(&self, front: &Service, before: ErrorCount) -> String {
+        let ErrorCount { requests, errors } = self.series.total();
+        let unit = if self.all.new.are_connections() { "connections" } else { "requests" };
+        let mut text = format!("{errors} of {requests} {unit} to {} failed", front.spec.name);
+        if before.requests > 0 {
+            text += &format!(", up from {}", percent(before.rate()));
+        }
+        if let Some((endpoint, _)) = self.endpoints.culprit(Metric::Errors, &self.all) {
+            text += &format!("; {endpoint} is failing");
+        }
+        text
+    }
+}

@@ -1,0 +1,106 @@
+//! Judges a revision on probation by its crashes, and by the pages and requests of its app.
+//!
+//! No old task is left to compare with, so two rules keep other causes from being blamed on it. Nothing counts while a
+//! node or a dependency is down. And since Warren doesn't see every dependency, trouble has to outlast a short outage.
+
+mod crashes;
+mod front;
+
+use super::endpoints::Report;
+use crate::id::ServiceId;
+use crate::leader_view::LeaderView;
+use crate::lease::is_suspect;
+use crate::objects::service::Service;
+use crate::objects::task::{Task, TaskPhase};
+use crate::rollout::{Rollout, Standing};
+use crate::spec::{Mode, ServiceName};
+use crate::time::ClusterTime;
+use crashes::Crashes;
+use front::Front;
+use std::collections::BTreeMap;
+
+/// What this leader has seen of one revision on probation.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Probation {
+    /// When a node or a dependency was last down.
+    disturbed_at: ClusterTime,
+    crashes: Crashes,
+    fronts: BTreeMap<ServiceId, Front>,
+}
+
+impl Probation {
+    /// Looks at the tasks, and adds what proxies have reported in a cell.
+    pub(super) fn end_cell(
+        &mut self,
+        view: LeaderView<'_>,
+        service: &Service,
+        live: &Rollout,
+        reports: &BTreeMap<ServiceName, Vec<Report>>,
+    ) -> Standing {
+        // A new leader may be the result of a reboot, whose effects it can't tell from crashes.
+        self.disturbed_at = self.disturbed_at.max(view.observed.since);
+        if is_disturbed(view, service) {
+            self.disturbed_at = view.now;
+        }
+        let recovery = view.state.timings().smoke / 4;
+        let counts_from = self.disturbed_at.after(recovery);
+
+        let mut standing = self.crashes.judge(view, service, live, counts_from);
+        let mut before = std::mem::take(&mut self.fronts);
+        if view.now < counts_from {
+            return standing;
+        }
+
+        for front in view.state.fronts_of(service) {
+            let mut seen = before.remove(&front.id).unwrap_or_default();
+            seen.count(reports.get(&front.spec.name).map_or(&[], Vec::as_slice));
+            standing = standing
+                .max(seen.judge_pages(view, front, live))
+                .max(seen.judge_requests(view, front));
+            self.fronts.insert(front.id, seen);
+        }
+        standing
+    }
+}
+
+/// Whether something that the service needs is down: a node of its app, or another service.
+fn is_disturbed(view: LeaderView<'_>, service: &Service) -> bool {
+    let step =
+        view.state.last_release_of(service).and_then(|release| release.step(&service.spec.name));
+
+    for sibling in view.state.app_services(service) {
+        if view
+            .state
+            .tasks_of(sibling.id)
+            .any(|task| task.is_live() && has_node_trouble(view, task))
+        {
+            return true;
+        }
+
+        // Many compose files have no `depends_on`. A web server doesn't count, because it may be down as a result.
+        let is_declared = step.is_some_and(|(_, step)| step.member.depends_on(&sibling.spec.name));
+        let is_store =
+            || sibling.spec.template.writes_data() && sibling.baseline_pages().is_empty();
+        let is_other_image = !sibling.spec.template.has_image_of(&service.spec.template);
+        let is_dependency = is_other_image && (is_declared || is_store());
+        if (is_dependency && is_down(view, sibling)) || view.state.may_be_migrating(sibling) {
+            return true;
+        }
+    }
+    false
+}
+
+fn has_node_trouble(view: LeaderView<'_>, task: &Task) -> bool {
+    let node = view.observed.nodes.get(&task.node);
+    node.is_none_or(|node| !node.connected || node.runtime_down)
+        || is_suspect(view, task.node)
+        || view.observed.tasks.get(&task.id).is_some_and(|heard| heard.unseen)
+}
+
+/// Whether a service that's meant to keep running has no ready task.
+fn is_down(view: LeaderView<'_>, service: &Service) -> bool {
+    let is_fine = |task: &Task| {
+        task.phase == TaskPhase::Completed || (task.serves() && view.observed.is_ready(task.id))
+    };
+    service.spec.mode != Mode::Job && !view.state.tasks_of(service.id).any(|task| is_fine(task))
+}

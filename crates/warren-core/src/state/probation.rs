@@ -1,0 +1,168 @@
+//! Ends probations. One that fails puts its rollout and its release back to where they were before the acceptance, so
+//! that the usual rules for a failure apply, including those that protect data.
+
+use super::service_edit::touch;
+use super::{Now, State};
+use crate::command::Rejection;
+use crate::id::ServiceId;
+use crate::objects::app::{self, Progress, Step};
+use crate::objects::service::{Actor, Service};
+use crate::rollout::{Back, Mounts, Outcome, Pause, Phase, Rollout, RolloutEvent, Trigger};
+use crate::spec::{AppName, FailureAction};
+use std::sync::Arc;
+
+impl State {
+    /// The services whose pages and requests count against `service` during its probation. Each counts against one
+    /// service only, and none does while the app is still changing.
+    pub(crate) fn fronts_of<'s>(&'s self, service: &'s Service) -> Vec<&'s Service> {
+        let mut fronts = self.app_services(service);
+        if self.is_releasing(service) || !fronts.iter().all(|sibling| sibling.is_settled()) {
+            return Vec::new();
+        }
+
+        let is_on_probation = |step: &Step| {
+            self.service_named(&step.member.spec.name)
+                .is_some_and(|member| member.on_probation().is_some())
+        };
+        let answers_for = |front: &Service| {
+            if front.on_probation().is_some() {
+                return front.id == service.id;
+            }
+            let Some(release) = self.last_release_of(service) else { return false };
+            let suspect = release.suspect_for(&front.spec.name, is_on_probation);
+            suspect.is_some_and(|index| release.steps[index].member.spec.name == service.spec.name)
+        };
+        fronts.retain(|front| front.baseline.is_some() && answers_for(front));
+        fronts
+    }
+
+    pub(super) fn fail_probation(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        trigger: Trigger,
+        reason: &str,
+    ) -> Result<(), Rejection> {
+        let live = self.revoke_acceptance(now, id)?;
+        let reason = format!("on probation, {reason}");
+        if !self.reopen_release(id, &live) {
+            self.hold_service(id, &reason);
+        }
+
+        // The command that started the rollout has probably returned, so nobody is watching.
+        self.raise_alert(now, id, format!("{} failed {reason}", live.to));
+
+        let by = Actor::warren();
+        if live.data.mounts == Mounts::Changed {
+            self.pause(now, id, Pause::ChangedData, reason, by);
+        } else if live.settings.failure_action == FailureAction::Pause {
+            self.pause(now, id, Pause::FailureAction, reason, by);
+        } else {
+            self.abort(now, id, &live, trigger, reason, Back::Immediate, by)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the old revision of a rollout on probation the stable one again. Returns the rollout as it is then.
+    pub(super) fn revoke_acceptance(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+    ) -> Result<Arc<Rollout>, Rejection> {
+        let stale = || Rejection::Stale(format!("{id} isn't on probation"));
+        let service = self.service_mut(id)?;
+        let live = service.on_probation().cloned().ok_or_else(stale)?;
+
+        service.stable = live.from;
+        service.accepted.pop();
+        if let Some(revision) = service.revisions.get_mut(&live.to) {
+            Arc::make_mut(revision).last_good = None;
+        }
+        touch(service, now, &Actor::warren());
+        self.stored.traffic_epoch += 1;
+
+        self.edit(id, |rollout| {
+            rollout.phase = Phase::Monitoring;
+            rollout.since = now.at;
+            rollout.eligible_ms = 0;
+            rollout.eligible_since = None;
+            rollout.accepted = None;
+            // It predates the failure, so its figures would contradict the reason.
+            rollout.evidence = None;
+        });
+        self.service_mut(id)?.rollout.clone().ok_or_else(stale)
+    }
+
+    /// Makes the release that started `live` wait for it again, and returns whether there is one. A release stays
+    /// closed if somebody has changed one of its services since, because its rollback would undo that.
+    fn reopen_release(&mut self, id: ServiceId, live: &Rollout) -> bool {
+        let Some(service) = self.service(id) else { return false };
+        let Some((app, release)) = service.app.clone().zip(self.last_release_of(service)) else {
+            return false;
+        };
+        let Some(index) = release.steps.iter().position(|step| step.rollout == Some(live.id))
+        else {
+            return false;
+        };
+
+        let is_untouched = |step: &Step| {
+            let member = self.own_service(&app, &step.member.spec.name);
+            step.revision.is_none() || member.map(|member| member.current) == step.revision
+        };
+        let is_current = matches!(release.outcome(), None | Some(app::Outcome::Succeeded));
+        if !is_current || release.failure.is_some() || !release.steps.iter().all(is_untouched) {
+            return false;
+        }
+
+        if let Some(release) = self.last_release(&app) {
+            release.end = None;
+            release.steps[index].progress = Progress::Updating;
+            release.seq += 1;
+        }
+        true
+    }
+
+    pub(super) fn finish_in_doubt(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        live: &Rollout,
+        why: &str,
+    ) -> Result<(), Rejection> {
+        let name = &self.service_mut(id)?.spec.name;
+        let text = format!(
+            "{} stays, because a rollback may not help, but {why}; to go back, run `warren service rollback {name}`",
+            live.to
+        );
+        self.raise_alert(now, id, text.clone());
+        self.end_rollout(now, id, Outcome::Completed, text, &Actor::warren());
+        Ok(())
+    }
+
+    fn raise_alert(&mut self, now: Now, id: ServiceId, text: String) {
+        self.edit(id, |rollout| rollout.alert = Some(text.clone()));
+        self.record_rollout(now, id, Actor::warren(), RolloutEvent::Alerted { text });
+    }
+
+    /// Ends the probations in an app, because the release with this number begins.
+    pub(super) fn end_probations(&mut self, now: Now, app: &AppName, number: u32) {
+        for id in self.probations_in(app) {
+            let reason = format!("its probation was cut short by release {number}");
+            self.end_rollout(now, id, Outcome::Completed, reason, &Actor::warren());
+        }
+    }
+
+    /// Gives the services that a release has updated first as long a probation after its end as the last one.
+    pub(super) fn restart_probations(&mut self, now: Now, app: &AppName) {
+        for id in self.probations_in(app) {
+            self.edit(id, |rollout| rollout.progress_at = now.at);
+        }
+    }
+
+    fn probations_in(&self, app: &AppName) -> Vec<ServiceId> {
+        let is_on = |service: &&Arc<Service>| {
+            service.rollout.as_ref().is_some_and(|live| live.phase == Phase::Probation)
+        };
+        self.services_of(app).filter(is_on).map(|service| service.id).collect()
+    }
+}
