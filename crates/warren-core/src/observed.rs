@@ -27,8 +27,8 @@ pub struct Observed {
     pub probes: OrdMap<NodeId, Probes>,
     /// The judges' results for the new revisions of rollouts. Only revisions that have had requests are listed.
     pub judgements: OrdMap<RolloutId, Judgement>,
-    /// The rollouts of services for which no proxy remembers a request, or has reported one since.
-    pub idle: OrdSet<RolloutId>,
+    /// The rollouts of services with too few requests to compare two revisions.
+    pub quiet: OrdSet<RolloutId>,
     /// The requests for baselines that lack them, by service and the time at which its baseline began.
     pub past_requests: OrdMap<(ServiceId, ClusterTime), ErrorCount>,
     /// How the revisions on probation are doing.
@@ -188,7 +188,7 @@ pub struct Judgement {
     /// Signs of a fault while only certain users get the new revision. They may fail more often than others for reasons
     /// of their own, so the rollout continues.
     pub warning: Option<String>,
-    /// Whether the service gets no requests at all, so that there is no point in waiting for them.
+    /// Whether the service gets so few requests that there is no point in waiting for them.
     pub is_quiet: bool,
     /// The endpoints with the most requests to the new revision, busiest first. They're only for display.
     pub endpoints: Vec<(String, Comparison)>,

@@ -43,7 +43,7 @@ impl Timings {
         election: Duration::from_millis(600),
         smoke: Duration::from_secs(60),
         trial: Duration::from_secs(20),
-        compare: Duration::from_secs(180),
+        compare: Duration::from_secs(60),
         warm_up: Duration::from_secs(120),
         watch: Duration::from_secs(60),
         probation: Duration::from_secs(300),

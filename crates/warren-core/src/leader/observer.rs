@@ -6,7 +6,7 @@ use crate::analysis::judge::History;
 use crate::analysis::request_counts::ServiceCounts;
 use crate::autoscale::{Autoscalers, NO_ROLLOUT};
 use crate::converge::TaskStatus;
-use crate::id::{NodeId, ServiceId, TaskId};
+use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
 use crate::incidents::Incidents;
 use crate::leader::check_runner::Measurer;
 use crate::leader::judge_runner::Judges;
@@ -218,8 +218,10 @@ impl Observer {
             let view = LeaderView { state, observed: &self.observed, now };
             self.past_requests.add(state, service, node, history);
             self.judges.remember(view, service, (node, history));
-            if let Some(live) = service.analysed().filter(|it| self.judges.was_idle(view, it.id)) {
-                self.changed |= self.observed.idle.insert(live.id).is_none();
+            if let Some(live) =
+                service.analysed().filter(|live| self.judges.is_quiet(view, live.id))
+            {
+                self.changed |= self.observed.quiet.insert(live.id).is_none();
             }
         }
     }
@@ -249,9 +251,14 @@ impl Observer {
             })
         });
         self.observed.judgements = judgements;
-        let idle = std::mem::take(&mut self.observed.idle);
-        self.observed.idle = idle.iter().copied().filter(|id| self.judges.is_unused(*id)).collect();
-        self.changed |= idle != self.observed.idle;
+
+        let view = LeaderView { state, observed: &self.observed, now };
+        let analysed = state.services().filter_map(|service| Some(service.analysed()?.id));
+        let quiet: OrdSet<RolloutId> =
+            analysed.filter(|id| self.judges.is_quiet(view, *id)).collect();
+        self.changed |= quiet != self.observed.quiet;
+        self.observed.quiet = quiet;
+
         let view = LeaderView { state, observed: &self.observed, now };
         let measurements = self.measurer.measure(view);
         self.changed |= !measurements.is_empty();

@@ -13,8 +13,8 @@ use crate::objects::service::Service;
 use crate::objects::task::StopReason;
 use crate::report::{ServiceReport, Wait, WaitReason};
 use crate::rollout::{
-    self, EVIDENCE_EVERY, Evidence, Facts, MetricFacts, Mounts, Next, RevisionTasks, Rollout,
-    TaskGoal, Transition,
+    self, EVIDENCE_EVERY, Evidence, Facts, MetricFacts, Mounts, Next, Phase, RevisionTasks,
+    Rollout, TaskGoal, Transition,
 };
 use crate::rollout::{Kind, ReplacementLimits};
 use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy, TriggerAction};
@@ -198,16 +198,16 @@ impl<'a> RolloutPlanner<'_, 'a> {
     }
 
     /// A rolling update normally tries one new task alone, so that it gets enough requests to warm up and be judged.
-    /// For an idle service, that would only cost a round, so the whole first batch starts with it. The step still needs
+    /// For a quiet service, that would only cost a round, so the whole first batch starts with it. The step still needs
     /// just one task, and the others stop again if requests turn up after all.
     fn head_start(&self) -> u32 {
         let (Self { planner, service, live, .. }, replicas) = (self, self.wanted.count());
         let limits = ReplacementLimits::new(&live.settings, &service.spec.template, replicas);
-        let is_idle = live.strategy == Strategy::Rolling
-            && planner.observed.idle.contains(&live.id)
+        let is_quiet = live.strategy == Strategy::Rolling
+            && planner.observed.quiet.contains(&live.id)
             && service.analysed().is_some()
             && service.measured().is_none();
-        if is_idle { limits.parallelism.min(limits.surge).min(replicas) } else { 0 }
+        if is_quiet { limits.parallelism.min(limits.surge).min(replicas) } else { 0 }
     }
 
     /// How many tasks of the stable revision have to be as young as the new ones, to be compared with them.
@@ -312,6 +312,10 @@ pub(super) fn facts<'a>(
     let judgement = analysed.and_then(|_| observed.judgements.get(&live.id));
     // A new leader has no judgement yet, but knows what the last one has stored.
     let evidence = judgement.map(|judgement| &judgement.evidence).or(live.evidence.as_ref());
+    let is_quiet = match judgement {
+        Some(judgement) => judgement.is_quiet,
+        None => live.phase == Phase::Preparing && observed.quiet.contains(&live.id),
+    };
     let tallies = live.tallies().filter(|_| service.measured().is_some());
     let metrics = MetricFacts::of(live, &service.spec, tallies);
     let from_requests = judgement.and_then(|judgement| judgement.finding.clone());
@@ -341,8 +345,7 @@ pub(super) fn facts<'a>(
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding: from_requests.or_else(|| from_metrics.map(|it| (it.trigger, it.reason))),
         metrics,
-        is_quiet: judgement.is_some_and(|judgement| judgement.is_quiet)
-            && service.spec.update.monitor.is_none(),
+        is_quiet: is_quiet && service.spec.update.monitor.is_none(),
         failing: health.failing,
         migration: health.migration,
         unready_until: health.until,

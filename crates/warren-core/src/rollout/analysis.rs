@@ -108,7 +108,7 @@ pub fn unanalysed(settings: &UpdateSettings) -> &'static str {
 pub(super) fn measures(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
     let revision = rollout.from.filter(|_| facts.is_analysed && !rollout.is_beside())?;
     let until = rollout.since.after(MEASURE);
-    let counts = facts.from.ready > 0 && until > facts.now;
+    let counts = facts.from.ready > 0 && !facts.is_quiet && until > facts.now;
     counts.then_some(RolloutWait::Measured { revision, until })
 }
 

@@ -83,8 +83,8 @@ pub struct Facts<'a> {
     pub metrics: MetricFacts,
     /// Whether the traffic may return gradually if this finding rolls back.
     pub is_gradual: bool,
-    /// Whether there are no requests, so that a rolling update need not wait for any. It never shortens a time that a
-    /// user has set.
+    /// Whether there are too few requests for a rolling update to wait for. It never shortens a time that a user has
+    /// set.
     pub is_quiet: bool,
     /// Slots of the new revision that currently fail, each with the reason.
     pub failing: Vec<(Slot, String)>,

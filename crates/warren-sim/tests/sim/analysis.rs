@@ -130,22 +130,22 @@ fn threshold_that_needs_no_requests_does_not_wait_for_them() {
 }
 
 #[test]
-fn only_a_service_with_recent_requests_waits_for_more() {
+fn only_a_busy_service_waits_for_requests() {
     let update = |before: u32| {
         play(&format!(
             "> cluster 3\n> remember\n> requests {before}\n> create web --replicas 3 --image web:1 --publish 8080:80\n\
-             > wait web completed\n> advance 1m\n> requests 0\n> advance 1m\n> update web --image web:2\n\
+             > wait web completed\n> advance 1m\n> requests 0\n> advance 10s\n> update web --image web:2\n\
              > wait web holding\n> advance 3s\n"
         ))
     };
-    let (idle, used) = (update(0), update(5));
+    let (idle, used) = (update(1), update(5));
     assert!(idle.contains("step 3: updating"), "{idle}");
     assert!(!used.contains("step 3"), "{used}");
 }
 
 #[test]
-fn only_an_idle_service_starts_its_first_batch_at_once() {
-    for (before, during, expected) in [(0, 0, 4), (5, 0, 1), (5, 5, 1), (0, 5, 1)] {
+fn only_a_quiet_service_starts_its_first_batch_at_once() {
+    for (before, during, expected) in [(0, 0, 4), (5, 0, 1), (5, 5, 1), (1, 1, 4), (0, 50, 1)] {
         let seen = play(&format!(
             "> cluster 3\n> remember\n> requests {before}\n> create web --replicas 12 --image web:1 --publish 8080:80\n\
              > wait web completed\n> advance 1m\n> update web --image web:2 --parallelism 4 --max-surge 6\n\

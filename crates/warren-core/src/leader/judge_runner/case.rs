@@ -25,8 +25,6 @@ use strum::IntoEnumIterator as _;
 
 /// The lower bound on [`Scene::cold`], even with a short `min_ready`.
 const COLD_MIN: Duration = Duration::from_secs(10);
-/// How long a service must have had no requests at all before a rollout stops waiting for some.
-const QUIET_AFTER: Duration = Duration::from_secs(10);
 /// How many requests to the new version are enough to accept it. If 2% of them fail, 99.9% of rollouts have seen three
 /// errors by then, and go on until the judge is sure.
 const ENOUGH: u64 = 600;
@@ -34,8 +32,8 @@ const ENOUGH: u64 = 600;
 /// count, and by at least this fraction of all requests.
 const SUSPICIOUS: (f64, f64) = (2.5, 0.004);
 /// How many times [`Timings::compare`] a rollout waits while the new version looks worse, and for a silent node.
-const PATIENCE_IF_WORSE: u32 = 3;
-const PATIENCE_IF_SILENT: u32 = 5;
+const PATIENCE_IF_WORSE: u32 = 9;
+const PATIENCE_IF_SILENT: u32 = 15;
 /// How long a version has had traffic before a lack of successful responses counts. Its first ones may fail.
 const SUCCEEDS_AFTER: Duration = Duration::from_secs(10);
 /// How many requests the control group must have had, so that the new version has passed a fair comparison.
@@ -56,6 +54,8 @@ pub(super) struct Scene<'a> {
     pub(super) timings: Timings,
     /// The name of a node that is up but doesn't report its requests.
     pub(super) silent: Option<&'a str>,
+    /// Whether the service has too few requests to wait for.
+    pub(super) is_quiet: bool,
 }
 
 /// The judges of one rollout, and what they have found.
@@ -68,8 +68,6 @@ pub(super) struct Case {
     began: Option<ClusterTime>,
     /// How long all nodes have reported since then.
     watched: Duration,
-    /// Whether no node remembers a request from before the rollout.
-    pub(super) was_idle: bool,
     /// The requests since then, including those that earlier leaders saw.
     requests: Sides,
     /// All requests that this leader has seen, including those to the stable version before then.
@@ -373,17 +371,10 @@ impl Case {
         }
     }
 
-    /// Whether all nodes have reported for a while, and none has seen a request. For an idle service, it's enough to
-    /// wait for the report with the last requests before the rollout, which the history lacks.
+    /// Whether the verdict is left to the probation. That has to wait for the report with the last requests before the
+    /// rollout, which the history lacks.
     fn is_quiet(&self, scene: &Scene<'_>) -> bool {
-        let is_idle = self.was_idle && scene.now > scene.live.started.after(CELL);
-        let enough = if is_idle { CELL } else { QUIET_AFTER };
-        self.watched >= enough && self.is_unused()
-    }
-
-    /// Whether neither revision has had a request during the rollout.
-    pub(super) fn is_unused(&self) -> bool {
-        self.requests.new.all + self.requests.stable.all + self.all.stable.total() == 0
+        scene.is_quiet && self.watched >= CELL && scene.now > scene.live.started.after(CELL)
     }
 
     /// Whether the new version has clearly more bad requests than the stable one, which may still be chance.

@@ -11,6 +11,7 @@ mod endpoints;
 mod error_series;
 mod outage;
 mod probation;
+mod rate;
 mod successes;
 mod warm_up;
 
@@ -30,6 +31,7 @@ use aftercare::Aftercare;
 use case::{Case, Scene};
 use imbl::OrdMap;
 use probation::Probation;
+use rate::RequestRate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +55,7 @@ const REPORT_MISSED: Duration = Duration::from_secs(7);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Judges {
     cases: BTreeMap<RolloutId, Case>,
+    rates: BTreeMap<RolloutId, RequestRate>,
     releases: BTreeMap<RolloutId, Aftercare>,
     probations: BTreeMap<RolloutId, Probation>,
     /// The reports of proxies in the open cell.
@@ -72,23 +75,10 @@ struct Collected {
     history: History,
 }
 
-impl Collected {
-    /// Whether every node has sent its history, and none has a request in it.
-    fn is_idle(&self, view: LeaderView<'_>) -> bool {
-        view.state.nodes().all(|node| !node.up || self.nodes.contains(&node.id))
-            && self.history.cells().all(|cell| cell.requests == 0)
-    }
-}
-
 impl Judges {
-    /// Whether no proxy remembers a request from before the rollout. Only known until its new revision gets traffic.
-    pub(crate) fn was_idle(&self, view: LeaderView<'_>, rollout: RolloutId) -> bool {
-        self.histories.get(&rollout).is_some_and(|collected| collected.is_idle(view))
-    }
-
-    /// Whether the rollout is being judged, and no request has been reported during it.
-    pub(crate) fn is_unused(&self, rollout: RolloutId) -> bool {
-        self.cases.get(&rollout).is_some_and(Case::is_unused)
+    /// Whether a service has too few requests for its rollout to wait for them.
+    pub(crate) fn is_quiet(&self, view: LeaderView<'_>, rollout: RolloutId) -> bool {
+        self.rates.get(&rollout).is_some_and(|rate| rate.is_quiet(view.state))
     }
 
     /// Notes that a node's proxy has sent a report, which may be empty.
@@ -128,6 +118,7 @@ impl Judges {
         if is_late || tasks.is_empty() || (!is_known && self.histories.len() >= HISTORIES_MAX) {
             return;
         }
+        self.rates.entry(live.id).or_default().remember(node, history);
         let collected = self.histories.entry(live.id).or_default();
         if collected.nodes.insert(node) {
             collected.history.merge(history, &tasks);
@@ -169,6 +160,7 @@ impl Judges {
         self.counts = 0;
         let mut before = std::mem::take(&mut self.cases);
         let mut histories = std::mem::take(&mut self.histories);
+        let mut rates = std::mem::take(&mut self.rates);
         let mut left = HISTORIES_AT_ONCE;
         let mut judgements = OrdMap::new();
         self.reported.retain(|_, at| at.after(REPORT_MISSED) > view.now);
@@ -179,11 +171,23 @@ impl Judges {
             let Some(live) = service.analysed() else { continue };
             self.histories.extend(histories.remove_entry(&live.id));
             let tasks = tasks_in_traffic(view, service, live);
+            let mut reports = reports.remove(&service.spec.name).unwrap_or_default();
+
+            // Without a ready task, requests are rejected rather than counted.
+            let mut rate = rates.remove(&live.id).unwrap_or_default();
+            let counted = reports.iter().flat_map(|(_, report)| &report.tasks);
+            rate.add(
+                counted.map(|task| task.counts.total()).sum(),
+                silent.is_none() && !tasks.is_empty(),
+            );
+            let is_quiet = rate.is_quiet(view.state);
+            self.rates.insert(live.id, rate);
+
             let known = before.remove(&live.id).filter(|case| case.attempt == live.attempt);
             // A new leader does not know yet which tasks are ready. It would seem that no stable one is left.
             let knows_all = || view.state.tasks_of(service.id).all(|task| is_heard(view, task));
             let (now, timings, silent) = (view.now, view.state.timings(), silent.as_deref());
-            let scene = Scene { service, live, tasks: &tasks, now, timings, silent };
+            let scene = Scene { service, live, tasks: &tasks, now, timings, silent, is_quiet };
             let begin = || knows_all().then(|| Case::new(&scene));
             let Some(mut case) = known.or_else(begin) else { continue };
             if left > 0
@@ -195,11 +199,8 @@ impl Judges {
                 let sample = stable_tasks(view, service, live).into_iter();
                 let is_warm = sample.filter_map(|task| view.state.task(task)).all(is_old);
                 case.remember(&collected.history, is_warm);
-                // Without a ready task, requests are rejected rather than counted.
-                case.was_idle =
-                    tasks.values().any(|judged| !judged.is_new) && collected.is_idle(view);
             }
-            let mut reports = reports.remove(&service.spec.name).unwrap_or_default();
+
             if redirects_on_purpose(service, live) {
                 accept_redirects(&mut reports);
             }

@@ -107,9 +107,9 @@ impl World {
         if !onward || (*to == Transition::Step(0) && old.phase > Phase::Preparing) {
             return Ok(());
         }
-        // Without requests, a rolling update and `recreate` have nothing to wait for.
+        // With few requests, a rolling update and `recreate` have nothing to wait for.
         let is_quiet = matches!(old.strategy, Strategy::Rolling | Strategy::Recreate)
-            && self.requests.per_second < 1.0;
+            && self.requests.per_second <= 2.0;
         if holds(old) && old.skip == Skip::None && !is_quiet {
             let counted =
                 self.checker.held.get(&old.id).map_or(Duration::ZERO, |held| held.counted);
