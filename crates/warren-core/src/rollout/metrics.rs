@@ -64,6 +64,11 @@ impl Rollout {
             && !self.steps.iter().any(|step| step.analyze.is_on())
     }
 
+    /// Whether the user has set a threshold or a trigger. Those get their time even without requests.
+    pub(crate) fn has_own_limits(&self) -> bool {
+        self.heeds_analysis() && self.rules().iter().any(|rule| self.is_own_limit(rule))
+    }
+
     /// Whether a metric can fail the rollout by a threshold that doesn't come from its profile.
     fn is_own_limit(&self, rule: &Rule) -> bool {
         let of_profile = self.settings.profile.map(|name| profile(name).analysis.metrics.checks);

@@ -171,7 +171,8 @@ fn after_gate(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     if rollout.is_last_step() {
         return accept(rollout, facts);
     }
-    let is_open = facts.pending.is_some() && rollout.heeds_analysis() && rollout.skip == Skip::None;
+    let needs_time = facts.pending.is_some() || rollout.has_own_limits();
+    let is_open = needs_time && rollout.heeds_analysis() && rollout.skip == Skip::None;
     if comparison_follows(rollout) && is_open {
         return vec![Transition::Step(rollout.step + 1)];
     }
