@@ -47,7 +47,7 @@ pub enum Pending {
     Worse,
     /// It's slower, but may be warming up.
     WarmUp,
-    /// It has all traffic and requests are failing, which may be a short, unrelated outage.
+    /// Requests are failing, which may be a short, unrelated outage.
     Outage,
     /// A node that's up doesn't report its requests.
     Counts {

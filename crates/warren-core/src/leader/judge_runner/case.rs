@@ -2,6 +2,7 @@
 
 use super::endpoints::{Endpoints, Pair, Report};
 use super::outage::Outage;
+use super::shared_fault::SharedFault;
 use super::successes::Successes;
 use super::warm_up::{Ruling, WarmUp};
 use crate::analysis::judge::{
@@ -78,6 +79,7 @@ pub(super) struct Case {
     earlier: Figures,
     endpoints: Endpoints,
     successes: Successes,
+    shared_fault: SharedFault,
     warm_up: WarmUp,
     /// These replace the judges of errors and stalls once the new version [has passed](Self::has_passed).
     outages: BTreeMap<Metric, Outage>,
@@ -208,6 +210,21 @@ impl Case {
         let is_due = self.finding.is_none() && self.watched >= SUCCEEDS_AFTER;
         if let Some(finding) = self.successes.finding(&self.all).filter(|_| is_due) {
             self.convict(scene, &finding);
+        }
+        self.compare_with_baseline(scene, reports);
+    }
+
+    fn compare_with_baseline(&mut self, scene: &Scene<'_>, reports: &[Report]) {
+        let before = scene.service.baseline.as_ref().and_then(|baseline| baseline.requests);
+        let Some(before) = before.filter(|before| before.requests >= REQUESTS_MIN) else { return };
+        if !self.has_begun() || !scene.has_control() {
+            self.shared_fault = SharedFault::default();
+            return;
+        }
+
+        let cell = sum(scene.tasks, reports);
+        if let Some(reason) = self.shared_fault.add(&cell, before, scene.timings.outage()) {
+            self.finding.get_or_insert((Trigger::ErrorRate, reason));
         }
     }
 
@@ -403,7 +420,9 @@ impl Case {
         if self.warm_up.holds() {
             return Some(Pending::WarmUp);
         }
-        if self.outages.values().any(|outage| outage.is_ongoing(now)) {
+        if (self.shared_fault.is_ongoing && may_wait)
+            || self.outages.values().any(|outage| outage.is_ongoing(now))
+        {
             return Some(Pending::Outage);
         }
         if self.has_passed(scene) || !may_wait {

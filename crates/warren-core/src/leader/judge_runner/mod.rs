@@ -12,6 +12,7 @@ mod error_series;
 mod outage;
 mod probation;
 mod rate;
+mod shared_fault;
 mod successes;
 mod warm_up;
 

@@ -1,0 +1,50 @@
+//! Notices that both versions fail far more than before the rollout, as when the new one poisons a shared cache. A
+//! comparison of the two can't.
+
+use super::endpoints::Pair;
+use super::error_series::{ErrorSeries, exceeds, tolerated_rate};
+use crate::objects::baseline::ErrorCount;
+use crate::units::percent;
+use std::time::Duration;
+
+/// By how much the error rate must exceed what's tolerated. The cause may well be elsewhere, so it's a lot.
+const MARGIN: f64 = 0.05;
+
+/// The requests to both versions while they share the traffic.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SharedFault {
+    both: ErrorSeries,
+    new: ErrorSeries,
+    /// Whether they're failing now.
+    pub(super) is_ongoing: bool,
+}
+
+impl SharedFault {
+    /// Adds a cell. Returns the reason to roll back once the failures have lasted longer than an `outage`.
+    pub(super) fn add(
+        &mut self,
+        cell: &Pair,
+        before: ErrorCount,
+        outage: Duration,
+    ) -> Option<String> {
+        let mut both = cell.stable.clone();
+        both.merge(&cell.new);
+        self.both.push(&both);
+        self.new.push(&cell.new);
+
+        // If only the old version fails, perhaps on a migrated database, the new one is the cure.
+        let tolerated = tolerated_rate(before) + MARGIN;
+        let recent = self.both.recent(outage / 4);
+        self.is_ongoing =
+            exceeds(recent, tolerated) && self.new.recent(outage / 4).rate() > tolerated;
+
+        (self.is_ongoing && exceeds(self.both.beyond(outage), tolerated)).then(|| {
+            format!(
+                "{} of the requests to both versions failed, up from {} before the rollout. The cause may be in \
+                 something that they share, such as a cache, which the rollback doesn't repair",
+                percent(recent.rate()),
+                percent(before.rate())
+            )
+        })
+    }
+}
