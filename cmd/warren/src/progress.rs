@@ -116,7 +116,12 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
     if last.service.as_ref().is_some_and(is_one_off) {
         task_output::show(client, &last).await;
     }
-    output::say(end?);
+
+    let line = end?;
+    if let Some(service) = &last.service {
+        check_working(name, service)?;
+    }
+    output::say(line);
     Ok(())
 }
 
@@ -191,11 +196,46 @@ fn reached(name: &str, seen: &v1::WatchServiceResponse, goal: Goal) -> String {
 /// Checks a service that a command leaves unchanged, so that repeating a failed CI job doesn't make it pass.
 ///
 /// # Errors
-/// Its tasks keep failing, and the command isn't detached.
+/// It has a [`fault`], and the command isn't detached.
 pub fn check_unchanged(name: &str, service: &v1::Service, wait: &WaitArgs) -> Result {
-    let error = Error::new(Exit::Failed, format!("{name} is unchanged, and keeps crashing"))
-        .hint(format!("see `warren service logs {name}`"));
-    if service.status == "crash-looping" && !wait.detach { Err(error) } else { Ok(()) }
+    match fault(service) {
+        Some(fault) if !wait.detach => {
+            Err(Error::new(Exit::Failed, format!("{name} is unchanged, and {fault}"))
+                .hint(fault_hint(name, service)))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Why a service doesn't work, as the rest of a sentence that begins with its name.
+fn fault(service: &v1::Service) -> Option<String> {
+    match service.status.as_str() {
+        "crash-looping" => Some("keeps crashing".to_owned()),
+        "failed" => Some("has failed".to_owned()),
+        _ => Some(format!("can't be reached: {}", service.closed_ports.first()?)),
+    }
+}
+
+/// What to do about a [`fault`].
+fn fault_hint(name: &str, service: &v1::Service) -> String {
+    match service.status.as_str() {
+        _ if is_unprepared(service) => retry_steps(name),
+        "crash-looping" => format!("see `warren service logs {name}`"),
+        "failed" => format!(
+            "`warren service logs {name}` shows why; `warren service restart {name}` runs it again"
+        ),
+        _ => "Warren opens the port as soon as it can".to_owned(),
+    }
+}
+
+/// Checks a service before a command says that it's up or live.
+///
+/// # Errors
+/// It has a [`fault`].
+pub fn check_working(name: &str, service: &v1::Service) -> Result {
+    let Some(fault) = fault(service) else { return Ok(()) };
+    Err(Error::new(Exit::Failed, format!("the change is complete, but {name} {fault}"))
+        .hint(fault_hint(name, service)))
 }
 
 /// Whether a new service has failed in its `pre_start` steps.
@@ -211,13 +251,8 @@ pub fn retry_steps(name: &str) -> String {
 
 /// The hint for failing tasks. It names the logs if any task has run.
 fn stuck_hint(name: &str, seen: &v1::WatchServiceResponse) -> String {
-    if seen.service.as_ref().is_some_and(is_unprepared) {
-        return retry_steps(name);
-    }
-    if seen.service.as_ref().is_some_and(|service| service.status == "failed") {
-        return format!(
-            "`warren service logs {name}` shows why; `warren service restart {name}` runs it again"
-        );
+    if let Some(service) = seen.service.as_ref().filter(|service| service.status == "failed") {
+        return fault_hint(name, service);
     }
     let rejected = |task: &v1::Task| task.phase == "rejected";
     let mut others = seen.tasks.iter().filter(|task| !rejected(task));

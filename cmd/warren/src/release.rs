@@ -3,7 +3,7 @@
 
 use crate::client::{Client, patient, request};
 use crate::error::{Error, Exit, Result};
-use crate::progress::{ProgressLines, WaitArgs};
+use crate::progress::{ProgressLines, WaitArgs, check_working};
 use crate::rollout::migration::{self, MigrationLog};
 use crate::rollout::probation;
 use crate::{output, rollout, runs};
@@ -286,6 +286,15 @@ async fn conclude(
     let rollouts = probation::rollouts(client, release).await?;
     if wait.wait_probation {
         probation::check_passed(release, &rollouts)?;
+    }
+
+    if release.status == "succeeded" {
+        for step in &release.steps {
+            check_working(
+                &step.service,
+                &client.service(&step.service).await?.service.unwrap_or_default(),
+            )?;
+        }
     }
 
     let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());

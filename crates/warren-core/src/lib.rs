@@ -15,6 +15,7 @@ pub mod assignment;
 pub mod audit;
 pub mod autoscale;
 pub mod calendar;
+pub mod closed_ports;
 pub mod cluster;
 pub mod codec;
 pub mod command;

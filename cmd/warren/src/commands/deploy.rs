@@ -120,6 +120,10 @@ impl Run for Deploy {
                 .releases
                 .iter()
                 .any(|release| release.ended_unix_ms == 0);
+        if !plan.changed && !is_unfinished && !self.dry_run {
+            check_members(&client, &request, &self.wait).await?;
+        }
+
         let page = if is_unfinished {
             format!("No changes, but release {} of {app} hasn't finished\n", plan.number)
         } else {
@@ -136,10 +140,6 @@ impl Run for Deploy {
             }
             number = client.apps().apply_release(change(request)?).await?.into_inner().number;
         } else if !is_unfinished {
-            for kept in request.members.iter().filter_map(|it| it.spec.as_ref()) {
-                let service = client.service(&kept.name).await?.service.unwrap_or_default();
-                check_unchanged(&kept.name, &service, &self.wait)?;
-            }
             return Ok(());
         }
         output::say(format_args!("Deploying {app}, release {number}"));
@@ -239,6 +239,19 @@ impl Deploy {
         let app = warren_compose::app_name(&self.app.clone().or(own).unwrap_or_default());
         Ok(v1::ReleaseRequest { app, members, ..Default::default() })
     }
+}
+
+/// Checks the services of an app that needs no release, before it's called up to date.
+async fn check_members(client: &Client, request: &v1::ReleaseRequest, wait: &WaitArgs) -> Result {
+    for spec in request.members.iter().filter_map(|member| member.spec.as_ref()) {
+        let name = &spec.name;
+        let service = client.service(name).await?.service.unwrap_or_default();
+        check_unchanged(name, &service, wait)?;
+        if service.status == "pending" {
+            output::say(format_args!("warning: {name} isn't ready; see `warren why {name}`"));
+        }
+    }
+    Ok(())
 }
 
 fn request_of(plan: &Plan) -> v1::ReleaseRequest {

@@ -5,7 +5,7 @@ use super::{explain, page, span, view};
 use crate::client::{Client, Update, of_service, request};
 use crate::error::{Error, Exit, Result};
 use crate::output;
-use crate::progress::{ProgressLines, WaitArgs};
+use crate::progress::{ProgressLines, WaitArgs, check_working};
 use std::io::IsTerminal;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -88,7 +88,12 @@ pub async fn follow(
     screen.end();
     let end = end?;
     match verdict(&end, aim) {
-        Ok(line) => output::say(line),
+        Ok(line) => {
+            if show == Show::Talk && end.outcome == "completed" {
+                check_working(name, &client.service(name).await?.service.unwrap_or_default())?;
+            }
+            output::say(line);
+        }
         Err(mut failure) => {
             let last_output = explain::blamed_output(client, &end).await;
             for part in explain::figures(&end).into_iter().chain(last_output) {

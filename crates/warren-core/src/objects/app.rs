@@ -322,6 +322,14 @@ impl Step {
         new.writes_data() && old.is_some_and(|old| !old.has_image_of(new))
     }
 
+    /// Whether the service gets other published ports or routes.
+    pub(crate) fn changes_ports(&self) -> bool {
+        let new = &self.member.spec;
+        self.before
+            .as_ref()
+            .is_none_or(|old| old.publish != new.publish || old.routes != new.routes)
+    }
+
     /// Whether the service gets other tasks.
     #[must_use]
     pub fn changes_template(&self) -> bool {

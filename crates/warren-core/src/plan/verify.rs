@@ -1,8 +1,10 @@
 //! The last stage of a release: once all its steps are done, the app as a whole has to work.
 
 use super::{Planner, baseline};
+use crate::closed_ports::closed_ports;
 use crate::objects::app::{App, Outcome, Progress, Release, Step, Transition};
 use crate::objects::service::Service;
+use crate::objects::task::TaskPhase;
 use crate::recheck::Recheck;
 use crate::spec::{Analysis, FailureAction, UpdateSettings};
 use crate::time::ClusterTime;
@@ -28,7 +30,20 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
     let mut transitions = vec![Transition::End(Outcome::Succeeded)];
     for (index, service) in services.iter().enumerate() {
         let Some(service) = service else { continue };
-        let problem = broken_page(planner, release, &services, index);
+        if let Some(until) = ports_reported_at(planner, &release.steps[index]) {
+            planner.wake(until);
+            let why = "waiting until nodes have opened its ports".to_owned();
+            planner.plan.report.releases.insert(service.spec.name.clone(), why);
+            transitions.clear();
+            continue;
+        }
+
+        let problem = closed_port(planner, release, index)
+            .or_else(|| failed_command(planner, release, service, index));
+        let problem = match problem {
+            Some(problem) => Some(problem),
+            None => broken_page(planner, release, &services, index),
+        };
         let Some(problem) = problem else { continue };
 
         if problem.deadline <= planner.now {
@@ -44,6 +59,58 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
         transitions.clear();
     }
     transitions
+}
+
+/// When nodes will have reported a failure to open the step's new ports, if that's still ahead. A rollout takes longer
+/// than this, but a step that only changes the ports has none.
+fn ports_reported_at(planner: &Planner<'_>, step: &Step) -> Option<ClusterTime> {
+    let until = step.since.after(planner.state.leases().lease);
+    (step.changes_ports() && !step.changes_template() && until > planner.now).then_some(until)
+}
+
+/// A new port that no entry point can open.
+fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option<Problem> {
+    let step = &release.steps[index];
+    if !step.changes_ports() || release.restores.is_some() {
+        return None;
+    }
+
+    let closed = closed_ports(planner.state, planner.observed, &step.member.spec);
+    let entry_points =
+        planner.observed.nodes.values().filter(|node| node.connected && node.ingress);
+    if closed.len() < entry_points.count() {
+        return None;
+    }
+    Some(Problem {
+        why: closed.into_iter().next()?,
+        suspect: index,
+        deadline: planner.now,
+        rolls_back: true,
+    })
+}
+
+/// A one-off service whose command has failed. A rollback would run the previous command a second time.
+fn failed_command(
+    planner: &Planner<'_>,
+    release: &Release,
+    service: &Service,
+    index: usize,
+) -> Option<Problem> {
+    if !service.spec.is_one_off() || release.restores.is_some() {
+        return None;
+    }
+
+    let failed = planner.state.tasks_of(service.id).find(|task| {
+        task.revision == service.current
+            && task.round == service.round
+            && task.phase == TaskPhase::Failed
+    })?;
+    let why = format!(
+        "{}; `warren service restart {}` runs it again",
+        failed.end.as_ref()?.message,
+        service.spec.name
+    );
+    Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: false })
 }
 
 /// A page of the member at `index` that worked before the release, and hasn't since.

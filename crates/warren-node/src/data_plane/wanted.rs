@@ -1,35 +1,14 @@
 //! The ports that the data plane of this node needs for the current traffic, besides DNS.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use warren_core::closed_ports::PortUse;
 use warren_core::id::NodeId;
-use warren_core::spec::{AddressMode, HTTP_PORT, HTTPS_PORT, Protocol, ServiceName};
+use warren_core::spec::{AddressMode, HTTP_PORT, HTTPS_PORT, Protocol};
 use warren_core::traffic::route;
 use warren_core::traffic::{PublishedTraffic, ServiceTraffic, TrafficView};
 use warren_proxy::control::SocketName;
 use warren_wire::internal::SocketUse;
-
-/// What a port is used for.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum PortUse {
-    /// The routes of all services.
-    Routes,
-    /// A published port of this service.
-    Published(ServiceName),
-    /// A port of this service at its virtual address.
-    Virtual(ServiceName),
-}
-
-impl fmt::Display for PortUse {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Routes => f.write_str("for the routes of services"),
-            Self::Published(service) => write!(f, "of service {service}"),
-            Self::Virtual(service) => write!(f, "of the virtual address of service {service}"),
-        }
-    }
-}
 
 /// The sockets that a node needs.
 pub(super) type Wanted = BTreeMap<SocketName, PortUse>;
@@ -109,6 +88,7 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::sync::Arc;
     use warren_core::id::{RevisionNumber, TaskId};
+    use warren_core::spec::ServiceName;
     use warren_core::spec::{AppProtocol, HostName, IngressRoute, PublishedPort};
     use warren_core::traffic::{Endpoint, Host, RouteTraffic};
 

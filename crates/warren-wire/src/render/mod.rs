@@ -9,6 +9,7 @@ use crate::convert::traffic::render_weights;
 use crate::convert::{event, labels_text, spec, task as words};
 use crate::v1;
 use warren_core::State;
+use warren_core::closed_ports::closed_ports;
 use warren_core::id::{NodeId, RevisionNumber};
 use warren_core::objects::event::Event;
 use warren_core::objects::node::Node;
@@ -76,6 +77,7 @@ impl Sources<'_> {
                 .latest_rollout()
                 .and_then(|latest| latest.alert.clone())
                 .unwrap_or_default(),
+            closed_ports: closed_ports(self.state, self.observed, &service.spec),
             deployment_labels: service.deployment_labels(service.current).into_iter().collect(),
             traffic: None,
             usage: Some(self.observed.total_usage(self.state.all_tasks_of(service.id)).into()),

@@ -91,7 +91,7 @@ async fn taken_by_a_service(node: &Node) -> anyhow::Result<()> {
 async fn taken_by_a_process(node: &Node) -> anyhow::Result<()> {
     let address = node.published(18_086);
     let taken = TcpListener::bind(address)?;
-    node.ok(&["service", "update", "web", "--publish", "18086:http"]).await?;
+    node.ok(&["service", "update", "web", "--publish", "18086:http", "--detach"]).await?;
     let who = format!("(process {}) already uses it", std::process::id());
     has_problem(node, &["port 18086/tcp of service web", &who]).await?;
     drop(taken);
@@ -114,7 +114,8 @@ async fn without_right() -> anyhow::Result<()> {
     node.forbid_low_ports()?;
     node.resume().await?;
     let publish = format!("--publish={PORT}:http");
-    create_web(&node, Runtime::Process, "web", &["--route=shop.test", &publish]).await?;
+    create_web(&node, Runtime::Process, "web", &[&publish]).await?;
+    node.ok(&["service", "update", "web", "--route=shop.test", "--detach"]).await?;
     let advice = "need root or CAP_NET_BIND_SERVICE; start Warren as root";
     has_problem(&node, &["port 80/tcp for the routes of services", advice]).await?;
     responds(node.published(PORT)).await?;

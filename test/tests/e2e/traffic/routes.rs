@@ -109,7 +109,8 @@ async fn entry_point() -> anyhow::Result<()> {
     let mut node = Node::start(Runtime::Process).await?;
     let taken = TcpListener::bind(node.published(80))?;
     let publish = format!("--publish={PORT}:http");
-    create_web(&node, Runtime::Process, "web", &["--route=shop.test", &publish]).await?;
+    create_web(&node, Runtime::Process, "web", &[&publish]).await?;
+    node.ok(&["service", "update", "web", "--route=shop.test", "--detach"]).await?;
     let who = format!("(process {}) already uses it", std::process::id());
     has_problem(&node, &["port 80/tcp for the routes of services", &who]).await?;
     drop(taken);

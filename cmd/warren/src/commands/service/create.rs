@@ -2,7 +2,7 @@
 
 use crate::client::{ClientArgs, change};
 use crate::commands::Run;
-use crate::commands::service::{ports, shared_volumes};
+use crate::commands::service::shared_volumes;
 use crate::error::{Error, Result};
 use crate::flags::SpecFlags;
 use crate::output;
@@ -45,11 +45,7 @@ impl Run for Create {
         }
         let warning = shared_volumes::warning(None, Some(&service));
         note.iter().chain(&warning).for_each(output::say);
-        progress::wait(&client, self.name.as_str(), Goal::of(&service), &self.wait).await?;
-        if !self.wait.detach && ports::has_ports(&service) {
-            ports::warn(&client, self.name.as_str()).await;
-        }
-        Ok(())
+        progress::wait(&client, self.name.as_str(), Goal::of(&service), &self.wait).await
     }
 }
 

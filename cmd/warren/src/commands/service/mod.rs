@@ -8,7 +8,6 @@ pub mod history;
 pub mod inspect;
 pub mod logs;
 pub mod ls;
-pub mod ports;
 pub mod ps;
 pub mod rollback;
 pub mod scale;

@@ -1,7 +1,7 @@
 //! `warren service update`
 
 use crate::client::{Client, ClientArgs, change, read_spec};
-use crate::commands::service::{ports, shared_volumes};
+use crate::commands::service::shared_volumes;
 use crate::commands::{Run, confirm_interruption};
 use crate::error::Result;
 use crate::flags::ChangeFlags;
@@ -121,17 +121,13 @@ impl AcceptedUpdate<'_> {
         if !self.response.changed && wait.detach {
             return Ok(());
         }
-        let has_ports = self.response.service.as_ref().is_some_and(ports::has_ports);
+
         let begun = Instant::now();
         let ended = Box::pin(self.ended(client, wait)).await;
         if !wait.detach && ended.is_ok() {
             task_output::warn_of_kills(client, name, begun).await;
         }
-        ended?;
-        if !wait.detach && has_ports {
-            ports::warn(client, name).await;
-        }
-        Ok(())
+        ended
     }
 
     async fn ended(self, client: &Client, wait: &WaitArgs) -> Result {

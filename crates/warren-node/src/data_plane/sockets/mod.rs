@@ -1,7 +1,7 @@
 //! The listening sockets of this node's data plane: DNS, and the ports that route to services. The node process binds
 //! them because the data plane is unprivileged, and keeps a copy of each for the next data plane.
 
-use super::wanted::{PortUse, Wanted, wanted};
+use super::wanted::{Wanted, wanted};
 use super::{Open, addresses};
 use crate::error::{Error, Kind, Result};
 use crate::listen;
@@ -19,6 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use warren_agent::Published;
+use warren_core::closed_ports::{self, PortUse};
 use warren_core::id::NodeId;
 use warren_core::objects::node::{VIRTUAL_LOOPBACK_POOL, VIRTUAL_POOL};
 use warren_core::spec::Protocol;
@@ -377,7 +378,7 @@ fn problem(port: &Refused, addresses: &[SocketAddr], reason: &str) -> String {
         count => format!(" and {} more", count - 1),
     };
     let first = addresses.first().map(|address| address.ip().to_string()).unwrap_or_default();
-    format!("port {port}/{protocol} {port_use} is not open on {first}{more}: {reason}")
+    format!("{} on {first}{more}: {reason}", closed_ports::subject(*port, *protocol, port_use))
 }
 
 #[cfg(test)]
