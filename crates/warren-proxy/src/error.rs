@@ -10,6 +10,16 @@ pub enum StartError {
     /// Standard input is not a socket.
     #[error("standard input is not the socket of a node: only `warren up` starts this command")]
     Control(#[source] io::Error),
+    /// The process couldn't become its unprivileged user.
+    #[error(
+        "the data plane cannot run as user {user} on this machine: add a user with the name warren-proxy"
+    )]
+    User {
+        /// The user ID.
+        user: u32,
+        /// The kernel's error.
+        source: io::Error,
+    },
     /// The process couldn't drop its privileges.
     #[error("cannot drop the privileges that the data plane does not need")]
     Rights(#[source] io::Error),

@@ -40,4 +40,4 @@ mod traffic_data;
 
 pub use error::StartError;
 pub use problems::PROBLEMS_MAX;
-pub use process::run;
+pub use process::{Account, run};

@@ -23,6 +23,9 @@ pub struct Host {
     /// The loopback addresses that stand in for virtual addresses on this node. Absent if its tasks are containers,
     /// which reach the virtual addresses themselves.
     pub virtual_share: Option<Ipv4Net>,
+    /// Whether the node lacks the kernel rules with which its containers see their clients' addresses. Only the node
+    /// itself sets this, in the view for its own data plane.
+    pub hides_clients: bool,
 }
 
 impl Host {
@@ -30,7 +33,7 @@ impl Host {
     #[must_use]
     pub fn plain(node: NodeId, address: IpAddr) -> Self {
         let encryption = Encryption::default();
-        Self { node, address, subnet: None, encryption, virtual_share: None }
+        Self { node, address, subnet: None, encryption, virtual_share: None, hides_clients: false }
     }
 
     /// What other nodes need to know about `node`.
@@ -44,6 +47,7 @@ impl Host {
             subnet: containers.then_some(node.subnet),
             encryption,
             virtual_share: if containers { None } else { virtual_share(node.subnet) },
+            hides_clients: false,
         }
     }
 

@@ -7,8 +7,8 @@ use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult};
 use tonic::Request;
 use v1::apps_server::Apps;
 use warren_core::command::Command;
-use warren_core::objects::app::{AppChange, Progress};
-use warren_core::spec::{Advance, AppName, ServiceName, ServiceSpec};
+use warren_core::objects::app::{AppChange, Progress, Step};
+use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{spec, text};
 use warren_wire::status::ApiError;
 use warren_wire::v1;
@@ -97,7 +97,7 @@ impl Api {
 
 /// Compares a release with the services as they are. Starting it has changed nothing but their `advance`.
 pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiError> {
-    let Prepared { app, before, state, result, warnings, .. } = prepared;
+    let Prepared { app, before, state, result, mut warnings, .. } = prepared;
     let planned =
         |name: &ServiceName, action: &str, new: Option<&ServiceSpec>| v1::PlannedService {
             name: name.to_string(),
@@ -123,6 +123,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
                 }
                 Some(_) => "update",
             };
+            warnings.extend(hidden_clients(step, state.nodes().count()));
             services.push(planned(name, action, Some(new)));
         }
         services.extend(release.removed.iter().map(|name| planned(name, "remove", None)));
@@ -133,4 +134,27 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         services,
         warnings,
     })
+}
+
+/// Warns about the first new plain port of a step, whose tasks may trust private addresses.
+fn hidden_clients(step: &Step, nodes: usize) -> Option<String> {
+    let spec = &step.member.spec;
+    let port = spec.publish.iter().find(|port| {
+        let is_new = step.before.as_ref().is_none_or(|old| !old.publish.contains(port));
+        let is_plain = !port.app_in(&spec.template).has_requests()
+            && port.options.proxy_protocol == ProxyProtocol::Off;
+        is_new && is_plain && port.address.is_none_or(|address| !address.is_loopback())
+    })?;
+
+    let warning =
+        format!("{} sees a private address for clients of port {} that", spec.name, port.port);
+    if nodes > 1 {
+        return Some(format!(
+            "{warning} connect to another node or over IPv6. If it trusts such addresses, publish the port with \
+             `mode: host`"
+        ));
+    }
+    port.address
+        .is_none_or(|address| address.is_ipv6())
+        .then(|| format!("{warning} use IPv6, as under Compose"))
 }

@@ -209,7 +209,8 @@ impl Forwarder {
 fn problem(written: Result<(), String>, checked: Result<(), NetworkError>) -> Option<String> {
     match (written, checked) {
         (Err(why), _) => Some(format!(
-            "the virtual addresses of services don't work here, so short names resolve to tasks: {why}"
+            "the virtual addresses of services don't work here, so short names resolve to tasks, and tasks don't \
+             see their clients' addresses: {why}"
         )),
         (_, Err(why)) => Some(format!(
             "the virtual addresses of services may keep sending UDP to tasks that have stopped: {why}"

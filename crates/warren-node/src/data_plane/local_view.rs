@@ -78,11 +78,15 @@ fn adapt(
         Some((name.clone(), Arc::new(service)))
     });
     let changed: Vec<_> = changed.collect();
-    if changed.is_empty() {
+    let hides_clients = !by_kernel && me.is_some_and(|me| me.subnet.is_some());
+    if changed.is_empty() && !hides_clients {
         return Arc::clone(view);
     }
     let mut adapted = TrafficView::clone(view);
     adapted.services.extend(changed);
+    if let Some(me) = adapted.hosts.values_mut().find(|host| host.node == own) {
+        me.hides_clients = hides_clients;
+    }
     Arc::new(adapted)
 }
 

@@ -6,7 +6,6 @@ use crate::DATA_PLANE;
 use crate::error::{Error, Kind, Result};
 use nix::unistd::{User, geteuid};
 use rustix::fs::{Mode, OFlags};
-use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -263,28 +262,12 @@ fn spawn(data_dir: &Path) -> io::Result<(PathBuf, Child)> {
     // Inherit the node's stderr: a pipe would break when the node process exits.
     command.stdin(listener).stdout(Stdio::null());
     if let Some((user, group)) = user() {
-        command.uid(user).gid(group);
+        command.args([user.to_string(), group.to_string()]);
     }
-    let child = command.spawn().map_err(|error| {
+    let child = command.spawn().inspect_err(|_| {
         let _ = std::fs::remove_file(&path);
-        not_started(error)
     })?;
     Ok((path, child))
-}
-
-/// Adds a remedy to the error, if one is known.
-fn not_started(error: io::Error) -> io::Error {
-    let program = std::env::current_exe().unwrap_or_default();
-    let program = program.display();
-    match Errno::from_io_error(&error) {
-        Some(Errno::ACCESS) => io::Error::other(format!(
-            "its user has no permission to run {program}: `chmod a+rx {program}` grants it"
-        )),
-        Some(Errno::INVAL | Errno::PERM) => io::Error::other(format!(
-            "it cannot run as user {USER_ID} on this machine: add a user with the name {USER}"
-        )),
-        _ => error,
-    }
 }
 
 /// The user and the group of the data plane. Without root, they are those of this process.

@@ -1,10 +1,12 @@
 //! Upstream connection setup.
 
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::AsFd;
 use std::time::Duration;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 /// TCP keepalive idle time and probe interval. The kernel drops the connection after three unanswered probes, so a
@@ -21,6 +23,35 @@ pub(super) async fn connect(address: SocketAddrV4, limit: Duration) -> io::Resul
     let stream = timeout(limit, TcpStream::connect(address)).await??;
     tune(SockRef::from(&stream))?;
     Ok(stream)
+}
+
+/// Like [`connect`], but the task sees `source` as its peer.
+///
+/// # Errors
+/// The same. There's no fallback to the node's own address, which many servers trust.
+pub(super) async fn connect_from(
+    source: Ipv4Addr,
+    address: SocketAddrV4,
+    limit: Duration,
+) -> io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    // Leave the port to `connect`, which can reuse one that another destination has.
+    setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+    bind_transparent(&socket, source)?;
+
+    let stream = timeout(limit, socket.connect(address.into())).await??;
+    tune(SockRef::from(&stream))?;
+    Ok(stream)
+}
+
+/// Binds a socket to a client's address. That takes `CAP_NET_RAW`, without which the socket stays unbound.
+pub(super) fn bind_transparent(socket: &impl AsFd, source: Ipv4Addr) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    match socket.set_ip_transparent_v4(true) {
+        Ok(()) => socket.bind(&SocketAddrV4::new(source, 0).into()),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Enables `TCP_NODELAY` and TCP keepalive. Accepted connections inherit both from their listener.

@@ -1,7 +1,7 @@
 //! Forwards TCP connections.
 
 use super::access_log::Entry;
-use super::connect::connect;
+use super::connect::{connect, connect_from};
 use super::port::Port;
 use super::proxy_protocol;
 use super::reason::Reason;
@@ -29,7 +29,17 @@ pub(super) async fn serve(
     let choice = worker.choose(port, &Caller::at(client.ip())).await;
     let mut next = choice.map(|choice| choice.attempt);
     while let Some(mut attempt) = next {
-        if let Ok(mut task) = connect(attempt.backend.address, worker.limits.connect).await {
+        let address = attempt.backend.address;
+        let source = worker.routes().transparent_source(client.ip(), &attempt.backend);
+        let connected = match source {
+            // A server only accepts a PROXY header from the proxy's own address.
+            Some(source) if !sends_header => {
+                connect_from(source, address, worker.limits.connect).await
+            }
+            Some(_) | None => connect(address, worker.limits.connect).await,
+        };
+
+        if let Ok(mut task) = connected {
             attempt.connected();
             let header = sends_header.then(|| proxy_protocol::header(client, port.address));
             if task.write_all(&header.unwrap_or_default()).await.is_ok() {

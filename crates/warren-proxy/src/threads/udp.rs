@@ -1,16 +1,17 @@
 //! Forwards UDP packets. All packets from one client address go to the same task until the client has been idle for a
 //! while.
 
+use super::connect::bind_transparent;
 use super::idle_timer::IdleTimer;
 use super::port::Port;
 use super::task::{Attempt, Task};
 use super::worker::Worker;
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
@@ -125,7 +126,10 @@ fn begin(worker: &Worker, port: &Port, client: SocketAddr) -> Option<(Rc<Session
     port.route(&worker.routes()).filter(|route| route.port.options.allows(client.ip()))?;
     let mut attempt = worker.choose_now(port, &Caller::at(client.ip()))?.attempt;
     let connect = || {
-        let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        let socket = std::net::UdpSocket::from(Socket::new(Domain::IPV4, Type::DGRAM, None)?);
+        if let Some(source) = worker.routes().transparent_source(client.ip(), &attempt.backend) {
+            bind_transparent(&socket, source)?;
+        }
         socket.connect(attempt.backend.address)?;
         socket.set_nonblocking(true)?;
         UdpSocket::from_std(socket)

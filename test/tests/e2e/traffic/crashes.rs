@@ -64,7 +64,9 @@ fn has_no_rights(node: &Node) -> anyhow::Result<()> {
     for process in found {
         let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
         let has = |line: &str| status.contains(line);
-        let is_confined = has("\nCapPrm:\t0000000000000000\n") && has("\nNoNewPrivs:\t1\n");
+        let has_only_net_raw = has("\nCapPrm:\t0000000000002000\n") && has("\nSeccomp:\t2\n");
+        let is_confined =
+            (has_only_net_raw || has("\nCapPrm:\t0000000000000000\n")) && has("\nNoNewPrivs:\t1\n");
         ensure!(is_confined && !has("\nUid:\t0\t"), "{status}");
     }
     Ok(())

@@ -16,6 +16,7 @@ mod rules;
 mod turns;
 
 pub use asset::is_fingerprinted;
+use ipnet::Ipv4Net;
 use rules::Rules;
 pub use rules::{Caller, cookie_values};
 pub use turns::Turns;
@@ -29,7 +30,7 @@ use crate::traffic::{Endpoint, Host, PublishedTraffic, RouteTraffic, ServiceTraf
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ pub struct Routes {
     hosts: BTreeMap<String, Vec<Arc<Route>>>,
     /// All tasks in the view, with or without traffic.
     tasks: Arc<BTreeSet<TaskId>>,
+    /// The subnet of this node's containers, if they can see their clients' addresses.
+    transparent: Option<Ipv4Net>,
     /// The proxies in front of the cluster. Each route's options include their networks.
     pub proxies: Arc<ClusterProxies>,
 }
@@ -132,6 +135,7 @@ impl Routes {
         };
         let mut routes =
             Self { epoch: view.epoch, proxies: Arc::clone(&view.proxies), ..Self::default() };
+        routes.transparent = me.filter(|me| !me.hides_clients).and_then(|me| me.subnet);
         for (name, service) in &view.services {
             if service.published.is_empty() && service.routes.is_empty() {
                 continue;
@@ -177,6 +181,15 @@ impl Routes {
         let mut port = port.clone();
         port.options.trusted_proxies.extend(&self.proxies.trusted);
         Arc::new(port)
+    }
+
+    /// The address from which to connect to `backend`, so that it sees `client`. `None` if the replies wouldn't come
+    /// back to the proxy: from another node, or to a neighbour on the same bridge.
+    #[must_use]
+    pub fn transparent_source(&self, client: IpAddr, backend: &Backend) -> Option<Ipv4Addr> {
+        let subnet = self.transparent.filter(|subnet| subnet.contains(backend.address.ip()))?;
+        let IpAddr::V4(client) = client.to_canonical() else { return None };
+        (!client.is_loopback() && !subnet.contains(&client)).then_some(client)
     }
 
     /// The traffic epoch of the view.

@@ -7,6 +7,7 @@ pub mod nat;
 mod netlink;
 mod request;
 mod rules;
+mod transparent;
 mod wireguard;
 
 pub use wireguard::WireGuardAccess;

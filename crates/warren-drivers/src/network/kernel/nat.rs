@@ -6,6 +6,7 @@
 use super::super::desired::Owner;
 use super::super::error::NetworkError;
 use super::firewall::run;
+use super::transparent::{self, MARK};
 use super::{hairpin, limited};
 use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,7 +106,10 @@ impl Nat {
         let has_policy = self.written.is_some() && self.isolation == self.wanted;
         let mut script = match self.written.take() {
             Some(before) => self.changes(&before, &services),
-            None => self.base(subnet, gateway) + &self.changes(&VirtualServices::new(), &services),
+            None => {
+                self.route_replies().await?;
+                self.base(subnet, gateway) + &self.changes(&VirtualServices::new(), &services)
+            }
         };
         if !has_policy {
             script += &self.policy();
@@ -131,19 +135,30 @@ impl Nat {
     /// next write restores it.
     pub async fn verify(&mut self) {
         let script = format!("delete element {} services {{ {} }}", self.table, refusing());
-        if run("nft", &["--check", "-f", "-"], &script).await.is_err() {
+        let has_table = run("nft", &["--check", "-f", "-"], &script).await.is_ok();
+
+        // systemd-networkd deletes the routing rules of others when it restarts.
+        if !has_table || self.route_replies().await.is_err() {
             self.written = None;
         }
     }
 
-    /// Deletes the table, if there is one.
+    async fn route_replies(&self) -> Result<(), NetworkError> {
+        limited("adding a routing rule", transparent::enable(self.pool)).await
+    }
+
+    /// Deletes the table and its routing rule, if they exist.
     ///
     /// # Errors
     /// `nft` fails.
     pub async fn remove(&mut self) -> Result<(), NetworkError> {
         self.written = None;
-        match run("nft", &["-f", "-"], &self.deleted()).await {
-            Ok(_) | Err(NetworkError::Unsupported { .. }) => Ok(()),
+        let deleted = async {
+            run("nft", &["-f", "-"], &self.deleted()).await?;
+            limited("deleting a routing rule", transparent::disable(self.pool)).await
+        };
+        match deleted.await {
+            Ok(()) | Err(NetworkError::Unsupported { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -161,6 +176,7 @@ impl Nat {
     ///   NAT brings it back. It also gives the host's own connections an address that other nodes accept.
     /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged packets.
     /// - Docker before version 28 relies on the `FORWARD` policy to keep neighbours from unpublished ports.
+    /// - A connection that starts here from a foreign address is the proxy's, on behalf of a client. See [`transparent`].
     fn base(&self, subnet: Ipv4Net, gateway: Ipv4Addr) -> String {
         let (deleted, table, pool, refusing) = (self.deleted(), &self.table, self.pool, refusing());
         let was_virtual = format!("ct original ip daddr {VIRTUAL_POOL}");
@@ -184,6 +200,14 @@ impl Nat {
                     type nat hook postrouting priority 90
                     {was_virtual} ip saddr {subnet} ip daddr {subnet} snat to {gateway}
                     {was_virtual} ip saddr != {pool} ip daddr {pool} snat to {gateway}
+                }}
+                chain transparent_out {{
+                    type filter hook output priority -150
+                    ct state new ip daddr {subnet} fib saddr type != local ct mark set {MARK}
+                }}
+                chain transparent_back {{
+                    type filter hook prerouting priority -140
+                    ct mark {MARK} ct direction reply meta mark set {MARK}
                 }}
                 chain isolate {{ }}
                 chain forward {{

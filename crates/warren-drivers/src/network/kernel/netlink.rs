@@ -23,13 +23,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The routing protocol number that marks Warren's routes. It isn't assigned to anything else.
-const OUR_ROUTES: RouteProtocol = RouteProtocol::Other(87);
+pub(super) const OUR_ROUTES: RouteProtocol = RouteProtocol::Other(87);
 
 /// The kernel's `local` routing table, which holds the machine's own addresses and is consulted first.
 const LOCAL_TABLE: u32 = 255;
 
 /// The index of the loopback device, which is the same on all machines.
-const LOOPBACK_INDEX: u32 = 1;
+pub(super) const LOOPBACK_INDEX: u32 = 1;
 
 /// The errnos that mean an object doesn't exist.
 const GONE: [i32; 3] = [
@@ -62,7 +62,7 @@ pub(super) async fn with_kernel<T>(
     }
 }
 
-fn code(error: &rtnetlink::Error) -> Option<i32> {
+pub(super) fn code(error: &rtnetlink::Error) -> Option<i32> {
     match error {
         rtnetlink::Error::NetlinkError(message) => Some(message.raw_code().abs()),
         _ => None,

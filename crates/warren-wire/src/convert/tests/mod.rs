@@ -193,6 +193,7 @@ fn view() -> impl Strategy<Value = TrafficView> {
         subnet,
         encryption,
         virtual_share: subnet,
+        hides_clients: subnet.is_some(),
     });
     let hosts = btree_map(host, at, 0..3);
     (0..9_u64, "[a-z]{1,5}", services, hosts).prop_map(|(epoch, zone, services, hosts)| {

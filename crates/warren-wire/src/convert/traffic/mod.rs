@@ -135,6 +135,7 @@ fn diff(old: &TrafficView, new: &TrafficView, full: bool) -> internal::Traffic {
                 node_id: host.node.to_string(),
                 subnet: host.subnet.map(|subnet| subnet.to_string()).unwrap_or_default(),
                 encryption: node::render_encryption(host.encryption),
+                hides_clients: host.hides_clients,
                 virtual_share: host.virtual_share.map(|net| net.to_string()).unwrap_or_default(),
             })
             .collect(),
@@ -217,6 +218,7 @@ pub fn merge_into(next: &mut TrafficView, message: internal::Traffic) -> Result<
             address: text("hosts.address", &host.address)?,
             subnet: optional("hosts.subnet", &host.subnet)?,
             encryption: node::encryption(host.encryption.as_ref())?,
+            hides_clients: host.hides_clients,
             virtual_share: optional("hosts.virtual_share", &host.virtual_share)?,
         };
         next.hosts.insert(text("hosts.hostname", &host.hostname)?, known);
