@@ -14,6 +14,7 @@ mod histories;
 mod history;
 mod losses;
 mod managers;
+mod probation;
 mod profiles;
 mod releases;
 mod runs;

@@ -101,9 +101,13 @@ const SICK: &[Case] = &[
     ("V16 three times slower, from the command", ALL, RollBack(180, "took over"), "fault latency:v2=x3; update; now"),
     ("V17 beyond a threshold", ALL, RollBack(EVER, "queue_depth failed"), "fault metric:v2:queue_depth=500; update with threshold"),
     ("V17 no data for a threshold", ALL, Pause, "fault metric:v2:queue_depth=none; update with threshold; wait web paused"),
+    ("beyond a threshold, without requests", ALL, RollBack(EVER, "queue_depth failed"),
+        "requests 0; remember; fault metric:v2:queue_depth=500; update with threshold"),
+    ("only 404 at 1/s", ALL, RollBack(EVER, "got a 4xx"), "requests 1; history; fault 404:v2=100%; update"),
+    ("V19 exits every 60s", ROLLING, RollBack(EVER, "on probation"), "requests 0; fault crash:v2@60s; update"),
     ("V19 exits every 4m", ROLLING, Alert("have exited 2 times"), "remember; fault crash:v2@4m; update"),
     ("V19 fails after acceptance", ROLLING, Alert("requests failed in a minute"),
-        "remember; update; wait web verdict; advance 10m; fault errors:v2=10%"),
+        "remember; update; wait web verdict; advance 5m; fault errors:v2=10%"),
     ("V20 fails while nodes don't report", ALL, RollBack(60, "failed"),
         "fault errors:v2=100%; update; wait web traffic; mute; advance 10m; unmute; now"),
 ];
@@ -167,7 +171,8 @@ fn release(strategy: &str, (_, _, expect, story): Case, seed: u64) -> Outcome {
     assert!(!text.contains("BROKEN") && !text.contains("\nerror:"), "{text}");
     let find =
         |what: &str| text.lines().find(|line| line.contains(what) && line.contains("to v2: "));
-    let (accepted, rolled_back) = (find(": accepted: "), find(": rolls back "));
+    let rolled_back = find(": rolls back ");
+    let accepted = if rolled_back.is_none() { find(": accepted: ") } else { None };
     let start = text.rsplit_once("> now\n").and_then(|(_, rest)| clock(rest));
     let seconds = accepted
         .or(rolled_back)

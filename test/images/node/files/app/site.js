@@ -5,6 +5,8 @@ const http = require("http");
 const has = (fault) => (process.env.FAULT || "").split(" ").includes(fault);
 const version = process.env.VERSION;
 const STARTUP_MS = 12000;
+const LIFETIME_MS = 3000;
+let carts = 0;
 
 function respond(request, response) {
   const send = (status, body, headers = { "content-type": "text/html" }) => response.writeHead(status, headers).end(body);
@@ -14,6 +16,11 @@ function respond(request, response) {
   if (has("warms-up") && process.uptime() * 1000 < STARTUP_MS) return send(503, version);
   if (has("empty")) return send(200, "");
   if (has("loop")) return send(302, "", { location: "/" });
+  if (request.url === "/peer") return send(200, request.socket.remoteAddress);
+  if (request.url === "/?page=x") return send(500, version);
+  if (has("flaky") && request.url === "/cart" && ++carts % 3 === 0) return send(500, version);
+  if (has("localized") && request.url === "/") return send(302, "", { location: "/en/" });
+  if (request.method === "POST") return send(request.url === `/form/${version}` ? 200 : 500, version);
   if (request.url === "/app.js") return send(has("no-script") ? 404 : 200, "run()", {});
   send(200, `${version} <script src="/app.js"></script>`);
 }
@@ -25,6 +32,10 @@ function serve() {
 }
 
 process.on("SIGTERM", () => process.exit(0));
+if (has("fragile")) {
+  // It keeps crashing once the test has created this file.
+  setInterval(() => fs.existsSync("/trigger/crash") && process.exit(1), LIFETIME_MS);
+}
 if (has("converts")) {
   console.log("converting the data");
   fs.appendFileSync("/data/conversions", `${version}\n`);

@@ -1,6 +1,9 @@
 //! Good and bad releases of an ordinary compose file: one replica, a plain `ports:` and no health check.
 
 mod data;
+mod ports;
+mod probation;
+mod requests;
 mod smoke;
 
 use super::fleet_with;
@@ -25,7 +28,7 @@ services:
     user: root
     environment: {FAULT: '${FAULT}'}
     ports: ['8000:80', '8443:443']
-    x-warren: {update: {healthy_deadline: 20s, min_ready: 2s}}
+    x-warren: {update: {healthy_deadline: 20s, min_ready: 2s, probation: 1m}}
 ";
 
 /// An app that runs `test/images/node/files/app/site.js`.
@@ -38,13 +41,41 @@ impl Site {
     /// `more` is appended to the compose file. Nothing is deployed yet.
     async fn new(more: &str) -> anyhow::Result<Self> {
         let fleet = fleet_with(1, &["node:v1", "node:v2", "node:v3"]).await?;
-        let project = Project::new(&fleet, &[("compose.yaml", &format!("{COMPOSE}{more}"))])?;
+        Self::on(fleet, &format!("{COMPOSE}{more}"))
+    }
+
+    fn on(fleet: Fleet, compose: &str) -> anyhow::Result<Self> {
+        let project = Project::new(&fleet, &[("compose.yaml", compose)])?;
         Ok(Self { fleet, project })
+    }
+
+    /// Chooses the image tag and the faults of the next deploy.
+    fn prepare(&self, tag: &str, faults: &str) -> anyhow::Result<()> {
+        self.project.write(".env", &format!("TAG={tag}\nFAULT={faults}\n"))
+    }
+
+    /// Requests a path at this interval during `work`.
+    async fn with_visits(
+        &self,
+        path: &str,
+        every: Duration,
+        work: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        let visits = async {
+            loop {
+                let _ = http::get(self.fleet.node(0).published(8000), path).await;
+                tokio::time::sleep(every).await;
+            }
+        };
+        tokio::select! {
+            done = Box::pin(work) => done,
+            never = visits => never,
+        }
     }
 
     /// Deploys an image tag with these faults, and checks the exit code and a part of the output.
     async fn deploy(&self, tag: &str, faults: &str, code: i32, says: &str) -> anyhow::Result<()> {
-        self.project.write(".env", &format!("TAG={tag}\nFAULT={faults}\n"))?;
+        self.prepare(tag, faults)?;
         self.project.says(code, "warren deploy", says).await
     }
 

@@ -1,0 +1,331 @@
+//! Ordinary apps at every request rate: how soon a release ends, and what happens to it afterwards.
+
+use crate::history::secs;
+use crate::releases::{change, deploy, finish, last, member};
+use serde_json::{Value, json};
+use std::time::Duration;
+use warren_core::command::Command;
+use warren_core::id::RevisionNumber;
+use warren_core::objects::app::{AppChange, Member, Outcome};
+use warren_core::objects::service::{Actor, Service};
+use warren_sim::{Behaviour, Cluster, Fault};
+
+const RATES: [f64; 4] = [0.0, 0.1, 1.0, 20.0];
+const V1: RevisionNumber = RevisionNumber(1);
+const V2: RevisionNumber = RevisionNumber(2);
+const CRASHES: Behaviour = Behaviour::Crash { after: Duration::from_secs(20) };
+
+fn web() -> Value {
+    json!({ "name": "web", "image": "shop", "publish": [{ "port": "8000", "to": "80" }] })
+}
+
+fn worker() -> Value {
+    json!({ "name": "worker", "image": "shop" })
+}
+
+fn with_volume(mut manifest: Value, converts_at: &str) -> Value {
+    manifest["mounts"] = json!([{ "volume": manifest["name"], "target": "/data" }]);
+    manifest["env"] = json!({ "CONVERTS_AT": converts_at });
+    manifest
+}
+
+/// Only the image `shop` has versions.
+fn members(tag: u32, manifests: &[Value]) -> Vec<Member> {
+    let tag_of = |manifest: &Value| if manifest["image"] == "shop" { tag } else { 1 };
+    manifests.iter().map(|manifest| member(manifest.clone(), tag_of(manifest), &[])).collect()
+}
+
+/// An app that has been live for a minute.
+struct App {
+    cluster: Cluster,
+    manifests: Vec<Value>,
+    rate: f64,
+    released_at: Duration,
+}
+
+impl App {
+    fn new(manifests: &[Value], rate: f64, seed: u64) -> Self {
+        let mut cluster = Cluster::with_managers(3, 3, seed);
+        cluster.set_requests(rate);
+        cluster.remember_requests();
+        cluster.request(deploy(members(1, manifests))).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+        cluster.advance(secs(60));
+        Self { cluster, manifests: manifests.to_vec(), rate, released_at: Duration::ZERO }
+    }
+
+    fn begin_release(&mut self, tag: u32) {
+        self.released_at = self.cluster.elapsed();
+        let members = members(tag, &self.manifests);
+        let release =
+            AppChange::Release { members, node: None, prune: true, reason: String::new() };
+        self.cluster.request(change(release)).unwrap();
+    }
+
+    #[track_caller]
+    fn release(&mut self, tag: u32) {
+        self.begin_release(tag);
+        assert_eq!(finish(&mut self.cluster), Outcome::Succeeded, "{}", self.story());
+    }
+
+    fn fault(&mut self, faults: &str) {
+        for fault in faults.split(' ') {
+            self.cluster.disturb(&fault.parse().unwrap()).unwrap();
+        }
+    }
+
+    fn service(&self, name: &str) -> &Service {
+        self.cluster.state().service_named(&name.parse().unwrap()).unwrap()
+    }
+
+    /// Checks that `seconds` after the release began, only old tasks are wanted, and that it fails for this reason.
+    #[track_caller]
+    fn is_rolled_back_within(&mut self, seconds: u64, reason: &str) {
+        self.cluster.advance(self.released_at + secs(seconds) - self.cluster.elapsed());
+        let is_back = self.cluster.state().services().all(|service| service.current == V1);
+        assert!(is_back, "{}", self.story());
+
+        assert_eq!(finish(&mut self.cluster), Outcome::RolledBack, "{}", self.story());
+        assert!(last(&self.cluster).failure.unwrap().1.contains(reason), "{}", self.story());
+    }
+
+    /// Checks that the release stays, and that nothing is left of its probation.
+    #[track_caller]
+    fn stays(&mut self) {
+        self.cluster.advance(secs(600));
+        assert_eq!(finish(&mut self.cluster), Outcome::Succeeded, "{}", self.story());
+        for service in self.cluster.state().services() {
+            assert!(service.rollout.is_none() && service.baseline.is_none(), "{}", self.story());
+        }
+    }
+
+    fn story(&self) -> String {
+        let mut story = format!("{}/s, {:?}", self.rate, last(&self.cluster).failure);
+        for rollout in
+            self.cluster.state().services().filter_map(|service| service.latest_rollout())
+        {
+            for entry in &rollout.timeline {
+                story += &format!(
+                    "\n{:?} {}",
+                    entry.at.since(rollout.started),
+                    entry.what.text(rollout.from, rollout.to)
+                );
+            }
+        }
+        story
+    }
+}
+
+#[test]
+fn healthy_release_ends_soon() {
+    for (seed, rate) in (0..12).zip(RATES.into_iter().cycle()) {
+        for web in [web(), with_volume(web(), "start")] {
+            let mut app = App::new(&[web, worker()], rate, seed);
+            app.release(2);
+
+            let limit = if rate > 1.0 { 120 } else { 30 };
+            assert!(app.cluster.elapsed() - app.released_at <= secs(limit), "{}", app.story());
+            app.stays();
+        }
+    }
+}
+
+#[test]
+fn crashes_are_rolled_back_within_two_minutes() {
+    for (seed, rate) in (0..).zip(RATES) {
+        for manifests in [&[web()][..], &[worker()], &[with_volume(web(), "never"), worker()]] {
+            let mut app = App::new(manifests, rate, seed);
+            app.cluster.turn_tasks(V2, CRASHES);
+            app.begin_release(2);
+            app.is_rolled_back_within(120, "exited");
+        }
+    }
+}
+
+#[test]
+fn verdict_survives_the_leader() {
+    for seed in 0..12 {
+        let mut app = App::new(&[web(), worker()], 1.0, seed);
+        app.fault(if seed % 2 == 0 { "crash:v2@30s" } else { "errors:v2=40%" });
+        app.release(2);
+        app.cluster.disturb(&Fault::LeaderChange { at: secs(seed * 10) }).unwrap();
+        app.is_rolled_back_within(320, "on probation");
+    }
+}
+
+#[test]
+fn failing_pages_are_rolled_back_within_three_minutes() {
+    for (seed, rate) in (0..12).zip([1.0, 3.0, 20.0].into_iter().cycle()) {
+        let mut app = App::new(&[web()], rate, seed);
+        app.fault("errors:v2:/products/42=30% errors:v2:/search=30% errors:v2:/checkout=30%");
+        app.begin_release(2);
+        app.is_rolled_back_within(180, "failed");
+    }
+}
+
+#[test]
+fn failure_under_the_full_load_is_rolled_back() {
+    let mut app = App::new(&[web()], 10.0, 1);
+    app.release(2);
+    app.fault("errors:v2=20%");
+    app.is_rolled_back_within(240, "requests to web failed");
+}
+
+#[test]
+fn version_that_breaks_the_old_one_too_is_never_live() {
+    for seed in 0..4 {
+        let mut app = App::new(&[web()], 10.0, seed);
+        app.begin_release(2);
+        app.cluster.advance(secs(5 + 10 * seed));
+        app.fault("errors:v1=45% errors:v2=45%");
+        assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
+    }
+}
+
+fn site_with_backend(rate: f64) -> App {
+    let mut caddy = web();
+    caddy["image"] = "caddy".into();
+    let mut app = App::new(&[caddy, worker()], rate, 1);
+    app.manifests[1]["env"] = json!({ "BACKEND_STATUS": "500" });
+    app
+}
+
+#[test]
+fn broken_backend_fails_its_release() {
+    for rate in RATES {
+        let mut app = site_with_backend(rate);
+        app.begin_release(2);
+        assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
+        assert!(app.cluster.elapsed() - app.released_at <= secs(100), "{}", app.story());
+        assert_eq!(last(&app.cluster).failure.unwrap().0.as_str(), "worker");
+    }
+}
+
+#[test]
+fn broken_backend_fails_its_update() {
+    let mut app = site_with_backend(0.0);
+    let backend = app.service("worker");
+    let update = Command::UpdateService {
+        service: backend.id,
+        expect: backend.generation,
+        spec: Box::new(member(app.manifests[1].clone(), 2, &[]).spec),
+        by: Actor::named("ann"),
+        cause: String::new(),
+        freeze_override: None,
+    };
+    app.cluster.request(update).unwrap();
+    app.cluster.advance(secs(90));
+    assert_eq!(app.service("worker").current, V1, "{}", app.story());
+}
+
+#[test]
+fn outage_of_a_minute_is_not_blamed_on_the_release() {
+    for (seed, rate) in (0..8).zip(RATES.into_iter().cycle()) {
+        let mut app = App::new(&[web()], rate, seed);
+        app.release(2);
+        app.cluster.advance(secs(seed * 20));
+        app.fault("errors:v2=100%");
+        app.cluster.advance(secs(60));
+        app.fault("errors:v2=0%");
+        app.stays();
+    }
+}
+
+#[test]
+fn nothing_counts_while_the_database_is_down() {
+    let db = with_volume(json!({ "name": "db", "image": "pg" }), "never");
+    let mut app = App::new(&[web(), worker(), db], 1.0, 1);
+    app.release(2);
+
+    app.cluster.turn_tasks(V1, Behaviour::NeverReady);
+    app.cluster.turn_tasks(V2, Behaviour::Crash { after: secs(5) });
+    app.cluster.advance(secs(200));
+    app.cluster.turn_tasks(V1, Behaviour::Healthy);
+    app.cluster.turn_tasks(V2, Behaviour::Healthy);
+    app.stays();
+}
+
+#[test]
+fn lost_node_is_not_blamed_on_the_release() {
+    for node in 1..=3 {
+        let mut app = App::new(&[with_volume(web(), "never"), worker()], 1.0, 1);
+        app.release(2);
+        app.fault(&format!("node-loss:node-{node}"));
+        app.cluster.advance(secs(120));
+        app.cluster.mend_nodes();
+        app.stays();
+    }
+}
+
+#[test]
+fn one_client_neither_causes_nor_prevents_a_rollback() {
+    const BROKEN: &str = "errors:v1:/?page=x=100% errors:v2:/?page=x=100%";
+    for rate in RATES {
+        let mut app = App::new(&[web()], rate, 1);
+        app.fault(BROKEN);
+        app.release(2);
+        app.cluster.set_client("/?page=x", 30.0);
+        app.stays();
+    }
+
+    for rate in [1.0, 20.0] {
+        let mut app = App::new(&[web()], rate, 1);
+        app.fault(&format!("{BROKEN} errors:v2=20%"));
+        app.cluster.set_client("/?page=x", 30.0);
+        app.cluster.advance(secs(60));
+        app.begin_release(2);
+        app.is_rolled_back_within(300, "failed");
+    }
+}
+
+#[test]
+fn old_version_that_crashed_too_does_not_return() {
+    let mut app = App::new(&[worker()], 0.0, 1);
+    app.cluster.turn_tasks(V1, CRASHES);
+    app.cluster.turn_tasks(V2, CRASHES);
+    app.cluster.advance(secs(60));
+    app.release(2);
+    app.stays();
+    assert!(app.service("worker").latest_rollout().unwrap().alert.is_some(), "{}", app.story());
+}
+
+#[test]
+fn changed_data_stays_until_a_fix_is_deployed() {
+    for converts_at in ["start", "stop"] {
+        let mut app = App::new(&[with_volume(web(), converts_at)], 1.0, 1);
+        app.fault("errors:v2=50%");
+        app.release(2);
+        app.cluster.advance(secs(600));
+        assert!(app.service("web").latest_rollout().unwrap().is_held_for_data(), "{}", app.story());
+
+        app.release(3);
+        app.stays();
+    }
+}
+
+#[test]
+fn rollback_restores_a_pruned_service() {
+    let mut app = App::new(&[web(), worker()], 0.0, 1);
+    app.manifests.pop();
+    app.fault("crash:v2@30s");
+    app.release(2);
+    app.is_rolled_back_within(200, "exited");
+    assert!(app.service("worker").is_settled());
+}
+
+#[test]
+fn probation_holds_nothing_up() {
+    let mut app = App::new(&[web()], 0.0, 1);
+    app.release(2);
+
+    let service = app.service("web").id;
+    let by = Actor::named("ann");
+    app.cluster.request(Command::RestartService { service, by: by.clone() }).unwrap();
+    app.cluster.request(Command::ScaleService { service, expect: None, replicas: 3, by }).unwrap();
+    app.cluster.advance(secs(40));
+    assert_eq!(app.cluster.report().services[&service].ready, 3);
+    assert!(app.service("web").on_probation().is_some());
+
+    app.release(3);
+    assert!(app.cluster.elapsed() - app.released_at <= secs(60), "{}", app.story());
+}
