@@ -118,7 +118,12 @@ pub fn failed(rollout: &v1::Rollout) -> Option<String> {
         0 => String::new(),
         requests => format!(", and {} of {requests} to v{old}", seen.stable_errors),
     };
-    Some(format!("{} of {} requests to v{new} failed{stable}.", seen.new_errors, seen.new_requests))
+    Some(format!(
+        "{} of {} {}s to v{new} failed{stable}.",
+        seen.new_errors,
+        seen.new_requests,
+        seen.unit()
+    ))
 }
 
 /// Describes whether all nodes have applied the traffic split, and the share of requests the new version actually got.

@@ -98,6 +98,13 @@ fn health(rollout: &v1::Rollout) -> (bool, String) {
     if !rollout.outcome.is_empty() || is_back(rollout) {
         return (false, ended(rollout, &new));
     }
+    if let Some(probation) = &rollout.probation {
+        return match probation.doubt.as_str() {
+            "" => (false, format!("{new} is on probation, and hasn't failed it so far.")),
+            doubt => (true, format!("{new} is on probation, and {doubt}.")),
+        };
+    }
+
     let seen = rollout.analysis.as_ref();
     if let Some(finding) = seen.map(|seen| &seen.finding).filter(|finding| !finding.is_empty()) {
         return (true, format!("{new} is worse than the version before: {finding}."));
@@ -111,7 +118,7 @@ fn health(rollout: &v1::Rollout) -> (bool, String) {
         return (true, format!("{count} of {new} failed: {failure}."));
     }
     let failed = |seen: &v1::RequestAnalysis| {
-        format!("{} of {} requests failed", seen.new_errors, seen.new_requests)
+        format!("{} of {} {}s failed", seen.new_errors, seen.new_requests, seen.unit())
     };
     if let Some(seen) = seen.filter(|seen| Signs::of(seen.evidence()) == Signs::Fault) {
         return (true, format!("{new} shows signs of a fault: {}.", failed(seen)));
@@ -126,14 +133,14 @@ fn health(rollout: &v1::Rollout) -> (bool, String) {
         return (false, format!("{new} is starting: {ready} of {of_all} ready."));
     }
     if ready < live {
-        return (true, format!("{new} is not healthy: {ready} of {of_all} ready."));
+        return (true, format!("{new} is not ready: {ready} of {of_all} ready."));
     }
     let requests = match seen {
         None => String::new(),
         Some(seen) if seen.new_requests == 0 => ", but it has had no requests yet".to_owned(),
         Some(seen) => format!(", {}", failed(seen)),
     };
-    (false, format!("{new} is healthy: {ready} of {of_all} ready{requests}."))
+    (false, format!("{new} shows no fault so far: {ready} of {of_all} ready{requests}."))
 }
 
 /// How a rollout has ended, or is about to end.
@@ -143,7 +150,7 @@ fn ended(rollout: &v1::Rollout, new: &str) -> String {
         reason => format!(": {reason}."),
     };
     match rollout.outcome.as_str() {
-        "completed" => format!("{new} has all traffic and is the stable version."),
+        "completed" => format!("{new} has all traffic and is the stable version{reason}"),
         "rolled-back" => format!("{new} was rolled back{reason}"),
         "" => format!("{new} is being rolled back{reason}"),
         "failed" => format!("The rollout of {new} failed{reason}"),
@@ -207,7 +214,10 @@ mod tests {
     fn a_healthy_canary_says_what_happens_next_and_that_nobody_has_to_act() {
         let summary = Summary::of(&canary());
         assert_eq!(summary.state, RolloutState::Fine);
-        assert_eq!(summary.health, "v2 is healthy: 2 of 2 tasks ready, 1 of 52 requests failed.");
+        assert_eq!(
+            summary.health,
+            "v2 shows no fault so far: 2 of 2 tasks ready, 1 of 52 requests failed."
+        );
         assert_eq!(summary.next, "v2 gets 50% of the traffic");
         assert_eq!((summary.next_in_ms, summary.to_do.as_str()), (Some(228_000), ""));
     }
@@ -238,7 +248,7 @@ mod tests {
         assert_eq!(of("scaling", 0, 0), (RolloutState::Fine, "v2 has no tasks yet.".into()));
         let starting = (RolloutState::Fine, "v2 is starting: 1 of 4 tasks ready.".into());
         assert_eq!(of("scaling", 4, 1), starting);
-        let unhealthy = (RolloutState::Suspicious, "v2 is not healthy: 1 of 4 tasks ready.".into());
+        let unhealthy = (RolloutState::Suspicious, "v2 is not ready: 1 of 4 tasks ready.".into());
         assert_eq!(of("holding", 4, 1), unhealthy);
     }
 

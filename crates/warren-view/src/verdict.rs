@@ -1,6 +1,7 @@
 //! Rollout analysis verdicts on the new version.
 
 use crate::format::counted;
+use warren_wire::REQUESTS_MIN;
 use warren_wire::{Signs, v1};
 
 /// The verdict on one metric.
@@ -34,11 +35,12 @@ fn of_judge(seen: &v1::RequestAnalysis) -> MetricVerdict {
         ("", _, Signs::None) if !seen.flags.is_empty() => {
             format!("flagged: {}", seen.flags.join("; "))
         }
+        ("", ..REQUESTS_MIN, Signs::None) => format!("too few {}s to compare", seen.unit()),
         ("", _, Signs::None) => "not worse than the old version".to_owned(),
         ("", _, signs) => signs.to_string(),
         (finding, _, _) => format!("worse than the old version: {finding}"),
     };
-    let measured = counted(usize::try_from(seen.new_requests).unwrap_or(usize::MAX), "request");
+    let measured = counted(usize::try_from(seen.new_requests).unwrap_or(usize::MAX), seen.unit());
     let metric = "errors, latency".to_owned();
     MetricVerdict { metric, limit: String::new(), result, measured, counted: String::new() }
 }

@@ -19,6 +19,7 @@ pub mod web_address;
 /// What the evidence in a [`RequestAnalysis`](v1::RequestAnalysis) means, for clients that only know the API.
 pub use warren_core::analysis::judge::Signs;
 pub use warren_core::objects::image::PUSHED;
+pub use warren_core::rollout::REQUESTS_MIN;
 /// Core's sanitization of untrusted text, for clients that only know the API.
 pub use warren_core::safe_text;
 pub use warren_core::traffic::route::cookie_values;

@@ -334,15 +334,10 @@ fn how(old: &warren_core::spec::ServiceSpec, new: &warren_core::spec::ServiceSpe
     }
     let is_exclusive = new.template.exclusive_volume(new.mode.replicas().unwrap_or(1)).is_some();
     let order = if is_exclusive { Order::StopFirst } else { new.update.order };
-    let has_http = new.publish.iter().any(|port| port.app_in(&new.template).has_requests());
-    let has_requests =
-        has_http || !new.routes.is_empty() || (new.publish.is_empty() && new.is_proxied());
-    let judge = match (has_requests, order) {
-        (true, _) if new.is_analysed() => "judged by its requests",
-        (true, _) | (false, Order::StopFirst) => "checked at startup",
-        (false, Order::StartFirst) => {
-            "checked at startup; to judge requests, add `x-warren: {ports: [{name: http, container: PORT}]}`"
-        }
+    let judge = if new.is_analysed() {
+        "checked at startup and by its traffic"
+    } else {
+        "checked at startup"
     };
     format!("{} update, {order}, {judge}", new.update.strategy)
 }

@@ -89,7 +89,11 @@ pub fn figures(rollout: &v1::Rollout) -> Option<String> {
         status => rejected[1] += &format!(" ({status})"),
     }
     let (from, to) = (format!("v{}", rollout.from_revision), format!("v{}", rollout.to_revision));
-    let subject = if seen.endpoint.is_empty() { "All requests" } else { &seen.endpoint };
+    let subject = if seen.endpoint.is_empty() {
+        format!("All {}s", seen.unit())
+    } else {
+        seen.endpoint.clone()
+    };
     let mut table =
         format!("  {subject}, on {from} ({}) and {to} ({})", rollout.from_image, rollout.to_image);
     table += &row("", [from, to]);

@@ -30,7 +30,9 @@ pub fn status(rollout: &v1::Rollout) -> String {
     let ready = tasks.and_then(|tasks| Some(format!("{}/{}  ", tasks.ready?, tasks.live)));
     let left = Summary::of(rollout).next_in_ms.map(|ms| format!(", {} left", span(ms)));
     let compared = rollout.analysis.as_ref().filter(|_| rollout.phase == "gating");
-    let left = left.or_else(|| compared.map(|it| format!(", {} requests so far", it.new_requests)));
+    let left = left.or_else(|| {
+        compared.map(|seen| format!(", {} {}s so far", seen.new_requests, seen.unit()))
+    });
     format!(
         "{}  {}{}{}",
         images(&rollout.from_image, &rollout.to_image),

@@ -169,7 +169,7 @@ mod tests {
             "Rollouts in progress",
             "Service  Versions  Traffic  State",
             "web      v1 → v2   v2 25%   Needs you",
-            "  v2 is not healthy: 1 of 2 tasks ready.",
+            "  v2 is not ready: 1 of 2 tasks ready.",
             "",
             KEYS,
         ];
@@ -183,7 +183,7 @@ mod tests {
         model.now_ms += 5_000;
         let text = lines(&model, 80, 60).join("\n");
         for part in [
-            "web v1 → v2\nSuspicious  v2 is not healthy: 1 of 2 tasks ready.\n",
+            "web v1 → v2\nSuspicious  v2 is not ready: 1 of 2 tasks ready.\n",
             "\nv1 ---------------##### v2 25%\n",
             "\nTraffic  All nodes use these weights.\n",
             "\nNext     v2 gets 50% of the traffic in 3m43s\n",

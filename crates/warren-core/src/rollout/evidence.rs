@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The minimum sample size for the judge to measure an error rate. With fewer requests, nothing is known about a
 /// revision.
-pub(crate) const REQUESTS_MIN: u64 = 20;
+pub const REQUESTS_MIN: u64 = 20;
 
 /// The evidence from the requests to a new revision so far. It is part of the state, so that a new leader continues
 /// from it.

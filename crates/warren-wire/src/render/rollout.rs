@@ -555,6 +555,15 @@ impl v1::Service {
     }
 }
 
+impl v1::RequestAnalysis {
+    /// What its numbers count: `request` or `connection`.
+    #[must_use]
+    pub fn unit(&self) -> &'static str {
+        let mut figures = self.new_figures.iter().chain(&self.stable_figures);
+        if figures.any(|figures| figures.are_connections) { "connection" } else { "request" }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

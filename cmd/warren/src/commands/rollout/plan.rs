@@ -50,7 +50,7 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
     let may_skip = matches!(&*plan.strategy, "rolling" | "recreate")
         && read_spec(plan.spec.clone())
             .is_ok_and(|it| it.is_analysed() && it.update.monitor.is_none());
-    let unless = if may_skip { ", unless it gets no requests" } else { "" };
+    let unless = if may_skip { ", unless it gets few requests" } else { "" };
     let mut text = output::pairs(&[
         ("versions", if plan.from_revision == 0 { to } else { format!("{from} → {to}") }),
         ("image", images(image, plan.spec.as_ref().map_or(image, |spec| &spec.image))),

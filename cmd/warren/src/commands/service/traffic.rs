@@ -124,10 +124,11 @@ fn table(name: &str, seen: &v1::WatchTrafficResponse) -> String {
             one.in_flight.to_string(),
         ]
     });
-    let header =
-        ["VERSION", "TRAFFIC", "REQ/S", "ERR/S", "ERRORS", "P50", "P95", "P99", "IN FLIGHT"];
+    let (unit, rate) =
+        if are_connections(seen) { ("connections", "CONN/S") } else { ("requests", "REQ/S") };
+    let header = ["VERSION", "TRAFFIC", rate, "ERR/S", "ERRORS", "P50", "P95", "P99", "IN FLIGHT"];
     let nodes = counted(seen.nodes, "node");
-    format!("{name}: requests through {nodes}\n{}", output::table(&header, rows))
+    format!("{name}: {unit} through {nodes}\n{}", output::table(&header, rows))
 }
 
 /// The traffic in one line, with the most important numbers.
@@ -135,11 +136,21 @@ fn line(name: &str, seen: &v1::WatchTrafficResponse) -> String {
     if seen.nodes == 0 {
         return no_requests_message(name);
     }
+    let unit = if are_connections(seen) { "conn" } else { "req" };
     let revisions = seen.revisions.iter().map(|one| {
         let (requests, errors) = (rate(one.requests_per_second), percent(one.error_share));
-        format!("v{} {requests} req/s, {errors} errors, p95 {}", one.revision, time(one.p95_ms))
+        format!("v{} {requests} {unit}/s, {errors} errors, p95 {}", one.revision, time(one.p95_ms))
     });
     format!("{name}: {}\n", revisions.collect::<Vec<_>>().join("; "))
+}
+
+/// Whether the protocol isn't HTTP. Only a connection succeeds without a response time.
+fn are_connections(seen: &v1::WatchTrafficResponse) -> bool {
+    seen.revisions.iter().all(|revision| revision.p50_ms.is_none())
+        && seen
+            .revisions
+            .iter()
+            .any(|revision| revision.requests_per_second > revision.errors_per_second)
 }
 
 fn no_requests_message(name: &str) -> String {

@@ -133,7 +133,7 @@ impl AcceptedUpdate<'_> {
     async fn ended(self, client: &Client, wait: &WaitArgs) -> Result {
         let Self { name, response } = self;
         if is_in_use(&response) {
-            output::say(format_args!("{name}: v{} is live", response.revision));
+            output::say(format_args!("{name}: v{} stays the stable version", response.revision));
             return Ok(());
         }
         if response.rollout_id.is_empty() {

@@ -253,7 +253,7 @@ mod tests {
         let data = Data { rollout: canary(), samples, ..Data::default() };
         let text = text(&data);
         for part in [
-            "v2 is healthy: 2 of 2 tasks ready, 1 of 52 requests failed.",
+            "v2 shows no fault so far: 2 of 2 tasks ready, 1 of 52 requests failed.",
             "<span>v1 75% <code",
             "</code> v2 <strong>25%</strong></span>",
             "All nodes use these weights. v2 got 24.8% of the last requests.",
