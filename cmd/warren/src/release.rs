@@ -70,25 +70,26 @@ async fn watch(
         if let Some(old) = release.restores.filter(|_| shown.is_empty()) {
             output::say(format_args!("  returning to release {old}, so no migration runs"));
         }
-        let widths = release.steps.iter().map(|step| step.service.len());
+        let widths = release.steps.iter().map(|step| short(name, &step.service).len());
         let width = widths.filter(|width| *width <= NAME_WIDTH_MAX).max().unwrap_or(0);
         let is_new_failure =
             !release.failure.is_empty() && !std::mem::replace(&mut has_failed, true);
         for step in &release.steps {
+            let service = short(name, &step.service);
             let before = shown.insert(step.service.clone(), (step.progress.clone(), step.run));
             let is_known = before.as_ref().is_some_and(|(progress, _)| *progress == step.progress);
             if step.run != 0 && before.is_none_or(|(_, run)| run == 0) {
-                output::say(format_args!("  → {:width$}  running", step.service));
+                output::say(format_args!("  → {service:width$}  running"));
                 print_run(client, step).await;
             }
             if is_new_failure && step.service == release.failed_service {
-                output::say(format_args!("  ✗ {:width$}  {}", step.service, release.failure));
+                output::say(format_args!("  ✗ {service:width$}  {}", release.failure));
                 print_last_lines(client, step).await;
             }
             let is_silent = is_known || (live.is_some() && step.progress == "updating");
             if let Some((sign, text)) = if is_silent { None } else { describe(client, step).await }
             {
-                output::say(format_args!("  {sign} {:width$}  {text}", step.service));
+                output::say(format_args!("  {sign} {service:width$}  {text}"));
                 quiet.0 = Instant::now();
             }
         }
@@ -101,19 +102,24 @@ async fn watch(
         if checked.elapsed() > ROLLOUT_POLL_INTERVAL {
             for (service, stage) in traffic_stages(client, release, &mut log).await? {
                 if live.is_none() && stages.insert((service.clone(), stage.clone())) {
-                    output::say(format_args!("  → {service:width$}  {stage}"));
+                    output::say(format_args!("  → {:width$}  {stage}", short(name, &service)));
                     quiet.0 = Instant::now();
                 }
             }
             checked = Instant::now();
         }
         if let Some(live) = &mut live {
-            live.show(in_progress(client, release, width).await);
+            live.show(in_progress(client, name, release, width).await);
         } else if quiet.0.elapsed() > QUIET {
             quiet = (Instant::now(), explain(client, name, &quiet.1).await);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// A service's name in the compose file.
+fn short<'s>(app: &str, service: &'s str) -> &'s str {
+    service.strip_prefix(app).and_then(|rest| rest.strip_prefix('-')).unwrap_or(service)
 }
 
 /// The services whose new version is being tested, each with its stage.
@@ -154,7 +160,12 @@ async fn traffic_stages(
 }
 
 /// One line for each service that the release is working on or hasn't reached yet.
-async fn in_progress(client: &Client, release: &v1::Release, width: usize) -> Vec<String> {
+async fn in_progress(
+    client: &Client,
+    app: &str,
+    release: &v1::Release,
+    width: usize,
+) -> Vec<String> {
     let mut lines = Vec::new();
     for step in &release.steps {
         let rollout = match step.progress.as_str() {
@@ -169,7 +180,7 @@ async fn in_progress(client: &Client, release: &v1::Release, width: usize) -> Ve
             None if step.detail.is_empty() => step.progress.clone(),
             None => step.detail.clone(),
         };
-        lines.push(format!("  {:width$}  {text}", step.service));
+        lines.push(format!("  {:width$}  {text}", short(app, &step.service)));
         let notes = rollout.iter().flat_map(|rollout| rollout::notes(rollout, false));
         lines.extend(notes.map(|note| format!("    {note}")));
     }
@@ -188,7 +199,10 @@ async fn describe(client: &Client, step: &v1::ReleaseStep) -> Option<(char, Stri
                 run.map(|it| rollout::span(it.ended_unix_ms.saturating_sub(it.created_unix_ms)));
             ('✓', took.map_or_else(|_| "completed".to_owned(), |it| format!("completed in {it}")))
         }
-        "done" => ('✓', result(client, step).await.map(|it| format!("{way}  {it}")).unwrap_or(way)),
+        "done" => match result(client, step).await {
+            Some((sign, result)) => (sign, format!("{way}   {result}")),
+            None => ('✓', way),
+        },
         "reverted" if step.old_image.is_empty() && step.run == 0 => ('↩', "removed".to_owned()),
         "reverted" if step.run == 0 => ('↩', "rolled back".to_owned()),
         "kept" => ('!', format!("keeps {}: {}", step.image, step.detail)),
@@ -196,22 +210,24 @@ async fn describe(client: &Client, step: &v1::ReleaseStep) -> Option<(char, Stri
     })
 }
 
-/// How many tasks are ready, and what the verdict on an update was based on.
-async fn result(client: &Client, step: &v1::ReleaseStep) -> Option<String> {
+/// The sign of a finished step, how many tasks are ready, and what was checked.
+async fn result(client: &Client, step: &v1::ReleaseStep) -> Option<(char, String)> {
     let service = client.service(&step.service).await.ok()?.service?;
     if service.spec.as_ref()?.mode == "job" {
         return None;
     }
-    let ready = match service.status.as_str() {
-        "completed" => "completed".to_owned(),
-        _ => format!("{}/{} ready", service.ready?.min(service.desired), service.desired),
-    };
+    match service.status.as_str() {
+        "completed" => return Some(('✓', "exited with 0".to_owned())),
+        "failed" | "crash-looping" => return Some(('!', service.status)),
+        _ => {}
+    }
+
+    let ready = format!("{}/{}", service.ready?.min(service.desired), service.desired);
     if step.rollout_id.is_empty() {
-        return Some(ready);
+        return Some(('✓', ready));
     }
     let latest = rollout::one(client, &step.service).await.ok()?;
-    // The plan has already said how to have requests compared, if that makes sense for this service.
-    Some(ready + rollout::explain::acceptance(&latest).split("; to compare").next()?)
+    Some(('✓', format!("{ready}   {}", rollout::explain::checks(&latest))))
 }
 
 fn print_line(log: &v1::LogsResponse) -> Result {
@@ -348,7 +364,7 @@ fn ending(app: &v1::App, release: &v1::Release, probation: &str) -> Result {
             let took = release.ended_unix_ms.saturating_sub(release.started_unix_ms);
             let took = output::duration(Duration::from_millis(took));
             let at = app.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
-            output::say(format_args!("Release {number} of {name} is live{at} ({took}){probation}"));
+            output::say(format_args!("Release {number} is live{at} ({took}){probation}"));
             Ok(())
         }
         "waiting" => {

@@ -4,6 +4,7 @@ use super::span;
 use crate::client::Client;
 use std::time::Duration;
 use tokio::time::timeout;
+use warren_core::rollout::REQUESTS_MIN;
 use warren_core::smoke;
 use warren_wire::{latency, safe_text, v1};
 
@@ -29,6 +30,26 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
         }
     }
     text
+}
+
+/// What an accepted version was seen to do. Unlike [`acceptance`], it leaves out a comparison that didn't happen.
+pub fn checks(rollout: &v1::Rollout) -> String {
+    let mut checks = vec![rollout.smoke_test.clone()];
+    if let Some(seen) = &rollout.analysis {
+        if seen.new_requests >= REQUESTS_MIN {
+            checks.push(rollout.verdict.clone());
+        } else if seen.new_errors > 0 {
+            checks.push(format!(
+                "{} of {} {}s failed",
+                seen.new_errors,
+                seen.new_requests,
+                seen.unit()
+            ));
+        }
+        checks.extend(seen.flags.iter().map(|flag| format!("flagged: {flag}")));
+    }
+    checks.retain(|check| !check.is_empty());
+    checks.join("; ")
 }
 
 /// The sentence about what Warren still does for rollouts with these probations. Empty if there are none.

@@ -4,7 +4,8 @@ use super::report::{Outcome, Report, port_list};
 use super::targets::{pages, served_ports};
 use crate::spec::{ServiceSpec, Template};
 
-const NO_PORT: &str = "no port to check";
+/// The summary for a task that nobody connects to.
+pub(crate) const NO_PORT: &str = "no port to check";
 
 /// Describes the report of a task that runs `template`, as in `GET / 200, 3 scripts load`. `is_first` says that
 /// the service has no earlier revision.

@@ -8,6 +8,7 @@ use crate::objects::service::{Actor, Service};
 use crate::rollout::{Back, Evidence, MetricFacts, Phase, Rollout, RolloutEvent, TimelineEntry};
 use crate::smoke::{self, Report};
 use crate::spec::METRIC_SPAN_MIN;
+use crate::units::span;
 use std::sync::Arc;
 
 impl State {
@@ -49,8 +50,18 @@ impl State {
         self.edit(id, |rollout| rollout.evidence = Some(evidence));
     }
 
-    /// Tells users how the requests to an accepted revision compared, and what was flagged.
+    /// Tells users what an accepted revision was seen to do, how its requests compared, and what was flagged.
     pub(super) fn note_verdict(&mut self, now: Now, id: ServiceId, live: &Rollout) {
+        // Staying up is all that such a task has shown.
+        let is_running = self.tasks_of(id).any(|task| task.revision == live.to && task.serves());
+        if is_running
+            && !live.min_ready().is_zero()
+            && live.smoke_summary.as_deref() == Some(smoke::NO_PORT)
+        {
+            let summary = format!("running for {}; {}", span(live.min_ready()), smoke::NO_PORT);
+            self.edit(id, |rollout| rollout.smoke_summary = Some(summary));
+        }
+
         if self.service(id).is_some_and(|service| service.analysed().is_some()) {
             let evidence = live.evidence.clone().unwrap_or_default();
             let flags = evidence.flags.iter().map(|flag| format!("flagged: {flag}"));

@@ -35,7 +35,7 @@ async fn compose_guide_works_and_updates_without_a_failed_request() {
             said = project.expect(0, "warren deploy") => said?,
             failed = shop.watch_workers() => return failed,
         };
-        ensure!(said.contains("sent 0 of") && said.contains("Release 2 of shop is live"), "{said}");
+        ensure!(said.contains("sent 0 of") && said.contains("Release 2 is live"), "{said}");
         ensure!(said.contains(" → web@"), "two builds can't be told apart: {said}");
         ensure!(customers.nothing_lost("a release")?.of("v2") > 0);
         ensure!(shop.task_ids("shop-front").await? == front, "nginx was restarted");
