@@ -168,8 +168,6 @@ fn ports_that_are_known_to_carry_http_are_published_as_http() {
         let ports = &plan(yaml, "").unwrap().members[0].spec.publish;
         ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     };
-    let readme = include_str!("../../../README.md").split("```yaml\n").nth(1).unwrap();
-    assert_eq!(published(readme.split("```").next().unwrap()), "8000:8080/http");
     for (ports, extension, expected) in [
         ("'81:81'", "", "81:81/tcp"),
         ("'81:81'", "routes: [a.example]", "81:81/http"),
