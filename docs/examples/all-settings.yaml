@@ -65,6 +65,7 @@ update:
   on_update: queue
   analysis: "on"
   monitor: 5m
+  probation: 5m
   scale_down_delay: 30s
   drain: 5s
   rollback_window: 3

@@ -139,6 +139,8 @@ impl Run for Deploy {
                 confirm_interruption(&client, &service.name, self.yes).await?;
             }
             number = client.apps().apply_release(change(request)?).await?.into_inner().number;
+        } else if !is_unfinished && self.wait.wait_probation {
+            return release::follow(&client, &app, number, &self.wait).await;
         } else if !is_unfinished {
             return Ok(());
         }

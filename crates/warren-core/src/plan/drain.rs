@@ -123,8 +123,10 @@ impl Planner<'_> {
         let live = self.state.service(service).and_then(|service| service.active_rollout());
         let live = live.filter(|live| live.from.is_some());
         let cut_off = SilenceDeadlines::of(self.state).cut_off;
-        let long_ones =
-            live.map(|live| live.started.max(self.observed.told_from).after(cut_off + ttl));
+        // During a probation, answers have the long TTL again.
+        let long_ones = live.map(|live| {
+            live.revoked.unwrap_or(live.started).max(self.observed.told_from).after(cut_off + ttl)
+        });
         long_ones.map_or(at_rest, |expired| at_rest.min(expired.max(settled.after(TTL_LIVE))))
     }
 

@@ -27,6 +27,7 @@ pub(super) fn plan(
         let facts = ProbationFacts {
             page_problem: recheck_pages(planner, service, live),
             now: planner.now,
+            is_releasing: planner.state.is_releasing(service),
             timings: planner.state.timings(),
             standing: planner.observed.standings.get(&live.id),
         };

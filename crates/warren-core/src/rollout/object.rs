@@ -184,6 +184,8 @@ pub struct Rollout {
     pub tallies: Option<Tallies>,
     /// When the new revision became the stable one.
     pub accepted: Option<ClusterTime>,
+    /// When an acceptance was last taken back.
+    pub revoked: Option<ClusterTime>,
     /// What went wrong with it soon afterwards.
     pub alert: Option<String>,
     /// The reason why this rollout ignores freezes. Absent if freezes hold it.

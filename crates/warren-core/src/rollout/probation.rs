@@ -30,6 +30,8 @@ pub(crate) struct ProbationFacts<'a> {
     pub(crate) standing: Option<&'a Standing>,
     /// Why a page of the app hasn't passed its recheck, if one hasn't.
     pub(crate) page_problem: Option<String>,
+    /// Whether the rest of its release is still in progress. Pages and requests are only judged after that.
+    pub(crate) is_releasing: bool,
 }
 
 /// How long an update of this service is on probation. The other strategies end with minutes of monitoring instead.
@@ -56,14 +58,14 @@ pub(crate) fn step(rollout: &Rollout, facts: ProbationFacts<'_>) -> Next {
     };
 
     let Some(why) = doubt else {
-        if until <= facts.now && facts.standing.is_some() {
+        if until <= facts.now && !facts.is_releasing {
             return Next::one(Transition::Finish);
         }
         return Next::default().wait(RolloutWait::Probation { revision: rollout.to, until });
     };
 
     let until = until.after(facts.timings.outage() * EXTENSION);
-    if until > facts.now {
+    if until > facts.now || facts.is_releasing {
         return Next::default().wait(RolloutWait::Doubt { why, until });
     }
     Next::one(Transition::FinishInDoubt { why })

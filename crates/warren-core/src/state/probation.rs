@@ -25,7 +25,10 @@ impl State {
                 .is_some_and(|member| member.on_probation().is_some())
         };
         let answers_for = |front: &Service| {
-            if front.on_probation().is_some() {
+            // One that was updated itself stays its own responsibility, even after a user has decided to keep it.
+            let since = front.baseline.as_ref().map(|baseline| baseline.since);
+            let accepted = front.latest_rollout().and_then(|rollout| rollout.accepted);
+            if front.on_probation().is_some() || accepted > since {
                 return front.id == service.id;
             }
             let Some(release) = self.last_release_of(service) else { return false };
@@ -53,7 +56,7 @@ impl State {
         self.raise_alert(now, id, format!("{} failed {reason}", live.to));
 
         let by = Actor::warren();
-        if live.data.mounts == Mounts::Changed {
+        if live.data.mounts == Mounts::Changed || self.has_image_of_changed_data(id, &live) {
             self.pause(now, id, Pause::ChangedData, reason, by);
         } else if live.settings.failure_action == FailureAction::Pause {
             self.pause(now, id, Pause::FailureAction, reason, by);
@@ -61,6 +64,19 @@ impl State {
             self.abort(now, id, &live, trigger, reason, Back::Immediate, by)?;
         }
         Ok(())
+    }
+
+    /// Whether another service has changed its data with the same new image. A worker has to match its web server.
+    fn has_image_of_changed_data(&self, id: ServiceId, live: &Rollout) -> bool {
+        let Some(service) = self.service(id) else { return false };
+        let has_changed = |rollout: &Arc<Rollout>| {
+            rollout.data.mounts == Mounts::Changed && rollout.to_image == live.to_image
+        };
+        live.from_image != live.to_image
+            && self
+                .app_services(service)
+                .iter()
+                .any(|sibling| sibling.latest_rollout().is_some_and(has_changed))
     }
 
     /// Makes the old revision of a rollout on probation the stable one again. Returns the rollout as it is then.
@@ -87,6 +103,7 @@ impl State {
             rollout.eligible_ms = 0;
             rollout.eligible_since = None;
             rollout.accepted = None;
+            rollout.revoked = Some(now.at);
             // It predates the failure, so its figures would contradict the reason.
             rollout.evidence = None;
         });

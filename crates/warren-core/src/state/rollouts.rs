@@ -512,6 +512,7 @@ fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: Now) -> Roll
         suspicion: None,
         tallies: None,
         accepted: None,
+        revoked: None,
         alert: None,
         freeze_override: begin.freeze_override,
         abort: None,

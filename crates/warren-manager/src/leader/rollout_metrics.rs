@@ -340,11 +340,18 @@ pub(crate) fn set_gauges(state: &State) {
             let percent = f64::from(weight.per_mille()) / 10.0;
             warren_canary_traffic_weight(name(), version).set(percent);
         }
-        if let Some(latest) = service.latest_rollout().filter(|it| it.alert.is_some()) {
+        if let Some(latest) = service
+            .latest_rollout()
+            .filter(|latest| latest.alert.is_some() && latest.to == service.current)
+        {
             warren_release_alert(name(), latest.to.to_string()).set(1.0);
         }
         let Some(live) = &service.rollout else { continue };
         warren_rollout_phase(name(), live.phase.to_string()).set(1.0);
+        if service.active_rollout().is_none() {
+            continue;
+        }
+
         warren_rollout_incoming(name(), live.to.to_string()).set(1.0);
         warren_rollout_held_for_data(name()).set(f64::from(live.is_held_for_data()));
         if let Some(evidence) = &live.evidence {

@@ -67,7 +67,11 @@ impl Home {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let metric_servers = FakeMetricServers::default();
-        let timings = Timings { leases: Timings::SHORT.leases, ..Timings::STANDARD };
+        let timings = Timings {
+            leases: Timings::SHORT.leases,
+            probation: Timings::SHORT.probation,
+            ..Timings::STANDARD
+        };
         Self {
             dir,
             timings,

@@ -293,8 +293,8 @@ fn old_version_that_crashed_too_does_not_return() {
 fn changed_data_stays_until_a_fix_is_deployed() {
     for converts_at in ["start", "stop"] {
         let mut app = App::new(&[with_volume(web(), converts_at)], 1.0, 1);
-        app.fault("errors:v2=50%");
         app.release(2);
+        app.fault("errors:v2=50%");
         app.cluster.advance(secs(600));
         assert!(app.service("web").latest_rollout().unwrap().is_held_for_data(), "{}", app.story());
 

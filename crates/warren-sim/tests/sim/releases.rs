@@ -64,8 +64,8 @@ fn images(cluster: &Cluster) -> [String; 3] {
 
 pub(crate) fn finish(cluster: &mut Cluster) -> Outcome {
     for _ in 0..4_000 {
+        assert_eq!(cluster.broken(), None);
         if let Some(outcome) = last(cluster).outcome() {
-            assert_eq!(cluster.broken(), None);
             return outcome;
         }
         cluster.advance(secs(1));

@@ -105,7 +105,7 @@ const SICK: &[Case] = &[
         "requests 0; remember; fault metric:v2:queue_depth=500; update with threshold"),
     ("only 404 at 1/s", ALL, RollBack(EVER, "got a 4xx"), "requests 1; history; fault 404:v2=100%; update"),
     ("V19 exits every 60s", ROLLING, RollBack(EVER, "on probation"), "requests 0; fault crash:v2@60s; update"),
-    ("V19 exits every 4m", ROLLING, Alert("have exited 2 times"), "remember; fault crash:v2@4m; update"),
+    ("V19 exits every 9m", ROLLING, Alert("have exited 2 times"), "remember; fault crash:v2@9m; update"),
     ("V19 fails after acceptance", ROLLING, Alert("requests failed in a minute"),
         "remember; update; wait web verdict; advance 5m; fault errors:v2=10%"),
     ("V20 fails while nodes don't report", ALL, RollBack(60, "failed"),

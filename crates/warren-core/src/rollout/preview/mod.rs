@@ -128,16 +128,6 @@ pub fn preview(
         None => course.first(&mut preview),
         Some(_) => course.describe(&mut preview),
     }
-
-    let probation = super::probation::length(spec, &spec.update, timings);
-    if service.stable.is_some() && !probation.is_zero() && spec.update.analysis.mode == Analysis::On
-    {
-        preview.notes.push(format!(
-            "afterwards, {} is on probation for {}",
-            course.new,
-            span(probation)
-        ));
-    }
     preview.notes.extend(fewer_tasks(service, spec));
     preview.notes.extend(room::note(state, service, spec, &preview));
     if replicas == 0 {
@@ -148,6 +138,17 @@ pub fn preview(
     course.analysis(&mut preview);
     metrics::describe(spec, &course.new, &mut preview);
     preview.notes.extend(words::after_failure(spec.update.failure_action).map(str::to_owned));
+
+    let probation = super::probation::length(spec, &spec.update, timings);
+    if service.stable.is_some() && !probation.is_zero() && spec.update.analysis.mode == Analysis::On
+    {
+        preview.notes.push(format!(
+            "afterwards, {} is on probation for {}",
+            course.new,
+            span(probation)
+        ));
+    }
+
     Ok(preview)
 }
 

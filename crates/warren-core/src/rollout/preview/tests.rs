@@ -63,10 +63,10 @@ impl Scene {
             .unwrap();
     }
 
-    /// The preview, without the note that most of these services have because they get no requests.
+    /// The preview, without the notes that most of these services have.
     fn preview(&self, spec: &ServiceSpec) -> Preview {
         let mut seen = preview(&self.feed.state, &self.service(), spec, false, None).unwrap();
-        seen.notes.retain(|note| note != unanalysed(&spec.update));
+        seen.notes.retain(|note| note != unanalysed(&spec.update) && !note.contains("probation"));
         seen
     }
 }
@@ -77,7 +77,7 @@ fn a_plan_says_if_only_health_checks_decide() {
     let seen =
         preview(&scene.feed.state, &scene.service(), &scene.next("web:v2", |_| {}), false, None);
     let note = "requests not compared; to compare them, declare an HTTP port or add a route";
-    assert_eq!(seen.unwrap().notes, [note]);
+    assert_eq!(seen.unwrap().notes, [note, "afterwards, v2 is on probation for 5m"]);
 }
 
 fn texts(preview: &Preview) -> Vec<&str> {

@@ -94,7 +94,7 @@ impl State {
         }
         let mut why = why.to_owned();
         for gone in &release.removed {
-            if let Err(error) = self.restore_pruned(now, name, gone) {
+            if let Err(error) = self.restore_pruned(now, name, release, gone) {
                 why += &format!("; {gone} was pruned, and can't be restored: {error}");
             }
         }
@@ -108,6 +108,7 @@ impl State {
         &mut self,
         now: Now,
         app: &AppName,
+        release: &Release,
         name: &ServiceName,
     ) -> Result<(), Rejection> {
         if self.own_service(app, name).is_some_and(|service| !service.deleting) {
@@ -123,6 +124,17 @@ impl State {
         if spec.is_one_off() {
             return Ok(());
         }
+
+        let may_have_converted = |step: &Step| {
+            let new = &step.member.spec.template;
+            (step.before.is_none() || step.changes_image_of_data())
+                && new.shares_data_with(&spec.template)
+                && !new.has_image_of(&spec.template)
+        };
+        if release.steps.iter().any(may_have_converted) {
+            return Err(Rejection::NotNow("a new image may have converted its data".to_owned()));
+        }
+
         let update =
             Update { spec, by: Actor::warren(), cause: String::new(), freeze_override: None };
         self.put_service(now, app, None, update)

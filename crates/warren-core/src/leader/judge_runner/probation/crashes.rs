@@ -43,14 +43,15 @@ impl Crashes {
         counts_from: ClusterTime,
     ) -> Standing {
         self.count(view, service, live);
-        if view.now < counts_from {
+        let timings = view.state.timings();
+        let has_lapsed = |streak: &Streak| view.now.since(streak.last) > timings.outage() * 2;
+        if view.now < counts_from || self.streak.as_ref().is_some_and(has_lapsed) {
             self.streak = None;
         }
 
         // An old revision without a report had no ready task when the rollout began.
         let old_worked = !live.old_tasks_crash
             && live.from.is_some_and(|from| service.has_report(from, live.id));
-        let timings = view.state.timings();
 
         if let Some(task) = last_of_dead_service(view, service, live) {
             let message = task.end.as_ref().map_or("", |end| &end.message);
@@ -64,6 +65,8 @@ impl Crashes {
         let Some(streak) = self.streak.as_ref().filter(|streak| streak.count >= CRASHES_MIN) else {
             return Standing::Good;
         };
+
+        // A crash loop backs off, so its last exit comes well before the end of the outage that caused it.
         let length = streak.last.since(streak.first);
         let is_lasting = length > timings.smoke + CELL * 2;
         if !is_lasting && view.now.since(streak.last) > timings.outage() {

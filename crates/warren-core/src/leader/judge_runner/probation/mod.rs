@@ -39,7 +39,8 @@ impl Probation {
     ) -> Standing {
         // A new leader may be the result of a reboot, whose effects it can't tell from crashes.
         self.disturbed_at = self.disturbed_at.max(view.observed.since);
-        if is_disturbed(view, service) {
+        let is_disturbed = is_disturbed(view, service, live);
+        if is_disturbed {
             self.disturbed_at = view.now;
         }
         let recovery = view.state.timings().smoke / 4;
@@ -47,6 +48,12 @@ impl Probation {
 
         let mut standing = self.crashes.judge(view, service, live, counts_from);
         let mut before = std::mem::take(&mut self.fronts);
+        if is_disturbed
+            && live.probation_until().is_some_and(|until| until <= view.now.after(recovery))
+        {
+            return standing
+                .max(Standing::Doubtful("a node or a service that it needs is down".to_owned()));
+        }
         if view.now < counts_from {
             return standing;
         }
@@ -64,7 +71,7 @@ impl Probation {
 }
 
 /// Whether something that the service needs is down: a node of its app, or another service.
-fn is_disturbed(view: LeaderView<'_>, service: &Service) -> bool {
+fn is_disturbed(view: LeaderView<'_>, service: &Service, live: &Rollout) -> bool {
     let step =
         view.state.last_release_of(service).and_then(|release| release.step(&service.spec.name));
 
@@ -83,7 +90,9 @@ fn is_disturbed(view: LeaderView<'_>, service: &Service) -> bool {
             || sibling.spec.template.writes_data() && sibling.baseline_pages().is_empty();
         let is_other_image = !sibling.spec.template.has_image_of(&service.spec.template);
         let is_dependency = is_other_image && (is_declared || is_store());
-        if (is_dependency && is_down(view, sibling)) || view.state.may_be_migrating(sibling) {
+        if (is_dependency && has_gone_down(view, sibling, live.started))
+            || view.state.may_be_migrating(sibling)
+        {
             return true;
         }
     }
@@ -97,10 +106,26 @@ fn has_node_trouble(view: LeaderView<'_>, task: &Task) -> bool {
         || view.observed.tasks.get(&task.id).is_some_and(|heard| heard.unseen)
 }
 
-/// Whether a service that's meant to keep running has no ready task.
-fn is_down(view: LeaderView<'_>, service: &Service) -> bool {
-    let is_fine = |task: &Task| {
-        task.phase == TaskPhase::Completed || (task.serves() && view.observed.is_ready(task.id))
-    };
-    service.spec.mode != Mode::Job && !view.state.tasks_of(service.id).any(|task| is_fine(task))
+/// Whether a service has lost its last ready task since `start`. One that was off or broken before excuses nothing.
+fn has_gone_down(view: LeaderView<'_>, service: &Service, start: ClusterTime) -> bool {
+    if service.spec.mode == Mode::Job || service.spec.is_one_off() || service.stable.is_none() {
+        return false;
+    }
+    if service.spec.mode.replicas() == Some(0) {
+        return service.changed > start;
+    }
+
+    for task in view.state.tasks_of(service.id).filter(|task| task.revision == service.current) {
+        let heard = view.observed.tasks.get(&task.id);
+        let unready_since = heard.and_then(|heard| heard.unready_since);
+        let is_ready = task.serves() && view.observed.is_ready(task.id);
+        let was_unready = task.serves() && unready_since.is_some_and(|since| since < start);
+        let was_crashing = task.phase == TaskPhase::Failed
+            && task.changed < start
+            && start.since(task.changed) < service.spec.restart.window;
+        if is_ready || was_unready || was_crashing || task.phase == TaskPhase::Completed {
+            return false;
+        }
+    }
+    true
 }
