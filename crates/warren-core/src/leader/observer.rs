@@ -328,6 +328,9 @@ impl Observer {
             oom_kills: status.oom_kills,
             healthy: status.healthy,
             smoke: status.smoke.clone(),
+            smoke_since: before
+                .filter(|before| before.smoke == status.smoke)
+                .map_or(now, |before| before.smoke_since),
             has_changed_mounts: status.has_changed_mounts,
             restarts: status.restarts,
             crashes: status.crashes,

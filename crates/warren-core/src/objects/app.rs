@@ -249,6 +249,11 @@ impl Release {
         self.end.map(|(outcome, _)| outcome)
     }
 
+    /// Whether it has failed, and wasn't completely rolled back.
+    pub(crate) fn has_left_changes(&self) -> bool {
+        matches!(self.outcome(), Some(Outcome::Failed | Outcome::PartlyRolledBack))
+    }
+
     /// Whether it wants the same as `old`, apart from `advance` and from numbers of replicas that it doesn't set.
     #[must_use]
     pub fn has_members_of(&self, old: &Self) -> bool {

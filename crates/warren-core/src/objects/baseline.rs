@@ -32,6 +32,8 @@ pub enum BaselineChange {
     Requests(ErrorCount),
     /// Has nodes repeat the smoke test. Their earlier reports no longer count.
     Recheck,
+    /// Stops the recheck, and keeps the baseline for the next release.
+    Suspend,
     /// Deletes the baseline.
     Remove,
 }

@@ -14,7 +14,12 @@ pub(super) fn plan(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskVi
     let has_rollout =
         || state.app_services(service).iter().any(|sibling| sibling.rollout.is_some());
     if !state.is_releasing(service) && !has_rollout() {
-        return propose(planner, service, BaselineChange::Remove);
+        if !state.last_release_of(service).is_some_and(|release| release.has_left_changes()) {
+            propose(planner, service, BaselineChange::Remove);
+        } else if baseline.recheck.is_some() {
+            propose(planner, service, BaselineChange::Suspend);
+        }
+        return;
     }
 
     let serving = tasks.iter().filter(|task| task.is_serving());

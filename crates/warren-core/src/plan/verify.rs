@@ -96,7 +96,8 @@ fn failed_command(
     service: &Service,
     index: usize,
 ) -> Option<Problem> {
-    if !service.spec.is_one_off() || release.restores.is_some() {
+    let has_run = release.steps[index].progress == Progress::Done;
+    if !has_run || !service.spec.is_one_off() || release.restores.is_some() {
         return None;
     }
 
@@ -121,7 +122,10 @@ fn broken_page(
     index: usize,
 ) -> Option<Problem> {
     let front = services[index].as_ref().filter(|front| front.baseline.is_some())?;
-    let suspect = release.suspect_for(&front.spec.name, |step| step.progress == Progress::Done)?;
+
+    // A release without changes repeats one that has failed.
+    let changed = release.suspect_for(&front.spec.name, |step| step.progress == Progress::Done);
+    let suspect = changed.unwrap_or(index);
 
     let step = &release.steps[suspect];
     let settings =
@@ -143,12 +147,26 @@ fn broken_page(
     // A backend that listens but doesn't respond yet may be migrating, which must not be interrupted.
     let is_failing = matches!(recheck, Recheck::Failing(_));
     let may_migrate = !is_failing && rollout.is_some_and(|rollout| rollout.data.exists());
-    let timeout =
-        if is_failing { planner.state.timings().smoke } else { settings.healthy_deadline };
+
+    let since = since.unwrap_or(planner.now).max(planner.observed.since);
+    let timeout = planner.state.timings().smoke;
+    let mut deadline = since.after(settings.healthy_deadline.max(timeout));
+    if is_failing {
+        // A backend that was starting may return a 502 or two on its way up.
+        let heard = planner
+            .state
+            .tasks_of(front.id)
+            .filter_map(|task| planner.observed.tasks.get(&task.id));
+        let failing_since = heard.map(|heard| heard.smoke_since).fold(since, ClusterTime::max);
+        deadline = deadline.min(failing_since.after(timeout));
+    }
+
     Some(Problem {
         why,
         suspect,
-        deadline: since.unwrap_or(planner.now).max(planner.observed.since).after(timeout),
-        rolls_back: settings.failure_action == FailureAction::Rollback && !may_migrate,
+        deadline,
+        rolls_back: settings.failure_action == FailureAction::Rollback
+            && !may_migrate
+            && changed.is_some(),
     })
 }

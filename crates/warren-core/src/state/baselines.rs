@@ -32,14 +32,15 @@ impl State {
     pub(super) fn begin_release_baselines(&mut self, now: Now, name: &AppName, release: &Release) {
         let Ok(app) = self.app(name) else { return };
         let is_compared = release.restores.is_none() && app.succeeded().next().is_some();
-        let replaces_unfinished = app.live().is_some();
+        let replaces_unfinished =
+            app.releases.last().is_some_and(|last| last.end.is_none() || last.has_left_changes());
 
         let ids: Vec<_> = self.services_of(name).map(|service| service.id).collect();
         for id in ids {
             let Ok(service) = self.service_mut(id) else { continue };
             match &mut service.baseline {
                 _ if !is_compared => service.baseline = None,
-                // What an unfinished release has broken isn't normal.
+                // What an unfinished or failed release has broken isn't normal.
                 Some(baseline) if replaces_unfinished => baseline.recheck = None,
                 Some(_) | None => service.begin_baseline(now.at),
             }
@@ -85,6 +86,7 @@ impl State {
             BaselineChange::Pages(report) => baseline.pages = Some(report),
             BaselineChange::Requests(requests) => baseline.requests = Some(requests),
             BaselineChange::Recheck => baseline.recheck = Some(now.at),
+            BaselineChange::Suspend => baseline.recheck = None,
             BaselineChange::Remove => service.baseline = None,
         }
         Ok(Applied::Done)

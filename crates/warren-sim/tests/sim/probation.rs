@@ -329,3 +329,17 @@ fn probation_holds_nothing_up() {
     app.release(3);
     assert!(app.cluster.elapsed() - app.released_at <= secs(60), "{}", app.story());
 }
+
+#[test]
+fn repeating_a_failed_release_does_not_make_it_live() {
+    let mut app = site_with_backend(0.0);
+    app.manifests[1]["update"] = json!({ "failure_action": "pause" });
+    for _ in 0..2 {
+        app.begin_release(2);
+        assert_eq!(finish(&mut app.cluster), Outcome::Failed, "{}", app.story());
+    }
+
+    app.manifests[1] = worker();
+    app.release(3);
+    app.stays();
+}
