@@ -6,12 +6,14 @@ use super::port::Port;
 use super::proxy_protocol;
 use super::reason::Reason;
 use super::relay::relay;
-use super::tap::Tap;
+use super::tap::{Side, Tap, watch_for_stalls};
+use super::task::Attempt;
 use super::worker::Worker;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_core::analysis::request_counts::RequestOutcome;
 use warren_core::traffic::route::{Backend, Caller};
@@ -43,9 +45,7 @@ pub(super) async fn serve(
             attempt.connected();
             let header = sends_header.then(|| proxy_protocol::header(client, port.address));
             if task.write_all(&header.unwrap_or_default()).await.is_ok() {
-                let tap = RefCell::new(Tap::new(worker, &attempt, client.ip()));
-                let inspect = |side, bytes: &[u8]| tap.borrow_mut().read(side, bytes);
-                relay(stream, task, &attempt, &worker.limits, inspect).await;
+                relay_with_tap(worker, &attempt, client, stream, task).await;
             }
             return;
         }
@@ -65,4 +65,27 @@ pub(super) async fn serve(
         ..Entry::closed(client, reason)
     };
     worker.log(port, &entry);
+}
+
+async fn relay_with_tap(
+    worker: &Worker,
+    attempt: &Attempt,
+    client: SocketAddr,
+    stream: TcpStream,
+    task: TcpStream,
+) {
+    let tap = RefCell::new(Tap::new(worker, attempt, client.ip()));
+    let requests = Notify::new();
+    let inspect = |side, bytes: &[u8]| {
+        tap.borrow_mut().read(side, bytes);
+        if side == Side::Client {
+            requests.notify_one();
+        }
+    };
+
+    tokio::select! {
+        biased;
+        () = relay(stream, task, attempt, &worker.limits, inspect) => {}
+        () = watch_for_stalls(&tap, &requests) => {}
+    }
 }

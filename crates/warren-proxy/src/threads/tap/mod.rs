@@ -10,9 +10,11 @@ use super::task::Attempt;
 use super::worker::Worker;
 use hyper::StatusCode;
 use parser::{Framing, NotHttp, Parser, Visitor};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 use warren_core::analysis::request_counts::{Request, RequestOutcome};
 
 /// The maximum number of pipelined requests. Browsers don't pipeline at all.
@@ -103,6 +105,18 @@ impl<'c> Tap<'c> {
     }
 }
 
+/// Notes each request that hangs, so that it counts before its client gives up. `requests` is notified whenever the
+/// client has sent something. Never returns.
+pub(super) async fn watch_for_stalls(tap: &RefCell<Tap<'_>>, requests: &Notify) {
+    let interval = tap.borrow().pipeline.worker.limits.stall / 3;
+    loop {
+        requests.notified().await;
+        while tap.borrow().pipeline.check_for_stall() {
+            sleep(interval).await;
+        }
+    }
+}
+
 impl Pipeline<'_> {
     /// Counts the oldest request.
     fn finish(&mut self) {
@@ -111,6 +125,22 @@ impl Pipeline<'_> {
         self.worker
             .count_endpoint(&exchange.attempt, &Request { client: self.client, method, target });
         self.is_reused = true;
+    }
+
+    /// Returns whether a request is still waiting for its response.
+    fn check_for_stall(&self) -> bool {
+        let Some(exchange) = self.open.front() else { return false };
+
+        let waited = exchange.waiting_since.map(|since| since.elapsed()).unwrap_or_default();
+
+        // A download waits for its client just as well, so only the wait for the head counts.
+        if exchange.response.is_none()
+            && waited >= self.worker.limits.stall
+            && self.worker.unusual(&exchange.attempt).is_some_and(|unusual| waited >= unusual)
+        {
+            exchange.attempt.note_hanging();
+        }
+        exchange.response.is_none()
     }
 
     fn note_progress(&mut self) {
@@ -151,7 +181,9 @@ impl Pipeline<'_> {
         let is_cut_short = match exchange.response {
             Some(framing) => framing != Framing::UntilClose,
             // A server may close an idle connection just as the next request arrives, and clients then retry.
-            None => exchange.waiting_since.is_some() && !self.is_reused,
+            None => exchange.waiting_since.is_some_and(|since| {
+                !self.is_reused || since.elapsed() >= self.worker.limits.give_up
+            }),
         };
         if is_cut_short && !exchange.is_abandoned && !exchange.attempt.task.has_left() {
             exchange.attempt.ends_as(RequestOutcome::Reset);

@@ -55,3 +55,24 @@ async fn other_protocols_are_not_read() {
     let upgrade = "HTTP/1.1 101 Switching\r\n\r\nHTTP/1.1 500 No\r\n\r\n";
     assert_eq!(outcomes("GET / HTTP/1.1\r\n\r\n", upgrade).await, [Ok]);
 }
+
+#[tokio::test]
+async fn request_counts_while_it_hangs() {
+    let engine =
+        Engine::start("tcp", &Limits { stall: Duration::from_millis(30), ..patient_limits() });
+    let at = task(|mut stream| async move {
+        read_until(&mut stream, "\r\n\r\n").await;
+        stream.write_all(b"HTTP/1.1 204 OK\r\n\r\n").await.unwrap();
+        rest(&mut stream).await;
+    });
+    engine.route_to(&[(1, at.await)], &[]);
+
+    let mut client = engine.connect().await;
+    client.write_all(b"GET / HTTP/1.1\r\n\r\nGET /hang HTTP/1.1\r\n\r\n").await.unwrap();
+    soon(async {
+        while engine.counts(1).await.hanging == 0 {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}
