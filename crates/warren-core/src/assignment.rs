@@ -3,6 +3,7 @@
 use crate::codec;
 use crate::id::{RevisionNumber, ServiceId, Slot, TaskId};
 use crate::objects::node::Node;
+use crate::objects::run::Cause;
 use crate::objects::task::{Desired, Task};
 use crate::smoke::SmokeTest;
 use crate::spec::{RestartCondition, RestartPolicy, ServiceName, Template, VolumeName};
@@ -106,17 +107,26 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         service.smoke_test(task.revision, state.timings())
     };
 
+    let template = service.template_of(task)?.into_owned();
+    let watches_mounts = match run {
+        // A release starts its jobs in the name of its author.
+        Some(run) => {
+            matches!(run.cause, Cause::Person(_)) && service.app.is_some() && template.writes_data()
+        }
+        None => !task.slot.is_run() && service.watches_mounts(task.revision),
+    };
+
     Some(Assignment {
         task: task.id,
         service: task.service,
         name: service.spec.name.clone(),
         slot: task.slot,
         revision: task.revision,
-        template: service.template_of(task)?.into_owned(),
+        template,
         restart: if run.is_some() { once() } else { service.spec.restart.clone() },
         healthy_deadline: service.spec.update.healthy_deadline,
         smoke,
-        watches_mounts: !task.slot.is_run() && service.watches_mounts(task.revision),
+        watches_mounts,
         address: task.address,
         want: want(task),
         existing: state.existing_volumes(task),

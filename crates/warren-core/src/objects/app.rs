@@ -99,6 +99,8 @@ pub struct Step {
     pub before: Option<ServiceSpec>,
     /// Whether this release, or one that it replaced, has changed the service.
     pub is_applied: bool,
+    /// Whether a job has changed the service's mounts while it was stopped for a new image.
+    pub is_converted: bool,
     /// How far it is.
     pub progress: Progress,
     /// Since when.
@@ -333,6 +335,11 @@ impl Step {
         self.before
             .as_ref()
             .is_none_or(|old| old.publish != new.publish || old.routes != new.routes)
+    }
+
+    /// Whether the service still has its old image, which must not start again after what a job has done to its data.
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.is_converted && matches!(self.progress, Progress::Pending | Progress::Stopped)
     }
 
     /// Whether the service gets other tasks.

@@ -279,7 +279,10 @@ impl<'a> ReleasePlanner<'_, 'a> {
         let pauses = |step: &Step| {
             step.run.is_some() && step.member.spec.update.failure_action == FailureAction::Pause
         };
-        if self.app.succeeded().next().is_none() || failed.is_some_and(pauses) {
+        if self.app.succeeded().next().is_none()
+            || failed.is_some_and(pauses)
+            || steps.iter().any(Step::is_stranded)
+        {
             return vec![Transition::End(Outcome::Failed)];
         }
         let is_open = |step: &Step| {

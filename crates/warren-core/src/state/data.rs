@@ -47,7 +47,7 @@ impl State {
         }
 
         let spec = ServiceSpec { template: new.clone(), ..service.spec.clone() };
-        let mounts = if service.has_changed_mounts()
+        let mounts = if (service.has_changed_mounts() || self.is_converted_by_job(service))
             && spec.update.on_changed_data == OnChangedData::Pause
         {
             Mounts::Changed
@@ -96,6 +96,37 @@ impl State {
             // A rollback that was planned without knowing this is stale.
             self.edit(task.service, |rollout| rollout.seq += 1);
         }
+        if task.slot.is_run() && !is_vouched {
+            self.note_conversion_by_job(task.service);
+        }
+    }
+
+    /// Marks the services that were stopped for a release's job, and share the mounts that it has changed.
+    fn note_conversion_by_job(&mut self, id: ServiceId) {
+        let Some(job) = self.service(id).cloned() else { return };
+        let Some(release) = job.app.as_ref().and_then(|app| self.last_release(app)) else { return };
+        if release.end.is_some()
+            || release
+                .step(&job.spec.name)
+                .is_none_or(|(_, step)| step.progress != Progress::Running)
+        {
+            return;
+        }
+
+        for step in &mut release.steps {
+            let spec = &step.member.spec;
+            step.is_converted |= step.progress == Progress::Stopped
+                && step.changes_image_of_data()
+                && spec.guards_mounts()
+                && spec.template.shares_data_with(&job.spec.template);
+        }
+    }
+
+    /// Whether a job has converted the mounts for an image that the service hasn't accepted yet.
+    pub(super) fn is_converted_by_job(&self, service: &Service) -> bool {
+        let release = self.last_release_of(service).filter(|release| release.restores.is_none());
+        let step = release.and_then(|release| release.step(&service.spec.name));
+        step.is_some_and(|(_, step)| step.is_stranded())
     }
 
     pub(super) fn end_migration(&mut self, now: Now, id: ServiceId) {
@@ -129,8 +160,12 @@ impl State {
         app: &AppName,
         release: &Release,
     ) -> Result<(), Rejection> {
-        for Step { member, .. } in &release.steps {
+        for Step { member, is_converted, .. } in &release.steps {
             if let Some(service) = self.service_named(&member.spec.name) {
+                if *is_converted {
+                    service.check_not_stable_image(&member.spec, Some(app))?;
+                }
+
                 service.check_downgrade(&member.spec, Some(app))?;
             }
         }
@@ -195,9 +230,17 @@ impl Service {
         new: &ServiceSpec,
         app: Option<&AppName>,
     ) -> Result<(), Rejection> {
+        if self.has_changed_mounts() { self.check_not_stable_image(new, app) } else { Ok(()) }
+    }
+
+    fn check_not_stable_image(
+        &self,
+        new: &ServiceSpec,
+        app: Option<&AppName>,
+    ) -> Result<(), Rejection> {
         let is_old =
             self.stable_template().is_some_and(|stable| stable.has_image_of(&new.template));
-        if !is_old || !self.has_changed_mounts() {
+        if !is_old {
             return Ok(());
         }
 

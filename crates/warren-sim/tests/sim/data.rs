@@ -6,7 +6,7 @@ use crate::releases::{change, deploy, finish, last, member};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
-use warren_core::objects::app::{AppChange, Outcome};
+use warren_core::objects::app::{AppChange, Condition, Outcome};
 use warren_core::objects::service::Service;
 use warren_core::split_mix::SplitMix;
 use warren_sim::{Behaviour, Cluster};
@@ -142,4 +142,57 @@ fn good_version_ends_up_serving_from_any_state() {
 
 fn pick<T: Copy>(rng: &mut SplitMix, choices: &[T]) -> T {
     choices[usize::try_from(rng.between(0, choices.len() as u64 - 1)).unwrap()]
+}
+
+/// A release whose job gets the volume while `web` is stopped. The job of version 13 fails.
+fn with_job(tag: u32, converts_at: &str) -> Command {
+    let mut server = web("never");
+    server["update"] = json!({ "order": "stop-first", "max_surge": "0", "max_unavailable": "1" });
+    let job = json!({
+        "name": "migrate",
+        "image": "shop",
+        "mode": "job",
+        "args": [(tag != 13).to_string()],
+        "env": { "CONVERTS_AT": converts_at },
+        "mounts": server["mounts"],
+    });
+    deploy(vec![member(server, tag, &[("migrate", Condition::Completed)]), member(job, tag, &[])])
+}
+
+fn updating_with_job(tag: u32, converts_at: &str) -> Cluster {
+    let mut cluster = Cluster::with_managers(3, 3, 1);
+    cluster.request(with_job(1, converts_at)).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.request(with_job(tag, converts_at)).unwrap();
+    cluster
+}
+
+#[test]
+fn old_image_does_not_start_on_what_a_failed_job_has_changed() {
+    assert_eq!(finish(&mut updating_with_job(13, "never")), Outcome::RolledBack);
+
+    let rollback = |force| change(AppChange::Rollback { to: None, force });
+    for way_out in [with_job(3, "start"), rollback(true)] {
+        let mut cluster = updating_with_job(13, "start");
+        assert_eq!(finish(&mut cluster), Outcome::Failed);
+        assert_eq!(service(&cluster).spec.mode.replicas(), Some(0));
+        cluster.request(with_job(1, "start")).unwrap_err();
+        cluster.request(rollback(false)).unwrap_err();
+
+        cluster.request(way_out).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+        cluster.advance(secs(30));
+        assert_eq!(cluster.report().services[&service(&cluster).id].ready, 1);
+    }
+}
+
+#[test]
+fn version_that_fails_after_its_job_has_converted_the_data_is_held() {
+    let mut cluster = updating_with_job(2, "start");
+    while service(&cluster).current != V2 {
+        cluster.advance(secs(1));
+    }
+    cluster.turn_tasks(V2, Behaviour::Crash { after: secs(1) });
+    cluster.advance(secs(100));
+    assert!(is_held(&cluster));
 }

@@ -93,6 +93,13 @@ impl State {
             );
         }
         let mut why = why.to_owned();
+        if let Some(stranded) = release.steps.iter().find(|step| step.is_stranded()) {
+            why += &format!(
+                "; {} stays stopped, because a job has changed its data: deploy a fix or, if the old image can use \
+                 the data, run `warren app rollback {name}`",
+                stranded.member.spec.name
+            );
+        }
         for gone in &release.removed {
             if let Err(error) = self.restore_pruned(now, name, release, gone) {
                 why += &format!("; {gone} was pruned, and can't be restored: {error}");

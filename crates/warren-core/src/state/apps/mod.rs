@@ -105,7 +105,8 @@ impl State {
             let current = &service.spec.template;
             let is_older =
                 current.writes_data() && !current.has_image_of(&step.member.spec.template);
-            step.member.spec.mode != Mode::Job && (is_older || service.has_changed_mounts())
+            step.member.spec.mode != Mode::Job
+                && (is_older || step.is_converted || service.has_changed_mounts())
         };
         let downgraded = release.steps.iter().filter(is_downgrade);
         let downgraded: Vec<_> = downgraded.map(|step| step.member.spec.name.as_str()).collect();
@@ -208,6 +209,7 @@ impl State {
             once,
             before,
             is_applied: unfinished.is_some(),
+            is_converted: service.is_some_and(|service| self.is_converted_by_job(service)),
             progress: if is_same { Progress::Unchanged } else { Progress::Pending },
             since: now.at,
             revision: None,
