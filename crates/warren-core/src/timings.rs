@@ -1,5 +1,6 @@
 //! A cluster's fixed timeouts and delays, and their presets.
 
+use crate::units::Weight;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 use std::time::Duration;
@@ -74,6 +75,13 @@ impl Timings {
             election: Duration::from_secs(2),
             ..self
         }
+    }
+
+    /// How long a rolling update compares the revisions at this weight. Under a third of the traffic, a rare endpoint
+    /// would often get too few requests in the usual time.
+    pub(crate) fn compare_at(&self, weight: Weight) -> Duration {
+        let is_small = weight > Weight::ZERO && weight < Weight::carried_by(1, 3);
+        if is_small { self.compare * 3 / 2 } else { self.compare }
     }
 
     /// The longest outage that isn't blamed on a revision which has worked: a database that's down for a minute, and

@@ -15,7 +15,7 @@ use warren_core::analysis::request_counts::{
     Counts, Histogram, RepeatFilter, Request, RequestOutcome,
 };
 use warren_core::spec::{AppProtocol, ServiceName};
-use warren_core::traffic::route::{Backend, Route};
+use warren_core::traffic::route::{Backend, Route, is_fingerprinted};
 
 /// How long a task is remembered beyond its drain time after leaving the traffic view. By then its last requests have
 /// finished and been reported.
@@ -321,7 +321,10 @@ impl Attempt {
         if self.is_repeat(filter, request) {
             return self.add_to(endpoints.repeats.entry(self.backend.task).or_default());
         }
-        if !self.task.has_rollout.get() && !self.outcome.is_error() {
+        if !self.task.has_rollout.get()
+            && !self.outcome.is_error()
+            && !self.is_lost_page(filter, request)
+        {
             return;
         }
 
@@ -349,6 +352,15 @@ impl Attempt {
             RequestOutcome::Connect | RequestOutcome::Connected | RequestOutcome::Canceled => false,
         };
         may_be_provoked && filter.record_failure(service, self.backend.revision, request)
+    }
+
+    /// Whether a page that has worked before is gone. Each build drops the assets of the last one, and other 4xx
+    /// statuses depend on who asks.
+    fn is_lost_page(&self, filter: &RepeatFilter, request: &Request<'_>) -> bool {
+        matches!(self.status, Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND))
+            && request.method == "GET"
+            && filter.has_worked(&self.task.service, request)
+            && !is_fingerprinted(request.path())
     }
 
     fn add_to(&self, counts: &mut Counts) {

@@ -53,6 +53,8 @@ pub(crate) struct Requests {
     pub(crate) are_lost: bool,
     turns: BTreeMap<NodeId, Turns>,
     repeats: BTreeMap<NodeId, Arc<RepeatFilter>>,
+    /// The paths that have had a successful response.
+    worked: BTreeSet<Arc<str>>,
     /// How each revision responds, for one path or all. There's at most one fault of each kind for each.
     faults: Vec<(RevisionNumber, Option<String>, Answering)>,
     /// When each task that's warming up had its first request, in milliseconds.
@@ -73,6 +75,7 @@ impl Default for Requests {
             are_lost: false,
             turns: BTreeMap::new(),
             repeats: BTreeMap::new(),
+            worked: BTreeSet::new(),
             faults: Vec::new(),
             first_requests: BTreeMap::new(),
             outliers: BTreeMap::new(),
@@ -191,7 +194,12 @@ impl World {
                 counted.repeats.merge(&counts);
                 continue;
             }
-            if route.incoming.is_none() && !outcome.is_error() {
+            if outcome == RequestOutcome::Ok {
+                self.requests.worked.insert(Arc::clone(path));
+            }
+            let is_lost =
+                outcome == RequestOutcome::ClientError && self.requests.worked.contains(path);
+            if route.incoming.is_none() && !outcome.is_error() && !is_lost {
                 continue;
             }
 

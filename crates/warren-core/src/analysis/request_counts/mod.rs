@@ -170,7 +170,8 @@ pub struct TaskCounts {
     pub in_flight: u32,
     /// The outcomes of the others.
     pub counts: Counts,
-    /// Those of `counts` that went to the service's busiest HTTP endpoints. Outside of rollouts, only errors.
+    /// Those of `counts` that went to the service's busiest HTTP endpoints. Outside of rollouts, only errors, and
+    /// 400s and 404s for pages that have worked before.
     pub endpoints: Vec<EndpointCounts>,
     /// Those of `counts` that the [`RepeatFilter`] keeps from the judges. They belong to none of `endpoints`.
     pub repeats: Counts,

@@ -56,6 +56,12 @@ impl RepeatFilter {
         }
     }
 
+    /// Whether the same request has worked before.
+    #[must_use]
+    pub fn has_worked(&self, service: &ServiceName, request: &Request<'_>) -> bool {
+        self.urls.contains((service, request.method, request.target))
+    }
+
     /// Records a request that has failed, and returns whether it's a repeat.
     #[must_use]
     pub fn record_failure(
@@ -64,7 +70,7 @@ impl RepeatFilter {
         revision: RevisionNumber,
         request: &Request<'_>,
     ) -> bool {
-        if self.urls.contains((service, request.method, request.target)) {
+        if self.has_worked(service, request) {
             return false;
         }
 
@@ -88,7 +94,8 @@ impl Request<'_> {
         let mut pattern = String::new();
         HttpEndpoint::write(&mut pattern, self.method, path);
 
-        for (name, value) in query.split('&').filter_map(|parameter| parameter.split_once('=')) {
+        for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+            let (name, value) = parameter.split_once('=').unwrap_or(("", parameter));
             pattern.push(if value.parse::<u32>().is_ok() { '#' } else { '&' });
             pattern.push_str(name);
         }
@@ -166,7 +173,9 @@ mod tests {
 
     #[test]
     fn one_client_counts_once_for_what_never_worked() {
-        for target in ["/?page=x", "/?page=xN", "/?page=7", "/orders/0", "/boom/N", "/?N=1"] {
+        for target in
+            ["/?page=x", "/?page=xN", "/?page=7", "/orders/0", "/boom/N", "/?N=1", "/orders/0?N"]
+        {
             assert_eq!(counted("10.0.0.1", target), 1, "{target}");
             assert_eq!(counted("2001:db8::N", target), 1, "{target}");
             assert_eq!(counted("10.0.0.N", target), 20, "{target}");

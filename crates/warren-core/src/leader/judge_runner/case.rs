@@ -1,6 +1,7 @@
 //! The judges of one rollout: what they see, and what follows from their findings.
 
 use super::endpoints::{Endpoints, Pair, Report};
+use super::error_series::ErrorSeries;
 use super::outage::Outage;
 use super::shared_fault::SharedFault;
 use super::successes::Successes;
@@ -80,6 +81,8 @@ pub(super) struct Case {
     endpoints: Endpoints,
     successes: Successes,
     shared_fault: SharedFault,
+    /// The new version's recent requests, with which its probation begins.
+    pub(super) errors: ErrorSeries,
     warm_up: WarmUp,
     /// These replace the judges of errors and stalls once the new version [has passed](Self::has_passed).
     outages: BTreeMap<Metric, Outage>,
@@ -278,7 +281,10 @@ impl Case {
             }
         }
         self.endpoints.trim();
-        self.successes.add(&sum(tasks, reports));
+
+        let cell = sum(tasks, reports);
+        self.successes.add(&cell);
+        self.errors.push(&cell.new);
     }
 
     /// The tasks whose latency is judged: the stable ones, and the new ones that have warmed up. Until one has, it's
@@ -436,7 +442,8 @@ impl Case {
         }
         // Don't keep users waiting for the fix of an outage.
         let is_fix = have >= REQUESTS_MIN && self.repaired() >= FIX;
-        let needs_more = have < ENOUGH && self.watched < limit && !is_fix;
+        let needs_more =
+            have < ENOUGH && self.watched < scene.timings.compare_at(scene.live.weight) && !is_fix;
         (needs_more && !self.is_quiet(scene)).then_some(Pending::Requests { need: ENOUGH })
     }
 

@@ -105,6 +105,15 @@ impl Endpoints {
         used.into_iter().take(SHOWN_MAX)
     }
 
+    /// The endpoints at which the new version has returned a 4xx several times, each with how often.
+    pub(super) fn rejected(&self) -> Vec<(&HttpEndpoint, u64)> {
+        let counts = self
+            .0
+            .iter()
+            .map(|(endpoint, pair)| (endpoint, pair.new.of(RequestOutcome::ClientError)));
+        counts.filter(|(_, count)| *count >= REQUESTS_MIN).collect()
+    }
+
     /// Whether an endpoint of the stable version distorts the whole service's figures for `metric`.
     pub(super) fn distorts(&self, metric: Metric) -> bool {
         self.0.values().any(|Pair { stable, .. }| {

@@ -24,19 +24,18 @@ pub(super) struct ErrorSeries(VecDeque<ErrorCount>);
 
 impl ErrorSeries {
     pub(super) fn push(&mut self, cell: &Counts) {
+        self.push_count(ErrorCount { requests: cell.total(), errors: cell.errors() });
+    }
+
+    pub(super) fn push_count(&mut self, cell: ErrorCount) {
         if self.0.len() == CELLS_MAX {
             self.0.pop_front();
         }
-        self.0.push_back(ErrorCount { requests: cell.total(), errors: cell.errors() });
+        self.0.push_back(cell);
     }
 
     pub(super) fn total(&self) -> ErrorCount {
         sum(self.0.iter())
-    }
-
-    /// Whether it has at least `span` of cells.
-    pub(super) fn covers(&self, span: Duration) -> bool {
-        self.0.len() >= cells_in(span)
     }
 
     /// The requests of the last `span`.

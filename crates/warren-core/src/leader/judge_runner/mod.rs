@@ -132,7 +132,10 @@ impl Judges {
         let mut standings = OrdMap::new();
         for service in view.state.services() {
             let Some(live) = service.on_probation() else { continue };
-            let mut probation = before.remove(&live.id).unwrap_or_default();
+            let earlier =
+                || self.cases.get(&live.id).map(|case| case.errors.clone()).unwrap_or_default();
+            let mut probation =
+                before.remove(&live.id).unwrap_or_else(|| Probation::new(earlier()));
             standings.insert(live.id, probation.end_cell(view, service, live, &self.reports));
             self.probations.insert(live.id, probation);
         }

@@ -310,7 +310,7 @@ impl Course<'_> {
         if let [_, Step { weight: Some(weight), .. }, _] = self.steps()[..]
             && settings.analysis.mode == Analysis::On
         {
-            let (new, limit) = (&self.new, span(self.timings.compare));
+            let (new, limit) = (&self.new, span(self.timings.compare_at(weight)));
             let text = format!(
                 "{new} gets {weight} until it has had enough requests, usually for at most {limit}"
             );

@@ -124,7 +124,7 @@ fn rolling_update_with_published_ports_starts_with_a_small_weight() {
     let seen = scene.preview(&spec);
     let said = texts(&seen);
     assert_eq!(said[0], "1 task of v2, 10% of the traffic, kept for 20s");
-    assert_eq!(said[1], "v2 gets 20% until it has had enough requests, usually for at most 3m");
+    assert_eq!(said[1], "v2 gets 20% until it has had enough requests, usually for at most 1m30s");
     assert!(said[2].starts_with("4 tasks of v2 replace those of v1"), "{said:?}");
     let last = ["v2 is watched with all traffic for 30s", "v2 becomes the stable version"];
     assert_eq!(said[3..], last);
@@ -150,7 +150,7 @@ fn the_only_task_of_a_service_stays_until_the_new_version_is_stable() {
         texts(&seen),
         [
             "1 task of v2, 10% of the traffic, kept for 20s",
-            "v2 gets 50% until it has had enough requests, usually for at most 3m",
+            "v2 gets 50% until it has had enough requests, usually for at most 1m",
             "v2 is watched with all traffic for 30s",
             "v2 becomes the stable version",
             "the tasks of v1 stop",
@@ -180,7 +180,7 @@ fn a_step_says_how_soon_it_finds_a_fault_and_with_few_requests_what_to_change() 
     let note = "the step with 10% ends after 5m, but the analysis needs about 7m to find that half of its \
                 requests fail. Use a canary with a longer first step, or one that starts with 25%: that takes 4m";
     assert_eq!(few.notes, [note]);
-    assert!(seen(Strategy::Rolling, 0.1).notes.is_empty(), "it waits for requests");
+    assert_eq!(seen(Strategy::Rolling, 0.1).notes, ["afterwards, v2 is on probation for 5m"]);
     assert!(seen(Strategy::Rolling, 0.0).notes[0].starts_with("the proxies have seen no"));
 }
 

@@ -8,14 +8,13 @@ use crate::leader_view::LeaderView;
 use crate::objects::baseline::ErrorCount;
 use crate::objects::service::Service;
 use crate::recheck::Recheck;
-use crate::rollout::{Figures, Rollout, Standing, Trigger};
+use crate::rollout::{Rollout, Standing, Trigger};
 use crate::time::ClusterTime;
 use crate::units::percent;
+use std::time::Duration;
 
-/// A version fails after this many 4xx responses without any other, if the old one had served this many requests
-/// during the rollout. A scanner can add 404s, but can't take away the successes of others.
-const REJECTED_MIN: u64 = 15;
-const SERVED_BEFORE_MIN: u64 = 5;
+/// The fraction of requests that may go to pages which are gone. Removing some is often deliberate.
+const LOST_MAX: f64 = 0.15;
 
 /// What one front has done since the app was last disturbed.
 #[derive(Clone, Debug, Default)]
@@ -25,21 +24,35 @@ pub(super) struct Front {
     /// Whether all pages have worked at some point.
     has_worked: bool,
     series: ErrorSeries,
+    /// The same, with the requests for lost pages in place of the errors.
+    lost: ErrorSeries,
     /// All requests, as the new side.
     all: Pair,
     endpoints: Endpoints,
 }
 
 impl Front {
+    /// Starts with the requests that the new revision had before its acceptance.
+    pub(super) fn after(series: ErrorSeries) -> Self {
+        Self { series, ..Self::default() }
+    }
+
     /// Adds the reports of a cell.
     pub(super) fn count(&mut self, reports: &[Report]) {
         let mut cell = Pair::default();
+        let mut lost = 0;
         for task in reports.iter().flat_map(|(_, report)| &report.tasks) {
             cell.add(true, &task.counts);
             self.endpoints.add(true, &task.endpoints);
+            lost += task
+                .endpoints
+                .iter()
+                .map(|endpoint| endpoint.counts.of(RequestOutcome::ClientError))
+                .sum::<u64>();
         }
         self.endpoints.trim();
         self.series.push(&cell.new);
+        self.lost.push_count(ErrorCount { requests: cell.new.total(), errors: lost });
         self.all.add(true, &cell.new);
     }
 
@@ -92,8 +105,7 @@ impl Front {
         let evidence = front.on_probation().and_then(|live| live.evidence.as_ref());
         let during_rollout =
             evidence.map(|evidence| evidence.comparison.stable).unwrap_or_default();
-        if self.series.covers(outage / 3) && self.rejects_everything(during_rollout) {
-            let why = format!("all {} requests got a 4xx", self.all.new.total());
+        if let Some(why) = self.lost_pages(outage) {
             return Standing::Failed(Trigger::ErrorRate, why);
         }
 
@@ -110,12 +122,19 @@ impl Front {
         }
     }
 
-    fn rejects_everything(&self, before: Figures) -> bool {
-        let rejected = self.all.new.of(RequestOutcome::ClientError);
-        let served_before = before.requests.saturating_sub(before.errors + before.rejected);
-        rejected >= REJECTED_MIN
-            && rejected == self.all.new.total()
-            && served_before >= SERVED_BEFORE_MIN
+    /// Describes the pages that worked before and keep returning a 4xx, if they're several and matter. Outside of a
+    /// rollout, proxies only report such a status for those pages.
+    fn lost_pages(&self, outage: Duration) -> Option<String> {
+        let lost = self.endpoints.rejected();
+        let [(first, _), (second, _), ..] = lost[..] else { return None };
+        let ErrorCount { requests, errors } = self.lost.total();
+        if !exceeds(self.lost.beyond(outage), LOST_MAX) {
+            return None;
+        }
+        Some(format!(
+            "{errors} of {requests} requests got a 4xx for pages that worked before, \
+             such as {first} and {second}"
+        ))
     }
 
     fn describe(&self, front: &Service, before: ErrorCount) -> String {

@@ -7,6 +7,7 @@ mod crashes;
 mod front;
 
 use super::endpoints::Report;
+use super::error_series::ErrorSeries;
 use crate::id::ServiceId;
 use crate::leader_view::LeaderView;
 use crate::lease::is_suspect;
@@ -26,9 +27,15 @@ pub(super) struct Probation {
     disturbed_at: ClusterTime,
     crashes: Crashes,
     fronts: BTreeMap<ServiceId, Front>,
+    /// The service's own requests before the acceptance, until its front takes them over.
+    earlier: ErrorSeries,
 }
 
 impl Probation {
+    pub(super) fn new(earlier: ErrorSeries) -> Self {
+        Self { earlier, ..Self::default() }
+    }
+
     /// Looks at the tasks, and adds what proxies have reported in a cell.
     pub(super) fn end_cell(
         &mut self,
@@ -55,11 +62,16 @@ impl Probation {
                 .max(Standing::Doubtful("a node or a service that it needs is down".to_owned()));
         }
         if view.now < counts_from {
+            self.earlier = ErrorSeries::default();
             return standing;
         }
 
         for front in view.state.fronts_of(service) {
-            let mut seen = before.remove(&front.id).unwrap_or_default();
+            let mut seen = match before.remove(&front.id) {
+                Some(seen) => seen,
+                None if front.id == service.id => Front::after(std::mem::take(&mut self.earlier)),
+                None => Front::default(),
+            };
             seen.count(reports.get(&front.spec.name).map_or(&[], Vec::as_slice));
             standing = standing
                 .max(seen.judge_pages(view, front, live))
