@@ -136,6 +136,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     let ours = Proxy { name: "Warren", http, tcp, grpc, https, pid };
     ours.responds().await?;
     compare(&node, &web, &ours, &certificate).await?;
+    tap_cost(&node, tcp).await?;
     web.roll_back().await?;
     web.end().await?;
     let mut took = Vec::new();
@@ -213,6 +214,29 @@ async fn compare(node: &Node, web: &Web, ours: &Proxy, certificate: &str) -> any
         });
         report(what, &proxies, figures, aim);
     }
+    Ok(())
+}
+
+/// Measures what it costs to count the requests on a TCP port. The tap gives up at a target in absolute form.
+async fn tap_cost(node: &Node, address: SocketAddr) -> anyhow::Result<()> {
+    let script = node.scratch("absolute-form.lua");
+    std::fs::write(&script, "wrk.path = 'http://web/'")?;
+
+    let mut counted = Vec::new();
+    let mut relayed = Vec::new();
+    for _ in 0..RUNS {
+        counted.push(wrk::run(address, &[]).await?.per_second);
+        relayed.push(wrk::run(address, &["--script", &script.to_string_lossy()]).await?.per_second);
+    }
+
+    let [counted, relayed] =
+        [counted, relayed].map(|runs| Figure { value: median(runs), unit: Unit::PerSecond });
+    row(
+        "published port: TCP, counting its requests",
+        counted,
+        Some(("only relaying", relayed)),
+        "≥ 0.9×",
+    );
     Ok(())
 }
 
