@@ -199,7 +199,7 @@ pub(crate) fn is_worse(
         Outcome::Loaded(new) => {
             matches!(old, Some(Outcome::Loaded(old)) if loses_scripts(old, new))
         }
-        Outcome::Empty => matches!(old, Some(Outcome::Loaded(_))),
+        Outcome::Empty | Outcome::Installer => matches!(old, Some(Outcome::Loaded(_))),
         // Both are how a site behaves once it requires a login.
         Outcome::Elsewhere | Outcome::Status(401) => false,
         // The page may have been removed on purpose.

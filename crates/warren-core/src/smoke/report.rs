@@ -81,6 +81,8 @@ pub enum Outcome {
     Timeout,
     /// It closed the connection, or sent something other than HTTP.
     NotHttp,
+    /// A redirect to a setup page, which is how many applications respond to an empty database.
+    Installer,
 }
 
 /// A page that has loaded. Only files of its own site count.
@@ -167,7 +169,7 @@ impl Outcome {
     /// Whether it's a 2xx or a 3xx that leads somewhere.
     #[must_use]
     pub const fn is_success(&self) -> bool {
-        matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere)
+        matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere | Self::Installer)
     }
 
     /// Whether it's a 5xx. 501 only means that a server has no `GET`.
@@ -189,6 +191,7 @@ impl fmt::Display for Outcome {
             Self::Empty => f.write_str("returns an empty page"),
             Self::Elsewhere => f.write_str("redirects to another site"),
             Self::RedirectLoop => f.write_str("redirects in a loop"),
+            Self::Installer => f.write_str("redirects to a setup page, as if it had no data"),
             Self::Status(status) => write!(f, "returns {status}"),
             Self::Closed => f.write_str("gets no connection"),
             Self::Timeout => f.write_str("times out"),

@@ -28,7 +28,7 @@ fn judge(old: Option<&Outcome>, new: &Outcome, is_healthy: bool) -> Finding {
 fn faults() -> Vec<Outcome> {
     let statuses = [400, 403, 404, 500, 502].map(Outcome::Status);
     let others = [Outcome::Empty, Outcome::RedirectLoop, Outcome::Timeout, Outcome::NotHttp];
-    statuses.into_iter().chain(others).chain([loaded(1, true)]).collect()
+    statuses.into_iter().chain(others).chain([loaded(1, true), Outcome::Installer]).collect()
 }
 
 #[test]

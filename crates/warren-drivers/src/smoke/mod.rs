@@ -32,6 +32,9 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         Ok(Err(outcome)) => return outcome,
         Err(_) => return Outcome::Timeout,
     };
+    if response.redirects > 0 && is_installer(response.url.path()) && !is_installer(&page.path) {
+        return Outcome::Installer;
+    }
     if response.body.trim_ascii().is_empty() {
         return Outcome::Empty;
     }
@@ -48,6 +51,14 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         load_assets(task, assets.await.unwrap_or_default(), &mut loaded).await;
     }
     Outcome::Loaded(loaded)
+}
+
+/// Whether a path looks like `/setup/account` or `/wp-admin/install.php`, but not like `/docs/install`.
+fn is_installer(path: &str) -> bool {
+    let is_setup = |name: &str| matches!(name, "install" | "installer" | "setup");
+    let directory = path.split('/').nth(1);
+    let script = path.rsplit('/').next().and_then(|file| file.strip_suffix(".php"));
+    directory.is_some_and(is_setup) || script.is_some_and(is_setup)
 }
 
 /// Whatever hasn't responded by the deadline counts as neither loaded nor broken.

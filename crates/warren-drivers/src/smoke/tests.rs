@@ -70,3 +70,13 @@ async fn endless_responses_are_cut_off() {
     let interim = format!("HTTP/1.1 100 Continue\r\nx: {padding}\r\n\r\n");
     assert_eq!(load_from(|_| String::new(), &interim).await, Outcome::NotHttp);
 }
+
+#[tokio::test]
+async fn setup_pages_are_told_from_other_redirects() {
+    let installers = ["/wp-admin/install.php", "/setup/account", "/install?step=1"];
+    for to in installers.into_iter().chain(["/docs/install", "/login?next=/setup", "/installed"]) {
+        let site = |path: &str| if path == "/" { redirect(to) } else { format!("{HTML}Welcome") };
+        let outcome = load_from(site, "").await;
+        assert_eq!(outcome == Outcome::Installer, installers.contains(&to), "{to}");
+    }
+}
