@@ -7,6 +7,14 @@ const version = process.env.VERSION;
 const STARTUP_MS = 12000;
 const LIFETIME_MS = 3000;
 let carts = 0;
+let isPoisoned = false;
+
+// Responds with the status that the service `cache` gives, which runs this file too.
+function askCache(send) {
+  const request = http.get(`http://cache/${has("poisons") ? "poison" : "entry"}`);
+  request.on("response", (reply) => send(reply.resume().statusCode, version));
+  request.on("error", () => send(502, version));
+}
 
 function respond(request, response) {
   const send = (status, body, headers = { "content-type": "text/html" }) => response.writeHead(status, headers).end(body);
@@ -18,6 +26,9 @@ function respond(request, response) {
   if (has("loop")) return send(302, "", { location: "/" });
   if (request.url === "/peer") return send(200, request.socket.remoteAddress);
   if (request.url === "/?page=x") return send(500, version);
+  if (request.url === "/cached") return askCache(send);
+  if (request.url === "/poison") isPoisoned = true;
+  if (isPoisoned) return send(500, version);
   if (has("flaky") && request.url === "/cart" && ++carts % 3 === 0) return send(500, version);
   if (has("localized") && request.url === "/") return send(302, "", { location: "/en/" });
   if (request.method === "POST") return send(request.url === `/form/${version}` ? 200 : 500, version);

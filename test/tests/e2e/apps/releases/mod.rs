@@ -3,6 +3,7 @@
 mod data;
 mod ports;
 mod probation;
+mod protocols;
 mod requests;
 mod smoke;
 

@@ -1,6 +1,6 @@
-//! Healthy versions whose requests differ from the old one's.
+//! Versions that a plain comparison of their requests with the old one's would misjudge.
 
-use super::{COMPOSE, Site};
+use super::{COMPOSE, ROLLED_BACK, Site};
 use crate::apps::fleet_with;
 use anyhow::ensure;
 use hyper::{Request, header};
@@ -17,7 +17,8 @@ async fn canary_site(ports: &str) -> anyhow::Result<Site> {
 }
 
 fn canary_compose(ports: &str) -> String {
-    let steps = "{steps: [{weight: 25, hold: 10s}, {weight: 50, hold: 15s}, {weight: 100}]}";
+    let steps =
+        "{steps: [{weight: 25, hold: 10s}, {weight: 50, hold: 15s}, {weight: 100, hold: 5s}]}";
     let settings =
         format!("x-warren: {{ports: [{ports}], canary: {steps}, update: {{strategy: canary, ");
     COMPOSE.replace("x-warren: {update: {", &settings) + "    deploy: {replicas: 2}\n"
@@ -82,6 +83,43 @@ async fn declaring_the_port_as_http_is_released() {
         let site = canary_site("").await?;
         site.project.write("compose.yaml", &canary_compose(HTTP_PORT))?;
         site.with_visits("/", OFTEN, site.deploy("v1", "", 0, "is live")).await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn version_that_poisons_a_shared_cache_is_not_live() {
+    let test = concat!(module_path!(), "::version_that_poisons_a_shared_cache_is_not_live");
+    let run = async {
+        let cache = "  cache: {image: 'node:v1', command: [node, /app/site.js], user: root}\n";
+        let fleet = fleet_with(1, &["node:v1", "node:v2"]).await?;
+        let site = Site::on(fleet, &(canary_compose("") + cache))?;
+        site.deploy("v1", "", 0, "is live").await?;
+
+        // The healthy release also gives the site a history of requests.
+        let releases = async {
+            site.deploy("v2", "", 0, "is live").await?;
+            site.deploy("v2", "poisons", ROLLED_BACK, "requests to both versions failed").await
+        };
+        site.with_visits("/cached", OFTEN, releases).await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn threshold_applies_without_requests() {
+    let test = concat!(module_path!(), "::threshold_applies_without_requests");
+    let run = async {
+        // Node.js needs several megabytes.
+        let metric = "{name: memory, critical: {max: 1%}, interval: 10s}";
+        let settings =
+            format!("mem_limit: 128m\n    x-warren: {{analysis: {{metrics: [{metric}]}}, ");
+        let fleet = fleet_with(1, &["node:v1", "node:v2"]).await?;
+        let site = Site::on(fleet, &COMPOSE.replace("x-warren: {", &settings))?;
+
+        site.deploy("v1", "", 0, "is live").await?;
+        site.deploy("v2", "", ROLLED_BACK, "memory").await?;
+        site.serves("200 v1").await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
