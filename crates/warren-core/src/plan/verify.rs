@@ -27,14 +27,14 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
     let service_of = |step: &Step| state.own_service(&app.name, &step.member.spec.name);
     let services: Vec<Option<Arc<Service>>> = release.steps.iter().map(service_of).collect();
 
-    let mut transitions = vec![Transition::End(Outcome::Succeeded)];
+    let mut is_waiting = false;
     for (index, service) in services.iter().enumerate() {
         let Some(service) = service else { continue };
         if let Some(until) = ports_reported_at(planner, &release.steps[index]) {
             planner.wake(until);
             let why = "waiting until nodes have opened its ports".to_owned();
             planner.plan.report.releases.insert(service.spec.name.clone(), why);
-            transitions.clear();
+            is_waiting = true;
             continue;
         }
 
@@ -56,9 +56,10 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
 
         planner.wake(problem.deadline);
         planner.plan.report.releases.insert(service.spec.name.clone(), problem.why);
-        transitions.clear();
+        is_waiting = true;
     }
-    transitions
+
+    if is_waiting { Vec::new() } else { vec![Transition::End(Outcome::Succeeded)] }
 }
 
 /// When nodes will have reported a failure to open the step's new ports, if that's still ahead. A rollout takes longer
@@ -75,7 +76,14 @@ fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option
         return None;
     }
 
-    let closed = closed_ports(planner.state, planner.observed, &step.member.spec);
+    // A rollback wouldn't open a port that the old release has too.
+    let mut added = step.member.spec.clone();
+    if let Some(old) = &step.before {
+        added.publish.retain(|port| !old.publish.contains(port));
+        added.routes.retain(|route| !old.routes.contains(route));
+    }
+
+    let closed = closed_ports(planner.state, planner.observed, &added);
     let entry_points =
         planner.observed.nodes.values().filter(|node| node.connected && node.ingress);
     if closed.len() < entry_points.count() {
