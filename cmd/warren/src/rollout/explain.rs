@@ -2,8 +2,10 @@
 
 use super::span;
 use crate::client::Client;
+use crate::error::{Error, Exit};
 use std::time::Duration;
 use tokio::time::timeout;
+use warren_core::rollout::PROBATION_CUT_SHORT;
 use warren_core::rollout::REQUESTS_MIN;
 use warren_core::smoke;
 use warren_wire::{latency, safe_text, v1};
@@ -62,9 +64,20 @@ pub fn probation<'p>(probations: impl Iterator<Item = &'p v1::Probation> + Clone
         format!(". Warren rolls it back if it fails within {length}.")
     } else {
         format!(
-            ". If it fails within {length}, Warren raises an alert, and only rolls back where that's safe and allowed."
+            ". If it fails within {length}, Warren rolls it back, \
+             unless it has changed its data or is set to pause."
         )
     }
+}
+
+/// The error for a rollout whose probation ended for this reason, instead of passing.
+pub(super) fn probation_error(rollout: &v1::Rollout, reason: &str) -> Error {
+    let name = &rollout.service;
+    if reason.starts_with(PROBATION_CUT_SHORT) {
+        return Error::new(Exit::Superseded, format!("{name}: {reason}"));
+    }
+    let exit = if rollout.trigger.is_empty() { Exit::Failed } else { Exit::RolledBack };
+    Error::new(exit, format!("{name} didn't pass its probation: {reason}"))
 }
 
 /// What a user should know after a rollout has failed, besides the reason.

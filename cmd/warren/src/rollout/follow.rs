@@ -313,10 +313,7 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
         return Ok(format!("{name}: step {step} is over; {}", super::brief(end)));
     }
     if end.outcome == "completed" && end.phase == "probation" && !end.reason.is_empty() {
-        return Err(Error::new(
-            Exit::Failed,
-            format!("{name} didn't pass its probation: {}", end.reason),
-        ));
+        return Err(explain::probation_error(end, &end.reason));
     }
 
     let reached = match end.outcome.as_str() {

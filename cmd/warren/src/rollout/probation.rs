@@ -62,8 +62,7 @@ pub fn check_passed(release: &v1::Release, rollouts: &[v1::Rollout]) -> Result {
 
         let why = rollout.pauses.first().unwrap_or(&rollout.reason);
         if !why.is_empty() {
-            let exit = if rollout.trigger.is_empty() { Exit::Failed } else { Exit::RolledBack };
-            return Err(Error::new(exit, format!("{name} didn't pass its probation: {why}")));
+            return Err(super::explain::probation_error(rollout, why));
         }
     }
     Ok(())

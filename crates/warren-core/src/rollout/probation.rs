@@ -8,6 +8,9 @@ use crate::time::ClusterTime;
 use crate::timings::Timings;
 use std::time::Duration;
 
+/// How the reason begins if a newer change has ended a probation.
+pub const PROBATION_CUT_SHORT: &str = "its probation was cut short";
+
 /// By how many times [`Timings::outage`] a doubt can extend a probation.
 const EXTENSION: u32 = 2;
 

@@ -231,7 +231,7 @@ impl fmt::Display for RolloutWait {
                 write!(f, "{} {} stopping", counted(*left, "task"), is(*left))
             }
             Self::Probation { revision, .. } => {
-                write!(f, "{revision} is on probation; end that with `warren rollout promote`")
+                write!(f, "{revision} is live and on probation; no action is needed")
             }
             Self::Doubt { why, .. } => write!(f, "on probation, and {why}"),
             Self::NextCut { .. } => f.write_str("the next traffic cut of the gradual rollback"),

@@ -7,7 +7,9 @@ use crate::command::Rejection;
 use crate::id::ServiceId;
 use crate::objects::app::{self, Progress, Step};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{Back, Mounts, Outcome, Pause, Phase, Rollout, RolloutEvent, Trigger};
+use crate::rollout::{
+    Back, Mounts, Outcome, PROBATION_CUT_SHORT, Pause, Phase, Rollout, RolloutEvent, Trigger,
+};
 use crate::spec::{AppName, FailureAction};
 use std::sync::Arc;
 
@@ -53,7 +55,7 @@ impl State {
         }
 
         // The command that started the rollout has probably returned, so nobody is watching.
-        self.raise_alert(now, id, format!("{} failed {reason}", live.to));
+        self.raise_alert(now, id, format!("{} failed: {reason}", live.to));
 
         let by = Actor::warren();
         if live.data.mounts == Mounts::Changed || self.has_image_of_changed_data(id, &live) {
@@ -164,12 +166,12 @@ impl State {
     /// Ends the probations in an app, because the release with this number begins.
     pub(super) fn end_probations(&mut self, now: Now, app: &AppName, number: u32) {
         for id in self.probations_in(app) {
-            let reason = format!("its probation was cut short by release {number}");
+            let reason = format!("{PROBATION_CUT_SHORT} by release {number}");
             self.end_rollout(now, id, Outcome::Completed, reason, &Actor::warren());
         }
     }
 
-    /// Gives the services that a release has updated first as long a probation after its end as the last one.
+    /// Restarts the app's probations, so that each runs in full from the end of the release.
     pub(super) fn restart_probations(&mut self, now: Now, app: &AppName) {
         for id in self.probations_in(app) {
             self.edit(id, |rollout| rollout.progress_at = now.at);

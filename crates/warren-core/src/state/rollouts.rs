@@ -9,9 +9,9 @@ use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, Service, Split};
 use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{
-    Abort, Back, Called, DataRisk, End, Kind, Mounts, Outcome, Pause, Paused, Phase, ROLLOUTS_KEPT,
-    Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation, steps_of, trial,
-    watch,
+    Abort, Back, Called, DataRisk, End, Kind, Mounts, Outcome, PROBATION_CUT_SHORT, Pause, Paused,
+    Phase, ROLLOUTS_KEPT, Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger,
+    probation, steps_of, trial, watch,
 };
 use crate::spec::{Analysis, HookPoint, RestartCondition, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
@@ -106,7 +106,7 @@ impl State {
             return;
         };
         let (outcome, reason) = if live.phase.is_accepted() && live.has_probation() {
-            (Outcome::Completed, format!("its probation was cut short by {}", begin.to))
+            (Outcome::Completed, format!("{PROBATION_CUT_SHORT} by {}", begin.to))
         } else if live.phase.is_accepted() {
             (Outcome::Completed, String::new())
         } else {

@@ -150,7 +150,7 @@ impl Sources<'_> {
         };
         Some(v1::Probation {
             length_ms: millis(hold_of(rollout)),
-            rolls_back: rollout.data.mounts != Mounts::Changed
+            rolls_back: !matches!(rollout.data.mounts, Mounts::Watched | Mounts::Changed)
                 && rollout.settings.failure_action == FailureAction::Rollback,
             doubt,
         })
