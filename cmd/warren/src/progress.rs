@@ -212,7 +212,7 @@ fn fault(service: &v1::Service) -> Option<String> {
     match service.status.as_str() {
         "crash-looping" => Some("keeps crashing".to_owned()),
         "failed" => Some("has failed".to_owned()),
-        _ => Some(format!("can't be reached: {}", service.closed_ports.first()?)),
+        _ => Some(format!("lacks a port: {}", service.closed_ports.first()?)),
     }
 }
 
@@ -224,7 +224,7 @@ fn fault_hint(name: &str, service: &v1::Service) -> String {
         "failed" => format!(
             "`warren service logs {name}` shows why; `warren service restart {name}` runs it again"
         ),
-        _ => "Warren opens the port as soon as it can".to_owned(),
+        _ => "free the port or publish another one; Warren keeps trying to open it".to_owned(),
     }
 }
 

@@ -145,7 +145,7 @@ pub struct TaskObserved {
     pub healthy: Option<bool>,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,
-    /// Since when it has been the same.
+    /// When `smoke` last changed.
     pub smoke_since: ClusterTime,
     /// Whether its watched mounts have changed, or its node can't tell.
     pub has_changed_mounts: bool,

@@ -66,7 +66,7 @@ impl Recheck {
             Self::Passed => None,
             Self::Unavailable(why) | Self::Failing(why) => Some(why.clone()),
             Self::Unknown => {
-                Some(format!("no task of {} has repeated its smoke test", service.spec.name))
+                Some(format!("the smoke test of {} has no result yet", service.spec.name))
             }
         }
     }

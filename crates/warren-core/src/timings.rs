@@ -87,7 +87,12 @@ impl Timings {
     /// The longest outage that isn't blamed on a revision which has worked: a database that's down for a minute, and
     /// then has to start.
     pub(crate) fn outage(&self) -> Duration {
-        self.smoke + self.smoke / 4
+        self.smoke + self.recovery()
+    }
+
+    /// How long an app takes to work again once its dependencies do.
+    pub(crate) fn recovery(&self) -> Duration {
+        self.smoke / 4
     }
 
     /// Whether rollouts skip the comparison of revisions, which is only safe in tests.

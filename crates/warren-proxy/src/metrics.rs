@@ -18,7 +18,7 @@ mod declared {
     warren_core::metrics! {
         /// Requests on published ports and routes, by service, version and outcome (1xx to 5xx: the class of the HTTP
         /// status, ok: TCP and UDP, connect, timeout, reset, canceled: by the client). gRPC calls have the class that
-        /// fits their status, as in 5xx for UNAVAILABLE. For TCP and UDP, a connection counts as a request.
+        /// fits their status, as in 5xx for UNAVAILABLE. A connection without HTTP counts as one request.
         counter warren_requests_total(service, version, outcome);
         /// Requests and TCP connections that Warren refused without trying a task, by service and reason
         /// (no-ready-task, overload). No other metric counts them.

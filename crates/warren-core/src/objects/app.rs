@@ -291,6 +291,8 @@ impl Release {
         is_candidate: impl Fn(&Step) -> bool,
     ) -> Option<usize> {
         let (_, front) = self.step(front)?;
+
+        // In order of priority: it got new tasks, is the front itself, is its dependency, can be undone safely.
         let likelihood = |step: &Step| {
             let name = &step.member.spec.name;
             let is_front = *name == front.member.spec.name;

@@ -51,7 +51,7 @@ pub(super) fn awaited_until(planner: &Planner<'_>, service: &Service) -> Option<
     siblings.into_iter().filter_map(deadline).max().filter(|until| *until > planner.now)
 }
 
-/// Has the pages of `service` requested again, unless they have been since `changed`. Returns since when they are.
+/// Starts a recheck, unless one has begun since `changed`. Returns when that one began.
 pub(super) fn recheck(
     planner: &mut Planner<'_>,
     service: &Service,

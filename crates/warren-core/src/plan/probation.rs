@@ -56,7 +56,7 @@ pub(super) fn plan(
     }
 }
 
-/// Has the pages requested that the rollout answers for, and returns why one of them hasn't passed.
+/// Rechecks the pages that count against this rollout, and returns the first problem.
 fn recheck_pages(planner: &mut Planner<'_>, service: &Service, live: &Rollout) -> Option<String> {
     let mut problem = None;
     for front in planner.state.fronts_of(service) {

@@ -345,7 +345,7 @@ pub(super) fn facts<'a>(
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding: from_requests.or_else(|| from_metrics.map(|it| (it.trigger, it.reason))),
         metrics,
-        is_quiet: is_quiet && service.spec.update.monitor.is_none() && !live.has_own_limits(),
+        is_quiet: is_quiet && service.spec.update.monitor.is_none() && !live.has_user_thresholds(),
         failing: health.failing,
         migration: health.migration,
         unready_until: health.until,

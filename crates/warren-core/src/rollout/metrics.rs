@@ -65,7 +65,7 @@ impl Rollout {
     }
 
     /// Whether the user has set a threshold or a trigger. Those get their time even without requests.
-    pub(crate) fn has_own_limits(&self) -> bool {
+    pub(crate) fn has_user_thresholds(&self) -> bool {
         self.heeds_analysis() && self.rules().iter().any(|rule| self.is_own_limit(rule))
     }
 

@@ -171,7 +171,7 @@ fn after_gate(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     if rollout.is_last_step() {
         return accept(rollout, facts);
     }
-    let needs_time = facts.pending.is_some() || rollout.has_own_limits();
+    let needs_time = facts.pending.is_some() || rollout.has_user_thresholds();
     let is_open = needs_time && rollout.heeds_analysis() && rollout.skip == Skip::None;
     if comparison_follows(rollout) && is_open {
         return vec![Transition::Step(rollout.step + 1)];

@@ -25,10 +25,10 @@ pub(super) async fn connect(address: SocketAddrV4, limit: Duration) -> io::Resul
     Ok(stream)
 }
 
-/// Like [`connect`], but the task sees `source` as its peer.
+/// Like [`connect`], but the task sees `source` as its peer, if this process has `CAP_NET_RAW`.
 ///
 /// # Errors
-/// The same. There's no fallback to the node's own address, which many servers trust.
+/// The same. A failed connection isn't retried from the node's own address, which many servers trust.
 pub(super) async fn connect_from(
     source: Ipv4Addr,
     address: SocketAddrV4,

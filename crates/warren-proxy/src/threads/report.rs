@@ -55,7 +55,7 @@ pub(super) fn outcome_index(outcome: RequestOutcome, status: Option<StatusCode>)
     match outcome {
         RequestOutcome::Ok => {
             let class = status.map_or(0, |status| usize::from(status.as_u16() / 100));
-            // Only these classes are successes; the later indices belong to errors.
+            // 1xx to 3xx are at the index of their class. Any other success counts as 2xx.
             if (1..=3).contains(&class) { class } else { 2 }
         }
         RequestOutcome::Connected => 0,

@@ -19,7 +19,7 @@ const EARLY_MAX: u32 = 2;
 /// Show requests, errors and latency of a service by version
 ///
 /// Warren sees the requests that come through a published port, a route or a virtual address. Clients that find tasks
-/// by DNS connect to them directly, and are not counted. For TCP and UDP, each connection counts as a request.
+/// by DNS connect to them directly, and are not counted. A connection without HTTP counts as one request.
 ///
 /// On a terminal, the table is updated in place until you press Ctrl-C. Otherwise, each change is a line on standard
 /// output. If a manager fails, the command fails over to another one.

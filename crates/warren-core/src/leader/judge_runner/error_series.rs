@@ -44,7 +44,7 @@ impl ErrorSeries {
     }
 
     /// The requests outside the worst period of length `outage`.
-    pub(super) fn beyond(&self, outage: Duration) -> ErrorCount {
+    pub(super) fn excluding_worst(&self, outage: Duration) -> ErrorCount {
         let periods =
             (0..self.0.len()).map(|start| sum(self.0.range(start..).take(cells_in(outage))));
         let worst = periods.max_by_key(|period| period.errors).unwrap_or_default();

@@ -38,7 +38,7 @@ impl SharedFault {
         self.is_ongoing =
             exceeds(recent, tolerated) && self.new.recent(outage / 4).rate() > tolerated;
 
-        (self.is_ongoing && exceeds(self.both.beyond(outage), tolerated)).then(|| {
+        (self.is_ongoing && exceeds(self.both.excluding_worst(outage), tolerated)).then(|| {
             format!(
                 "{} of the requests to both versions failed, up from {} before the rollout. The cause may be in \
                  something that they share, such as a cache, which the rollback doesn't repair",

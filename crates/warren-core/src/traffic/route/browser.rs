@@ -73,12 +73,15 @@ impl Route {
 
     fn ticket(&self, caller: &Caller<'_>, new: RevisionNumber) -> Option<Ticket> {
         let name = self.browser_cookie_name();
-        let mut fields =
-            caller.cookies(&name).next()?.split('.').map(|field| field.parse::<u32>().ok());
-        if fields.next()?? != new.0 {
+        let cookie = caller.cookies(&name).next()?;
+        let (incoming, rest) = cookie.split_once('.')?;
+        let (number, page) = rest.split_once('.')?;
+
+        if incoming.parse() != Ok(new.0) {
             return None;
         }
-        Some(Ticket { number: fields.next()??.into(), page: RevisionNumber(fields.next()??) })
+        let number: u32 = number.parse().ok()?;
+        Some(Ticket { number: number.into(), page: RevisionNumber(page.parse().ok()?) })
     }
 
     /// A revision's part of the traffic, in thousandths.

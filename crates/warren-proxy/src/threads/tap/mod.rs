@@ -77,7 +77,7 @@ impl<'c> Tap<'c> {
         }
     }
 
-    /// Reads the bytes that one side has sent. None mean that it has closed or reset the connection.
+    /// Reads the bytes that one side has sent. An empty slice means that it has closed or reset the connection.
     pub(super) fn read(&mut self, side: Side, bytes: &[u8]) {
         if self.has_stopped {
             return;

@@ -58,7 +58,7 @@ impl Crashes {
             let why = format!("its task has exited for good: {message}");
             // The failure of a dependency may be reported a moment after the exit that it has caused.
             let is_own_fault =
-                task.changed >= counts_from && view.now.since(task.changed) >= timings.smoke / 4;
+                task.changed >= counts_from && view.now.since(task.changed) >= timings.recovery();
             return standing(old_worked && is_own_fault, why);
         }
 

@@ -113,7 +113,7 @@ impl Front {
             front.baseline.as_ref().and_then(|baseline| baseline.requests).unwrap_or_default();
         before += ErrorCount { requests: during_rollout.requests, errors: during_rollout.errors };
         let tolerated = tolerated_rate(before);
-        if exceeds(self.series.beyond(outage), tolerated) {
+        if exceeds(self.series.excluding_worst(outage), tolerated) {
             Standing::Failed(Trigger::ErrorRate, self.describe(front, before))
         } else if exceeds(self.series.recent(outage), tolerated) {
             Standing::Doubtful(self.describe(front, before))
@@ -128,7 +128,7 @@ impl Front {
         let lost = self.endpoints.rejected();
         let [(first, _), (second, _), ..] = lost[..] else { return None };
         let ErrorCount { requests, errors } = self.lost.total();
-        if !exceeds(self.lost.beyond(outage), LOST_MAX) {
+        if !exceeds(self.lost.excluding_worst(outage), LOST_MAX) {
             return None;
         }
         Some(format!(

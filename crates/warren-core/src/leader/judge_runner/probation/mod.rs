@@ -50,7 +50,7 @@ impl Probation {
         if is_disturbed {
             self.disturbed_at = view.now;
         }
-        let recovery = view.state.timings().smoke / 4;
+        let recovery = view.state.timings().recovery();
         let counts_from = self.disturbed_at.after(recovery);
 
         let mut standing = self.crashes.judge(view, service, live, counts_from);
