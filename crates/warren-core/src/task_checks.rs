@@ -18,7 +18,7 @@ impl Service {
         }
 
         // Replicas may differ in which ports they open, and an accepted version must not stay down for that.
-        let ports = one_of(&served_ports(&self.spec, &revision.template) & &open_ports(revision));
+        let ports = one_of(self.main_ports(revision));
         let mut test = SmokeTest { ports, ..SmokeTest::default() };
         if let Some(baseline) = &self.baseline
             && self.stable == Some(number)
@@ -37,6 +37,25 @@ impl Service {
             }
         }
         test
+    }
+
+    /// The ports with clients that a revision had open. If it has served pages, only theirs count: a site isn't up just
+    /// because its SSH port is.
+    fn main_ports(&self, revision: &Revision) -> BTreeSet<u16> {
+        let open = &served_ports(&self.spec, &revision.template) & &open_ports(revision);
+        let Some(report) = &revision.smoke else { return open };
+        if open.len() < 2 {
+            return open;
+        }
+
+        let mut web = BTreeSet::new();
+        for page in pages(&self.spec, &revision.template) {
+            let has_worked = report.pages.get(&page.id()).is_some_and(Outcome::is_success);
+            if has_worked && open.contains(&page.port) {
+                web.insert(page.port);
+            }
+        }
+        if web.is_empty() { open } else { web }
     }
 
     /// The pages of the stable revision that the baseline needs now: first all of them, and for the recheck those that

@@ -43,6 +43,7 @@ function serve() {
 }
 
 process.on("SIGTERM", () => process.exit(0));
+if (has("second-port")) http.createServer(respond).listen(443);
 if (has("fragile")) {
   // It keeps crashing once the test has created this file.
   setInterval(() => fs.existsSync("/trigger/crash") && process.exit(1), LIFETIME_MS);

@@ -114,3 +114,18 @@ async fn user_overrules_one_release() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn rollback_waits_for_the_web_port() {
+    let test = concat!(module_path!(), "::rollback_waits_for_the_web_port");
+    let run = async {
+        let site = Site::new("").await?;
+        site.deploy("v1", "slow second-port", 0, "is live").await?;
+        site.serves("200 v1").await?;
+        site.deploy("v2", "second-port", 0, "is live").await?;
+
+        let rollback = site.project.says(0, "warren service rollback site-web", "site-web");
+        site.only_serves(&["200 v2", "200 v1"], rollback).await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
