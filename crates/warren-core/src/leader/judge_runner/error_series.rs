@@ -10,7 +10,7 @@ use std::time::Duration;
 /// How many cells are kept: five minutes.
 const CELLS_MAX: usize = 150;
 /// Fewer errors than this are never a finding.
-const ERRORS_MIN: u64 = 5;
+const ERRORS_MIN: u64 = 3;
 /// The pseudocounts of a beta prior for the earlier error rate. Without any history, a service may have failed 1%.
 const PRIOR_ERRORS: f64 = 0.25;
 const PRIOR_REQUESTS: f64 = 25.0;
