@@ -118,13 +118,19 @@ impl Service {
             // Like PHP-FPM, it's only called by other services, on a port that nobody has declared.
             PortRule::Any
         } else {
-            one_of(expected)
+            one_of(expected.clone())
         };
 
         let report = old.and_then(|old| old.smoke.as_ref());
-        let baseline = report.map(|report| report.pages.clone()).unwrap_or_default();
+        let mut baseline = report.map(|report| report.pages.clone()).unwrap_or_default();
         let mut pages = pages(&self.spec, &revision.template);
         pages.retain(|page| !page.is_guess || baseline.get(&page.id()) != Some(&Outcome::NotHttp));
+        // That the old version didn't open a newly published port is no excuse for this one.
+        for page in pages.iter().filter(|page| expected.contains(&page.port)) {
+            if baseline.get(&page.id()) == Some(&Outcome::Closed) {
+                baseline.remove(&page.id());
+            }
+        }
 
         let replaces_all =
             self.spec.mode.replicas() == Some(1) || rollout.strategy == Strategy::Recreate;

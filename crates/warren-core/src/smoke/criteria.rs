@@ -95,6 +95,13 @@ impl SmokeTest {
     pub(crate) fn judge(&self, report: &Report, is_healthy: bool) -> Finding {
         if let Some(why) = report.sockets.as_ref().and_then(|sockets| self.ports.violation(sockets))
         {
+            // A task that serves pages has started. Waiting minutes for its other port may keep the whole site down.
+            let has_page = report.pages.values().any(|page| matches!(page, Outcome::Loaded(_)));
+            if has_page && self.trial.is_some() && !self.may_migrate() {
+                return Finding::Failing(format!(
+                    "{why}; stop publishing the port if that's intended"
+                ));
+            }
             return Finding::NotListening(why);
         }
         let Some(trial) = &self.trial else { return Finding::Passed };

@@ -73,3 +73,21 @@ fn listed_paths_are_requested_from_any_port() {
     let found: Vec<_> = found.iter().map(|page| (page.port, page.path.as_str())).collect();
     assert_eq!(found, [(7001, "/"), (7001, "/login")]);
 }
+
+#[test]
+fn site_that_serves_pages_is_not_waited_for_like_one_that_starts() {
+    let spec = publishing(&["8000:80", "2222:22"]);
+    let pages = pages(&spec, &spec.template);
+    let report = Report {
+        sockets: Some(Sockets { open: [80].into(), ..Sockets::default() }),
+        pages: [(pages[0].id(), loaded(0, false))].into(),
+        ..Report::default()
+    };
+    let mut test =
+        SmokeTest { pages, ports: PortRule::All([22, 80].into()), ..SmokeTest::default() };
+
+    test.trial = Some(Trial::default());
+    assert!(matches!(test.judge(&report, false), Finding::Failing(_)));
+    test.trial = Some(Trial { may_migrate: true, ..Trial::default() });
+    assert!(matches!(test.judge(&report, false), Finding::NotListening(_)));
+}
