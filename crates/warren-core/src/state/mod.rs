@@ -30,6 +30,7 @@ mod requests;
 mod restricted;
 mod rollback;
 mod rollout_actions;
+mod rollout_start;
 mod rollouts;
 mod runs;
 mod scaling;

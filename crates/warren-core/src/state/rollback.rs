@@ -1,7 +1,7 @@
 //! Rollbacks that users request.
 
 use super::rollout_actions::{not_kept, not_now};
-use super::rollouts::Begin;
+use super::rollout_start::Begin;
 use super::service_edit::touch;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};

@@ -1,6 +1,6 @@
 //! User actions on rollouts: pause, resume, promote, retry, approve.
 
-use super::rollouts::Begin;
+use super::rollout_start::Begin;
 use super::service_edit::touch;
 use super::{Now, State};
 use crate::command::{Applied, Rejection, RolloutAction};

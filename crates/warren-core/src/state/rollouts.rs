@@ -1,35 +1,23 @@
 //! Applies changes to rollouts, from plans and from users. Every change is one entry. Its author and reason are in the
 //! rollout's timeline and in the events.
 
+use super::rollout_start::{Begin, first_phase, new_rollout, prepare_analysis};
 use super::service_edit::touch;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::event::ServiceChange;
-use crate::objects::service::{Actor, Service, Split};
+use crate::objects::service::{Actor, Split};
 use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{
-    Abort, Back, Called, DataRisk, End, Kind, Mounts, Outcome, PROBATION_CUT_SHORT, Pause, Paused,
-    Phase, ROLLOUTS_KEPT, Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger,
-    probation, steps_of, trial, watch,
+    Abort, Back, Called, End, Kind, Mounts, Outcome, PROBATION_CUT_SHORT, Pause, Paused, Phase,
+    ROLLOUTS_KEPT, Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation,
+    steps_of, trial,
 };
-use crate::spec::{Analysis, HookPoint, RestartCondition, ServiceSpec, Strategy, UpdateSettings};
-use crate::timings::Timings;
+use crate::spec::{HookPoint, RestartCondition, Strategy};
 use crate::units::Weight;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// A rollout to start.
-pub(super) struct Begin {
-    /// Its ID, if it already has one.
-    pub(super) reserved: Option<RolloutId>,
-    pub(super) kind: Kind,
-    pub(super) to: RevisionNumber,
-    pub(super) settings: UpdateSettings,
-    pub(super) by: Actor,
-    pub(super) cause: String,
-    pub(super) freeze_override: Option<String>,
-}
 
 impl State {
     /// Starts a rollout, and replaces the current one, if any. `current` and the template in the spec change with it.
@@ -471,86 +459,5 @@ impl State {
         self.set_split(now, id, Vec::new())?;
         self.end_rollout(now, id, outcome, reason, &Actor::warren());
         Ok(())
-    }
-}
-
-/// The record of a rollout that has done nothing yet.
-fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: Now) -> Rollout {
-    Rollout {
-        id,
-        kind: begin.kind,
-        attempt: 1,
-        attempt_at: now.at,
-        from: service.stable,
-        to: begin.to,
-        strategy: begin.settings.strategy,
-        steps: Vec::new(),
-        settings: begin.settings,
-        phase: Phase::Queued,
-        since: now.at,
-        step: 0,
-        weight: Weight::ZERO,
-        retreated_from: Weight::ZERO,
-        seq: 0,
-        eligible_ms: 0,
-        eligible_since: None,
-        available: 0,
-        progress_at: now.at,
-        pauses: BTreeMap::new(),
-        failed_slots: BTreeMap::new(),
-        tolerated: 0,
-        awaits_pre_start: false,
-        data: DataRisk::default(),
-        approvals: Vec::new(),
-        called: None,
-        hook_responses: Vec::new(),
-        skip: Skip::None,
-        is_overruled: false,
-        old_tasks_crash: false,
-        smoke_summary: None,
-        evidence: None,
-        suspicion: None,
-        tallies: None,
-        accepted: None,
-        revoked: None,
-        alert: None,
-        freeze_override: begin.freeze_override,
-        abort: None,
-        from_image: service.stable.and_then(|stable| service.image_of(stable)),
-        to_image: service.image_of(begin.to),
-        by: begin.by,
-        cause: begin.cause,
-        started: now.at,
-        started_wall: now.wall,
-        end: None,
-        timeline: Vec::new(),
-    }
-}
-
-/// Sets how long the new version is watched if its requests are analysed, and returns whether they are.
-fn prepare_analysis(spec: &ServiceSpec, begin: &mut Begin, timings: Timings) -> bool {
-    let asks = begin.kind != Kind::Deploy && begin.settings.analysis.mode != Analysis::Off;
-    let is_analysed = asks && spec.is_analysed();
-    if is_analysed {
-        begin.settings.monitor = watch(spec, &begin.settings, timings);
-    }
-    is_analysed
-}
-
-/// The first phase of a rollout. If it needs no approval, no hook and no preparation, it starts with its tasks.
-/// Comparing the requests to both revisions needs preparation.
-fn first_phase(service: &Service, begin: &Begin, compares: bool, frozen: bool) -> Phase {
-    let asks = begin.settings.approve.is_some()
-        || begin.settings.hooks.iter().any(|hook| hook.on == HookPoint::PreRollout);
-    let apart = match begin.settings.strategy {
-        Strategy::Rolling | Strategy::Recreate => compares,
-        Strategy::Canary | Strategy::BlueGreen => service.stable.is_some(),
-    };
-    if frozen {
-        Phase::Queued
-    } else if asks || apart || !service.split.weights.is_empty() {
-        Phase::Preparing
-    } else {
-        Phase::Updating
     }
 }

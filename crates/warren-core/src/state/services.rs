@@ -1,7 +1,7 @@
 //! How services are created, changed and deleted.
 
 use super::queue::Update;
-use super::rollouts::Begin;
+use super::rollout_start::Begin;
 use super::service_edit::{applied, busy, rolled_out, touch};
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
