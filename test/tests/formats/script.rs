@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 use warren_core::command::Command::*;
 use warren_core::command::request::{Request, RequestKey};
@@ -14,6 +15,7 @@ use warren_core::id::{
     Generation, HookCallId, LogIndex, NodeId, RevisionNumber, ServiceId, Slot, TaskId,
 };
 use warren_core::objects::app::{self, AppChange, Condition, Member, Progress};
+use warren_core::objects::baseline::BaselineChange;
 use warren_core::objects::certificate::{AcmeAccount, CertificateChange};
 use warren_core::objects::credentials::{AccessToken, JoinToken, Trust};
 use warren_core::objects::image::{Blob, Digest, PushedImage};
@@ -150,12 +152,16 @@ impl Log {
     }
 
     fn update(&mut self, service: ServiceId, node: NodeId) {
-        let (expect, spec) = (self.generation(service), spec("web", "web:v2"));
+        let expect = self.generation(service);
+        let mut spec = spec("web", "web:v2");
+        spec.publish = vec![parse("8080:80")];
         let (cause, freeze_override) =
             ("the \"big\" release".to_owned(), Some("urgent".to_owned()));
         let reason = Some("holidays".to_owned());
         self.ok(SetFreeze { service: None, reason, by: ann(), seen: None });
         self.ok(UpdateService { service, expect, spec, by: ann(), cause, freeze_override });
+        let since = self.state.service(service).unwrap().baseline.as_ref().unwrap().since;
+        self.ok(ChangeBaseline { service, since, change: BaselineChange::Pages(Arc::default()) });
         self.start_task(service, 2, node);
         let weight = parse::<Weight>("12.5%");
         self.transition(service, Transition::Shift { weight, next: Phase::Holding });
