@@ -1,4 +1,4 @@
-//! Compares the pages of a service with its [`Baseline`](crate::objects::baseline::Baseline), after its app has changed.
+//! Compares the pages of a service with its [`Baseline`](crate::objects::baseline::Baseline), once its app changes.
 
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;

@@ -18,7 +18,7 @@ use crate::objects::service::Actor;
 use crate::objects::source::SourceChange;
 use crate::objects::volume::VolumeChange;
 use crate::rollout::{Back, Promotion, Rollout, Transition};
-use crate::spec::{Advance, AppName, ServiceName, ServiceSpec};
+use crate::spec::{Advance, AppName, FileVersion, ServiceName, ServiceSpec};
 use crate::state::State;
 use crate::units::Weight;
 
@@ -220,9 +220,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         Command::SetTrust { replaces, .. } if replaces.is_empty() => return None,
         Command::SetTrust { by, .. } => AuditAction::new(by, "cluster rotate-ca", "the cluster"),
         Command::CreateFile { file, .. } => of_file(file, "create"),
-        Command::UpdateFile { file, version } => {
-            of_file(file, "update").with(format!("version={version}"))
-        }
+        Command::UpdateFile { file, version } => of_file_update(file, *version),
         Command::RemoveFile { kind, name, by } => AuditAction::new(by, format!("{kind} rm"), name),
         Command::ChangeVolume { change: VolumeChange::Measured { .. }, .. } => return None,
         Command::ChangeVolume { name, change, by } => {
@@ -287,6 +285,10 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         | Command::ChangeSource { .. }
         | Command::SetFreeze { .. } => return None,
     })
+}
+
+fn of_file_update(file: &NewVersion, version: FileVersion) -> AuditAction {
+    of_file(file, "update").with(format!("version={version}"))
 }
 
 fn name_of(state: &State, id: ServiceId) -> String {

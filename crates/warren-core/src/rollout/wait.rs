@@ -230,9 +230,7 @@ impl fmt::Display for RolloutWait {
             Self::Leaving { left } => {
                 write!(f, "{} {} stopping", counted(*left, "task"), is(*left))
             }
-            Self::Probation { revision, .. } => {
-                write!(f, "{revision} is live and on probation; no action is needed")
-            }
+            Self::Probation { revision, .. } => write!(f, "{revision} is live, and on probation"),
             Self::Doubt { why, .. } => write!(f, "on probation, and {why}"),
             Self::NextCut { .. } => f.write_str("the next traffic cut of the gradual rollback"),
             Self::Failed { why } => write!(

@@ -109,7 +109,8 @@ impl State {
             | CreateFile { .. } | UpdateFile { .. } | RemoveFile { .. } | ChangeVolume { .. }
             | ChangeLogin { .. } | ChangePolicy(_) | PushImage(_) | RemoveImage { .. }
             | ChangeRuns { .. } | ChangeApp { .. } | ChangeSource { .. } | ChangeCertificate(_)
-            | ChangeAnalysisTemplate { .. } | Autoscale { .. } | ChangeBaseline { .. } => Ok(Applied::Done),
+            | ChangeAnalysisTemplate { .. } | Autoscale { .. }
+            | ChangeBaseline { .. } => Ok(Applied::Done),
             CreateService { spec, by } => self.create_service(now, *spec, by),
             UpdateService { service, expect, spec, by, cause, freeze_override } => {
                 self.update_service(now, service, expect, *spec, by, cause, freeze_override)

@@ -138,18 +138,17 @@ pub fn preview(
     course.analysis(&mut preview);
     metrics::describe(spec, &course.new, &mut preview);
     preview.notes.extend(words::after_failure(spec.update.failure_action).map(str::to_owned));
-
-    let probation = super::probation::length(spec, &spec.update, timings);
-    if service.stable.is_some() && !probation.is_zero() && spec.update.analysis.mode == Analysis::On
-    {
-        preview.notes.push(format!(
-            "afterwards, {} is on probation for {}",
-            course.new,
-            span(probation)
-        ));
-    }
-
+    preview.notes.extend(probation(service, &course));
     Ok(preview)
+}
+
+fn probation(service: &Service, course: &Course<'_>) -> Option<String> {
+    let update = &course.spec.update;
+    let length = super::probation::length(course.spec, update, course.timings);
+    if service.stable.is_none() || length.is_zero() || update.analysis.mode != Analysis::On {
+        return None;
+    }
+    Some(format!("afterwards, {} is on probation for {}", course.new, span(length)))
 }
 
 /// Warns if the update also removes tasks. The old version loses them before the new one has proved itself, and gets

@@ -176,7 +176,7 @@ impl Nat {
     ///   NAT brings it back. It also gives the host's own connections an address that other nodes accept.
     /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged packets.
     /// - Docker before version 28 relies on the `FORWARD` policy to keep neighbours from unpublished ports.
-    /// - A connection that starts here from a foreign address is the proxy's, on behalf of a client. See [`transparent`].
+    /// - A connection that starts here from a foreign address is the proxy's, for a client. See [`transparent`].
     fn base(&self, subnet: Ipv4Net, gateway: Ipv4Addr) -> String {
         let (deleted, table, pool, refusing) = (self.deleted(), &self.table, self.pool, refusing());
         let was_virtual = format!("ct original ip daddr {VIRTUAL_POOL}");

@@ -373,8 +373,8 @@ fn is_expected<B>(response: &Response<B>, wants_upgrade: bool) -> bool {
 
 /// Turns a task's response into the response for the client.
 fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body> {
-    let TaskResponse { found: (mut response, connection), upgrade, cookies, is_by_rule, keeps_pin } =
-        from_task;
+    let TaskResponse { found, upgrade, cookies, is_by_rule, keeps_pin } = from_task;
+    let (mut response, connection) = found;
     let has_status = exchange.responded(response.status(), response.headers());
     *response.version_mut() = Version::HTTP_11;
     let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;

@@ -76,35 +76,9 @@ impl World {
         let frozen = before.freeze_of(service.id).is_some() && old.freeze_override.is_none();
         let about = || format!("{} {to:?}", old.id);
         ensure(!(frozen && passes), "I11: no gate passes in a freeze", about)?;
-        let onward = match to {
-            Transition::Step(_) | Transition::Accept => true,
-            // In the last step, this only restarts the hold, because the service was scaled.
-            Transition::Unsplit { .. } => !old.is_last_step(),
-            Transition::Enter(phase) => matches!(phase, Phase::Gating | Phase::Finalizing),
-            Transition::Shift { .. }
-            | Transition::Retreat { .. }
-            | Transition::Clock { .. }
-            | Transition::Available(_)
-            | Transition::FailSlot { .. }
-            | Transition::Pause { .. }
-            | Transition::CallHooks(_)
-            | Transition::Abort { .. }
-            | Transition::Hasten { .. }
-            | Transition::SmokeTested { .. }
-            | Transition::MigrationEnded
-            | Transition::MountsChanged
-            | Transition::Revoke { .. }
-            | Transition::FinishInDoubt { .. }
-            | Transition::OldTasksCrash
-            | Transition::Alert { .. }
-            | Transition::Suspect { .. }
-            | Transition::Learn(_)
-            | Transition::PreStart(_)
-            | Transition::Measure(_)
-            | Transition::Finish => false,
-        };
+
         // After a retreat to before the first step, that step only begins now.
-        if !onward || (*to == Transition::Step(0) && old.phase > Phase::Preparing) {
+        if !is_onward(old, to) || (*to == Transition::Step(0) && old.phase > Phase::Preparing) {
             return Ok(());
         }
         // With few requests, a rolling update and `recreate` have nothing to wait for.
@@ -169,5 +143,36 @@ fn need(service: &Service, rollout: &Rollout) -> u32 {
         rollout.weight.ceil_of(replicas).max(1).min(replicas)
     } else {
         replicas.saturating_sub(rollout.settings.max_unavailable.floor_of(replicas))
+    }
+}
+
+/// Whether a transition ends the hold of the current step.
+fn is_onward(old: &Rollout, to: &Transition) -> bool {
+    match to {
+        Transition::Step(_) | Transition::Accept => true,
+        // In the last step, this only restarts the hold, because the service was scaled.
+        Transition::Unsplit { .. } => !old.is_last_step(),
+        Transition::Enter(phase) => matches!(phase, Phase::Gating | Phase::Finalizing),
+        Transition::Shift { .. }
+        | Transition::Retreat { .. }
+        | Transition::Clock { .. }
+        | Transition::Available(_)
+        | Transition::FailSlot { .. }
+        | Transition::Pause { .. }
+        | Transition::CallHooks(_)
+        | Transition::Abort { .. }
+        | Transition::Hasten { .. }
+        | Transition::SmokeTested { .. }
+        | Transition::MigrationEnded
+        | Transition::MountsChanged
+        | Transition::Revoke { .. }
+        | Transition::FinishInDoubt { .. }
+        | Transition::OldTasksCrash
+        | Transition::Alert { .. }
+        | Transition::Suspect { .. }
+        | Transition::Learn(_)
+        | Transition::PreStart(_)
+        | Transition::Measure(_)
+        | Transition::Finish => false,
     }
 }

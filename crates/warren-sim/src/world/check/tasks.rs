@@ -23,14 +23,7 @@ impl World {
             Command::PlaceTasks { .. } if self.unaware => Ok(()),
             Command::PlaceTasks { service, .. } => self.check_surge(*service),
             Command::DrainTasks { service, tasks, reason, .. } => {
-                let Some(found) = before.service(*service) else { return Ok(()) };
-                if found.deleting {
-                    return Ok(());
-                }
-                if !matches!(reason, StopReason::Overdue | StopReason::VolumeStays) {
-                    self.check_serving(before, found)?;
-                }
-                self.check_target(before, found, tasks, *reason)
+                self.check_drain(before, *service, tasks, *reason)
             }
             Command::StopTasks { tasks, .. } => self.check_stop(before, tasks),
             Command::InitCluster { .. }
@@ -87,6 +80,23 @@ impl World {
             | Command::SetFreeze { .. }
             | Command::SettleHookCalls { .. } => Ok(()),
         }
+    }
+
+    fn check_drain(
+        &self,
+        before: &State,
+        service: ServiceId,
+        tasks: &[TaskId],
+        reason: StopReason,
+    ) -> Checked {
+        let Some(found) = before.service(service) else { return Ok(()) };
+        if found.deleting {
+            return Ok(());
+        }
+        if !matches!(reason, StopReason::Overdue | StopReason::VolumeStays) {
+            self.check_serving(before, found)?;
+        }
+        self.check_target(before, found, tasks, reason)
     }
 
     /// I3: there are never more tasks than the wanted number plus the surge. With two revisions side by side and in
