@@ -93,7 +93,10 @@ impl TaskFiles {
             if name == ALL_VARIABLES {
                 let all = serde_json::from_slice::<std::collections::BTreeMap<_, _>>(&content);
                 let message = format!("{what} isn't a JSON object of strings, as `env: *` needs");
-                variables.extend(all.map_err(|_| Failure { kind: FailureKind::Fatal, message })?);
+                let mut all = all.map_err(|_| Failure { kind: FailureKind::Fatal, message })?;
+                // Otherwise, `--env` would do nothing for a variable that a compose file takes from `.env`.
+                all.retain(|name: &String, _value| !assignment.template.env.contains_key(name));
+                variables.extend(all);
                 continue;
             }
             let Some(text) = String::from_utf8(content).ok().filter(|text| !text.contains('\0'))
