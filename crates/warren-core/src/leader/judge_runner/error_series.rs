@@ -60,7 +60,11 @@ impl ErrorSeries {
 pub(super) fn tolerated_rate(before: ErrorCount) -> f64 {
     let estimate =
         (before.errors as f64 + PRIOR_ERRORS) / (before.requests as f64 + PRIOR_REQUESTS);
-    let rate = estimate.max(before.rate());
+
+    // The prior would understate a high rate in a short history. But one error proves no rate at all: it may be the
+    // only request of a noisy client that counts.
+    let repeated = ErrorCount { errors: before.errors.saturating_sub(1), ..before };
+    let rate = estimate.max(repeated.rate());
     rate + rate.clamp(RISE_MIN, RISE_MAX)
 }
 
@@ -83,4 +87,27 @@ fn sum<'c>(cells: impl Iterator<Item = &'c ErrorCount>) -> ErrorCount {
         sum += *cell;
     }
     sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const THIRD_FAILS: ErrorCount = ErrorCount { requests: 60, errors: 20 };
+
+    #[test]
+    fn one_earlier_error_excuses_nothing() {
+        for requests in 1..100 {
+            let tolerated = tolerated_rate(ErrorCount { requests, errors: 1 });
+            assert!(exceeds(THIRD_FAILS, tolerated), "after {requests} requests");
+        }
+    }
+
+    #[test]
+    fn unchanged_rate_is_tolerated() {
+        for errors in 2..100 {
+            let tolerated = tolerated_rate(ErrorCount { requests: 3 * errors, errors });
+            assert!(!exceeds(THIRD_FAILS, tolerated), "after {errors} errors");
+        }
+    }
 }
