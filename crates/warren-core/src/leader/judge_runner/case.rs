@@ -358,6 +358,9 @@ impl Case {
         let affected = if is_general { self.requests.new.all } else { bad };
         let affected = affected.max(finding.requests.new.bad[finding.way]);
         reason += &format!("; at least {} affected", counted(affected, "request"));
+        if self.shared_fault.affects_stable {
+            reason += "; requests to both versions failed, so the rollback may not repair it";
+        }
         if !scene.has_control() {
             reason += ". No old task had traffic to compare with, so the cause may be elsewhere";
         }

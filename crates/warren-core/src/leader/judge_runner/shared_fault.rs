@@ -15,8 +15,11 @@ const MARGIN: f64 = 0.05;
 pub(super) struct SharedFault {
     both: ErrorSeries,
     new: ErrorSeries,
+    stable: ErrorSeries,
     /// Whether they're failing now.
     pub(super) is_ongoing: bool,
+    /// Whether the stable version's own requests show it, so that a rollback may not help.
+    pub(super) affects_stable: bool,
 }
 
 impl SharedFault {
@@ -31,12 +34,14 @@ impl SharedFault {
         both.merge(&cell.new);
         self.both.push(&both);
         self.new.push(&cell.new);
+        self.stable.push(&cell.stable);
 
         // If only the old version fails, perhaps on a migrated database, the new one is the cure.
         let tolerated = tolerated_rate(before) + MARGIN;
         let recent = self.both.recent(outage / 4);
         self.is_ongoing =
             exceeds(recent, tolerated) && self.new.recent(outage / 4).rate() > tolerated;
+        self.affects_stable = self.is_ongoing && exceeds(self.stable.recent(outage / 4), tolerated);
 
         (self.is_ongoing && exceeds(self.both.excluding_worst(outage), tolerated)).then(|| {
             format!(
