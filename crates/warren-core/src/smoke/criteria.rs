@@ -204,15 +204,17 @@ pub(crate) fn is_worse(
 
     match new {
         Outcome::Loaded(new) => {
-            matches!(old, Some(Outcome::Loaded(old)) if loses_scripts(old, new))
+            let Some(Outcome::Loaded(old)) = old else { return false };
+            let loses_site = old.placeholder.is_none() && new.placeholder.is_some();
+            loses_site || loses_scripts(old, new)
         }
-        Outcome::Empty | Outcome::Installer => matches!(old, Some(Outcome::Loaded(_))),
+        Outcome::Empty => matches!(old, Some(Outcome::Loaded(_))),
         // Both are how a site behaves once it requires a login.
         Outcome::Elsewhere | Outcome::Status(401) => false,
         // The page may have been removed on purpose.
         Outcome::Status(404 | 410) if is_healthy => false,
         Outcome::Status(_) | Outcome::RedirectLoop => old.is_some_and(Outcome::is_success),
-        Outcome::Closed => true,
+        Outcome::Closed | Outcome::PhpError => true,
         Outcome::Timeout | Outcome::NotHttp => old.map_or(!page.is_guess, Outcome::is_response),
     }
 }

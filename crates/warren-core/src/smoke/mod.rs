@@ -10,7 +10,9 @@ mod targets;
 
 pub(crate) use criteria::{Finding, is_worse};
 pub use criteria::{PortRule, SmokeTest, Trial};
-pub use report::{BrokenScript, Loaded, Outcome, Report, SmokeStatus, Sockets, Verdict};
+pub use report::{
+    BrokenScript, Loaded, Outcome, Placeholder, Report, SmokeStatus, Sockets, Verdict,
+};
 pub(crate) use summary::NO_PORT;
 pub use summary::summary;
 pub use targets::{Page, PageId};

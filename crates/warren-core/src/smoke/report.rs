@@ -81,8 +81,8 @@ pub enum Outcome {
     Timeout,
     /// It closed the connection, or sent something other than HTTP.
     NotHttp,
-    /// A redirect to a setup page, which is how many applications respond to an empty database.
-    Installer,
+    /// A fatal error in a 2xx. PHP keeps that status if it displays errors, as it does without a `php.ini`.
+    PhpError,
 }
 
 /// A page that has loaded. Only files of its own site count.
@@ -99,6 +99,21 @@ pub struct Loaded {
     pub broken: Option<BrokenScript>,
     /// Whether a style sheet doesn't load.
     pub lacks_style: bool,
+    /// What it shows instead of a site, if that's recognisable.
+    pub placeholder: Option<Placeholder>,
+}
+
+/// A well-known page that takes the place of a misconfigured site.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Placeholder {
+    /// A setup page, which is how many applications respond to an empty database.
+    Installer,
+    /// The page that a web server ships with.
+    DefaultPage,
+    /// A list of files.
+    DirectoryListing,
+    /// A PHP script that was sent instead of run.
+    SourceCode,
 }
 
 /// A script that doesn't load.
@@ -169,12 +184,12 @@ impl Outcome {
     /// Whether it's a 2xx or a 3xx that leads somewhere.
     #[must_use]
     pub const fn is_success(&self) -> bool {
-        matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere | Self::Installer)
+        matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere)
     }
 
-    /// Whether it's a 5xx. 501 only means that a server has no `GET`.
+    /// Whether it's a 5xx, or should be. 501 only means that a server has no `GET`.
     pub(super) const fn is_server_error(&self) -> bool {
-        matches!(self, Self::Status(500 | 502..))
+        matches!(self, Self::Status(500 | 502..) | Self::PhpError)
     }
 
     /// Whether there was an HTTP response.
@@ -191,7 +206,7 @@ impl fmt::Display for Outcome {
             Self::Empty => f.write_str("returns an empty page"),
             Self::Elsewhere => f.write_str("redirects to another site"),
             Self::RedirectLoop => f.write_str("redirects in a loop"),
-            Self::Installer => f.write_str("redirects to a setup page, as if it had no data"),
+            Self::PhpError => f.write_str("shows a fatal PHP error"),
             Self::Status(status) => write!(f, "returns {status}"),
             Self::Closed => f.write_str("gets no connection"),
             Self::Timeout => f.write_str("times out"),
@@ -203,6 +218,9 @@ impl fmt::Display for Outcome {
 impl fmt::Display for Loaded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.status)?;
+        if let Some(placeholder) = self.placeholder {
+            return write!(f, ", but it shows {placeholder}");
+        }
         if self.scripts > 0 {
             let verb = if self.scripts == 1 { "loads" } else { "load" };
             write!(f, ", {} {verb}", counted(self.scripts, "script"))?;
@@ -218,6 +236,17 @@ impl fmt::Display for Loaded {
             f.write_str(", but a style sheet is missing")?;
         }
         Ok(())
+    }
+}
+
+impl fmt::Display for Placeholder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Installer => "a setup page, as if it had no data",
+            Self::DefaultPage => "the web server's default page",
+            Self::DirectoryListing => "a directory listing",
+            Self::SourceCode => "PHP source code",
+        })
     }
 }
 

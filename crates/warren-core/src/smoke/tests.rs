@@ -11,7 +11,7 @@ fn publishing(ports: &[&str]) -> ServiceSpec {
 
 fn loaded(scripts: u8, is_broken: bool) -> Outcome {
     let broken = is_broken.then(|| BrokenScript { path: "/app.js".to_owned(), status: Some(404) });
-    Outcome::Loaded(Loaded { status: 200, redirects: 0, scripts, broken, lacks_style: false })
+    Outcome::Loaded(Loaded { status: 200, scripts, broken, ..Loaded::default() })
 }
 
 fn judge(old: Option<&Outcome>, new: &Outcome, is_healthy: bool) -> Finding {
@@ -28,7 +28,9 @@ fn judge(old: Option<&Outcome>, new: &Outcome, is_healthy: bool) -> Finding {
 fn faults() -> Vec<Outcome> {
     let statuses = [400, 403, 404, 500, 502].map(Outcome::Status);
     let others = [Outcome::Empty, Outcome::RedirectLoop, Outcome::Timeout, Outcome::NotHttp];
-    statuses.into_iter().chain(others).chain([loaded(1, true), Outcome::Installer]).collect()
+    let installer = Loaded { placeholder: Some(Placeholder::Installer), ..Loaded::default() };
+    let with_good_status = [loaded(1, true), Outcome::Loaded(installer), Outcome::PhpError];
+    statuses.into_iter().chain(others).chain(with_good_status).collect()
 }
 
 #[test]
@@ -47,7 +49,13 @@ fn first_deployment_only_fails_for_errors_and_silence() {
     failing.retain(|fault| judge(None, fault, false) != Finding::Passed);
     assert_eq!(
         failing,
-        [Outcome::Status(500), Outcome::Status(502), Outcome::Timeout, Outcome::NotHttp]
+        [
+            Outcome::Status(500),
+            Outcome::Status(502),
+            Outcome::Timeout,
+            Outcome::NotHttp,
+            Outcome::PhpError
+        ]
     );
 }
 

@@ -1,4 +1,4 @@
-//! Finds the scripts and style sheets of a page.
+//! Reads what the smoke test needs from an HTML page.
 
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 use url::Url;
@@ -8,21 +8,29 @@ const ASSETS_MAX: usize = 10;
 /// Longer links are ignored. Each one is copied for every link that's resolved against it.
 const URL_BYTES_MAX: usize = 2048;
 
-/// The files that a page loads from its own origin.
+/// The parts of a page that matter here. Only files of its own origin are listed.
 #[derive(Default)]
-pub(super) struct Assets {
+pub(super) struct Document {
+    pub(super) title: Option<String>,
+    pub(super) has_password_field: bool,
     pub(super) scripts: Vec<Url>,
     pub(super) styles: Vec<Url>,
 }
 
-pub(super) fn assets(page: &Url, html: &[u8]) -> Assets {
+pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
     // Otherwise, markup in the strings of an inline script would count.
     let mut emitter = DefaultEmitter::default();
     emitter.naively_switch_states(true);
 
-    let mut assets = Assets::default();
+    let mut document = Document::default();
     let mut base = page.clone();
+    let mut is_in_title = false;
     for token in Tokenizer::new_with_emitter(html, emitter) {
+        if is_in_title && let Ok(Token::String(text)) = &token {
+            document.title = Some(String::from_utf8_lossy(text.trim_ascii()).into_owned());
+        }
+        is_in_title = false;
+
         let Ok(Token::StartTag(tag)) = token else { continue };
         let attribute = |name: &str| std::str::from_utf8(tag.attributes.get(name.as_bytes())?).ok();
         let link = |name: &str| {
@@ -32,15 +40,18 @@ pub(super) fn assets(page: &Url, html: &[u8]) -> Assets {
         };
 
         match tag.name.as_slice() {
+            // Later titles belong to inline SVG images.
+            b"title" => is_in_title = document.title.is_none(),
+            b"input" => document.has_password_field |= attribute("type") == Some("password"),
             b"base" => base = link("href").unwrap_or_else(|| page.clone()),
-            b"script" => add(&mut assets.scripts, link("src"), page),
+            b"script" => add(&mut document.scripts, link("src"), page),
             b"link" if attribute("rel") == Some("stylesheet") => {
-                add(&mut assets.styles, link("href"), page)
+                add(&mut document.styles, link("href"), page)
             }
             _ => {}
         }
     }
-    assets
+    document
 }
 
 fn add(list: &mut Vec<Url>, link: Option<Url>, page: &Url) {

@@ -5,8 +5,10 @@
 
 mod client;
 mod html;
+mod placeholder;
 
 use client::{Failure, Response, get};
+use html::Document;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -32,40 +34,41 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         Ok(Err(outcome)) => return outcome,
         Err(_) => return Outcome::Timeout,
     };
-    if response.redirects > 0 && is_installer(response.url.path()) && !is_installer(&page.path) {
-        return Outcome::Installer;
-    }
     if response.body.trim_ascii().is_empty() {
         return Outcome::Empty;
     }
+    if placeholder::is_php_error(&response.body) {
+        return Outcome::PhpError;
+    }
 
+    let document = parse(&response).await;
     let mut loaded = Loaded {
         status: response.status.as_u16(),
         redirects: response.redirects,
+        placeholder: placeholder::recognise(&page.path, &response, &document),
         ..Loaded::default()
     };
-    if response.is_html {
-        // Tokenizing takes milliseconds, which the agent's other work shouldn't wait for.
-        let assets =
-            tokio::task::spawn_blocking(move || html::assets(&response.url, &response.body));
-        load_assets(task, assets.await.unwrap_or_default(), &mut loaded).await;
-    }
+    load_assets(task, document, &mut loaded).await;
     Outcome::Loaded(loaded)
 }
 
-/// Whether a path looks like `/setup/account` or `/wp-admin/install.php`, but not like `/docs/install`.
-fn is_installer(path: &str) -> bool {
-    let is_setup = |name: &str| matches!(name, "install" | "installer" | "setup");
-    let directory = path.split('/').nth(1);
-    let script = path.rsplit('/').next().and_then(|file| file.strip_suffix(".php"));
-    directory.is_some_and(is_setup) || script.is_some_and(is_setup)
+/// Anything but HTML is an empty document.
+async fn parse(response: &Response) -> Document {
+    if !response.is_html {
+        return Document::default();
+    }
+
+    // Tokenizing takes milliseconds, which the agent's other work shouldn't wait for.
+    let url = response.url.clone();
+    let body = response.body.clone();
+    tokio::task::spawn_blocking(move || html::parse(&url, &body)).await.unwrap_or_default()
 }
 
 /// Whatever hasn't responded by the deadline counts as neither loaded nor broken.
-async fn load_assets(task: SocketAddr, assets: html::Assets, loaded: &mut Loaded) {
+async fn load_assets(task: SocketAddr, document: Document, loaded: &mut Loaded) {
     let deadline = Instant::now() + ASSETS_TIMEOUT;
 
-    for url in assets.scripts {
+    for url in document.scripts {
         let path = url.path().to_owned();
         let Ok(result) = timeout_at(deadline, follow(task, url)).await else { return };
         let status = match result {
@@ -84,7 +87,7 @@ async fn load_assets(task: SocketAddr, assets: html::Assets, loaded: &mut Loaded
         loaded.broken.get_or_insert(BrokenScript { path, status });
     }
 
-    for url in assets.styles {
+    for url in document.styles {
         let Ok(result) = timeout_at(deadline, follow(task, url)).await else { return };
         loaded.lacks_style |= matches!(result, Err(Outcome::Status(_)));
     }

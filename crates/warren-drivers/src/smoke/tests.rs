@@ -77,6 +77,33 @@ async fn setup_pages_are_told_from_other_redirects() {
     for to in installers.into_iter().chain(["/docs/install", "/login?next=/setup", "/installed"]) {
         let site = |path: &str| if path == "/" { redirect(to) } else { format!("{HTML}Welcome") };
         let outcome = load_from(site, "").await;
-        assert_eq!(outcome == Outcome::Installer, installers.contains(&to), "{to}");
+        assert_eq!(outcome.to_string().contains("setup page"), installers.contains(&to), "{to}");
+    }
+}
+
+#[tokio::test]
+async fn faults_with_a_good_status_are_recognised() {
+    for (page, shows) in [
+        ("<title>Installation - Gitea</title><input type=password>", "a setup page"),
+        ("<title>Welcome to nginx!</title>", "the web server's default page"),
+        ("<title>Index of /</title>", "a directory listing"),
+        ("<?php require 'app.php';", "PHP source code"),
+        ("<h1>Shop</h1><br />\n<b>Fatal error</b>:  Uncaught Error", "a fatal PHP error"),
+        ("\nParse error: syntax error", "a fatal PHP error"),
+    ] {
+        let outcome = load_from(|_| format!("{HTML}{page}"), "").await.to_string();
+        assert!(outcome.contains(shows), "{page}: {outcome}");
+    }
+}
+
+#[tokio::test]
+async fn pages_that_only_mention_faults_are_fine() {
+    for page in [
+        "<title>Installation - Manual</title><input type=search>",
+        "<title>Sign in</title><svg><title>Setup</title></svg><input type=password>",
+        "<title>Blog</title><h2>Welcome to nginx!</h2><pre>\nFatal error: &lt;?php</pre>",
+        "<br />\n<b>Deprecated</b>:  old function<h1>Shop</h1>",
+    ] {
+        assert_eq!(load_from(|_| format!("{HTML}{page}"), "").await.to_string(), "200", "{page}");
     }
 }

@@ -1,0 +1,61 @@
+//! Recognises pages that have a good status, although the site behind them is missing or broken.
+//!
+//! The signs are narrow on purpose. A real page that's mistaken for one of these blocks a healthy release.
+
+use super::client::Response;
+use super::html::Document;
+use warren_core::smoke::Placeholder;
+
+/// The titles of the pages that web servers ship with.
+const DEFAULT_TITLES: [&str; 6] = [
+    "Welcome to nginx!",
+    "Welcome to OpenResty!",
+    "Caddy works!",
+    "It works! Apache httpd",
+    "Apache2 Debian Default Page: It works",
+    "Apache2 Ubuntu Default Page: It works",
+];
+
+/// What the `response` to the path `requested` shows instead of a site, if anything.
+pub(super) fn recognise(
+    requested: &str,
+    response: &Response,
+    document: &Document,
+) -> Option<Placeholder> {
+    let title = document.title.as_deref().unwrap_or_default();
+    if response.body.trim_ascii().starts_with(b"<?php") {
+        return Some(Placeholder::SourceCode);
+    }
+    if DEFAULT_TITLES.contains(&title) {
+        return Some(Placeholder::DefaultPage);
+    }
+    if title.starts_with("Index of /") {
+        return Some(Placeholder::DirectoryListing);
+    }
+
+    // WordPress redirects to its installer, and Gitea serves it at `/`. A manual has such a title, but no such form.
+    let is_redirected = is_setup_path(response.url.path()) && !is_setup_path(requested);
+    let is_setup_form =
+        document.has_password_field && title.to_lowercase().split(' ').any(is_setup_word);
+    (is_redirected || is_setup_form).then_some(Placeholder::Installer)
+}
+
+/// Whether PHP has printed an error that ended the script, with `html_errors` on or off.
+pub(super) fn is_php_error(body: &[u8]) -> bool {
+    let body = String::from_utf8_lossy(body);
+    ["Fatal error", "Parse error"].iter().any(|kind| {
+        body.contains(&format!("<br />\n<b>{kind}</b>:  "))
+            || body.starts_with(&format!("\n{kind}: "))
+    })
+}
+
+/// Whether a path looks like `/setup/account` or `/wp-admin/install.php`, but not like `/docs/install`.
+fn is_setup_path(path: &str) -> bool {
+    let directory = path.split('/').nth(1);
+    let script = path.rsplit('/').next().and_then(|file| file.strip_suffix(".php"));
+    directory.is_some_and(is_setup_word) || script.is_some_and(is_setup_word)
+}
+
+fn is_setup_word(word: &str) -> bool {
+    matches!(word, "install" | "installer" | "installation" | "setup")
+}
