@@ -10,6 +10,8 @@ use crate::smoke::{self, Outcome, Page};
 pub(crate) enum Recheck {
     /// All that worked before still do, if any did.
     Passed,
+    /// A page works, but has become far slower.
+    Slow(String),
     /// A page says that its backend isn't ready, or waits for it.
     Unavailable(String),
     /// A page does worse than before.
@@ -49,11 +51,16 @@ impl Recheck {
         let mut worst = Self::Passed;
         for page in pages {
             let new = report.pages.get(&page.id())?;
-            if !smoke::is_worse(page, before.pages.get(&page.id()), new, is_healthy) {
+            let old = before.pages.get(&page.id());
+            let request = format!("{}GET {} on {}", smoke::PREFIX, page.path, service.spec.name);
+            if let Some(how) = smoke::slowdown(old, new) {
+                worst = worst.max(Self::Slow(format!("{request} {how}")));
+            }
+            if !smoke::is_worse(page, old, new, is_healthy) {
                 continue;
             }
 
-            let why = format!("{}GET {} on {} {new}", smoke::PREFIX, page.path, service.spec.name);
+            let why = format!("{request} {new}");
             let is_waiting = matches!(new, Outcome::Status(503 | 504) | Outcome::Timeout);
             worst = worst.max(if is_waiting { Self::Unavailable(why) } else { Self::Failing(why) });
         }
@@ -64,7 +71,7 @@ impl Recheck {
     pub(crate) fn problem(&self, service: &Service) -> Option<String> {
         match self {
             Self::Passed => None,
-            Self::Unavailable(why) | Self::Failing(why) => Some(why.clone()),
+            Self::Slow(why) | Self::Unavailable(why) | Self::Failing(why) => Some(why.clone()),
             Self::Unknown => {
                 Some(format!("the smoke test of {} has no result yet", service.spec.name))
             }

@@ -153,7 +153,7 @@ fn broken_page(
     let why = recheck.problem(front)?;
 
     // A backend that listens but doesn't respond yet may be migrating, which must not be interrupted.
-    let is_failing = matches!(recheck, Recheck::Failing(_));
+    let is_failing = matches!(recheck, Recheck::Failing(_) | Recheck::Slow(_));
     let may_migrate = !is_failing && rollout.is_some_and(|rollout| rollout.data.exists());
 
     let since = since.unwrap_or(planner.now).max(planner.observed.since);

@@ -1,6 +1,6 @@
 //! What a task has to do to pass. Only kinds of outcomes are compared, never content.
 
-use super::report::{Loaded, Outcome, Report, Sockets, port_list};
+use super::report::{Loaded, Outcome, Report, Sockets, Speed, port_list};
 use super::targets::{Page, PageId};
 use crate::id::RolloutId;
 use crate::time::ClusterTime;
@@ -174,7 +174,10 @@ impl Trial {
 
         let is_missing = page.is_required && !new.is_success();
         if !is_missing && !is_worse(page, old, new, is_healthy) {
-            return Finding::Passed;
+            return match slowdown(old, new) {
+                Some(how) => Finding::Failing(format!("GET {} {how}", page.path)),
+                None => Finding::Passed,
+            };
         }
 
         let why = format!("GET {} {new}", page.path);
@@ -217,6 +220,13 @@ pub(crate) fn is_worse(
         Outcome::Closed | Outcome::PhpError => true,
         Outcome::Timeout | Outcome::NotHttp => old.map_or(!page.is_guess, Outcome::is_response),
     }
+}
+
+/// The words that follow `GET /` if a page has become far slower. A quiet site has too few requests to show that.
+pub(crate) fn slowdown(old: Option<&Outcome>, new: &Outcome) -> Option<&'static str> {
+    let (Outcome::Loaded(old), Outcome::Loaded(new)) = (old?, new) else { return None };
+    let is_slower = old.speed == Speed::Fast && new.speed == Speed::Slow;
+    is_slower.then_some("takes over 2s, up from under 500ms")
 }
 
 /// If the old task served no script, they may come from another service, such as an nginx in front of it.

@@ -8,10 +8,10 @@ mod report;
 mod summary;
 mod targets;
 
-pub(crate) use criteria::{Finding, is_worse};
+pub(crate) use criteria::{Finding, is_worse, slowdown};
 pub use criteria::{PortRule, SmokeTest, Trial};
 pub use report::{
-    BrokenScript, Loaded, Outcome, Placeholder, Report, SmokeStatus, Sockets, Verdict,
+    BrokenScript, Loaded, Outcome, Placeholder, Report, SmokeStatus, Sockets, Speed, Verdict,
 };
 pub(crate) use summary::NO_PORT;
 pub use summary::summary;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The maximum number of ports of each kind in a stored report.
 const PORTS_MAX: usize = 32;
@@ -101,6 +102,30 @@ pub struct Loaded {
     pub lacks_style: bool,
     /// What it shows instead of a site, if that's recognisable.
     pub placeholder: Option<Placeholder>,
+    /// How long it took with its redirects, but without its scripts.
+    pub speed: Speed,
+}
+
+/// How long a page took. It's this coarse so that noise neither changes a report nor decides a verdict.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Speed {
+    /// Under 500ms.
+    Fast,
+    /// In between.
+    #[default]
+    Moderate,
+    /// 2s or more.
+    Slow,
+}
+
+impl From<Duration> for Speed {
+    fn from(took: Duration) -> Self {
+        match took.as_millis() {
+            0..500 => Self::Fast,
+            500..2000 => Self::Moderate,
+            2000.. => Self::Slow,
+        }
+    }
 }
 
 /// A well-known page that takes the place of a misconfigured site.

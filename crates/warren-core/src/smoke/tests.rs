@@ -99,3 +99,17 @@ fn site_that_serves_pages_is_not_waited_for_like_one_that_starts() {
     test.trial = Some(Trial { may_migrate: true, ..Trial::default() });
     assert!(matches!(test.judge(&report, false), Finding::NotListening(_)));
 }
+
+#[test]
+fn page_must_be_four_times_slower_to_fail() {
+    let taking = |ms| {
+        let speed = std::time::Duration::from_millis(ms).into();
+        Outcome::Loaded(Loaded { speed, ..Loaded::default() })
+    };
+    let passes = |old, new| judge(Some(&taking(old)), &taking(new), false) == Finding::Passed;
+
+    assert!(!passes(100, 3000));
+    for old in (0..5000).step_by(50) {
+        assert!(passes(old, 4 * old) && passes(old, 1999), "{old}ms");
+    }
+}

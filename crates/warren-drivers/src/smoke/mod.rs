@@ -29,11 +29,14 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         return Outcome::NotHttp;
     };
 
+    let began = Instant::now();
     let response = match timeout(PAGE_TIMEOUT, follow(task, url)).await {
         Ok(Ok(response)) => response,
         Ok(Err(outcome)) => return outcome,
         Err(_) => return Outcome::Timeout,
     };
+    let speed = began.elapsed().into();
+
     if response.body.trim_ascii().is_empty() {
         return Outcome::Empty;
     }
@@ -46,6 +49,7 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         status: response.status.as_u16(),
         redirects: response.redirects,
         placeholder: placeholder::recognise(&page.path, &response, &document),
+        speed,
         ..Loaded::default()
     };
     load_assets(task, document, &mut loaded).await;

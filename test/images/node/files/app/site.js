@@ -6,6 +6,7 @@ const has = (fault) => (process.env.FAULT || "").split(" ").includes(fault);
 const version = process.env.VERSION;
 const STARTUP_MS = 12000;
 const LIFETIME_MS = 3000;
+const SLUGGISH_MS = 2500;
 let carts = 0;
 let isPoisoned = false;
 
@@ -22,6 +23,7 @@ function respond(request, response) {
 
   if (status) return send(Number(status), version);
   if (has("warms-up") && process.uptime() * 1000 < STARTUP_MS) return send(503, version);
+  if (has("sluggish")) return setTimeout(send, SLUGGISH_MS, 200, version);
   if (has("empty")) return send(200, "");
   if (has("loop")) return send(302, "", { location: "/" });
   if (request.url === "/peer") return send(200, request.socket.remoteAddress);

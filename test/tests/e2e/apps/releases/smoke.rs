@@ -44,6 +44,7 @@ async fn broken_pages_are_rejected() {
         rejects(&[
             ("500", "GET / returns 500"),
             ("400", "GET / returns 400"),
+            ("sluggish", "GET / takes over 2s"),
             ("empty", "empty page"),
             ("loop", "redirects in a loop"),
             ("no-script", "/app.js returns 404"),

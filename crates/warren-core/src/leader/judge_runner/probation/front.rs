@@ -81,7 +81,12 @@ impl Front {
             Recheck::Failing(why) | Recheck::Unavailable(why) if self.has_worked => {
                 (why, timings.outage())
             }
-            Recheck::Failing(why) => (why, timings.smoke),
+            // Once it has been fast, a busy machine is the likelier cause.
+            Recheck::Slow(why) if self.has_worked => {
+                self.failing_since = None;
+                return Standing::Doubtful(why);
+            }
+            Recheck::Failing(why) | Recheck::Slow(why) => (why, timings.smoke),
             Recheck::Unavailable(why) => {
                 // Its backend may still be starting, and requests fail until it has.
                 self.series = ErrorSeries::default();
