@@ -119,7 +119,7 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
 
     let line = end?;
     if let Some(service) = &last.service {
-        check_working(name, service)?;
+        check_working(client, name, service).await?;
     }
     output::say(line);
     Ok(())
@@ -197,14 +197,30 @@ fn reached(name: &str, seen: &v1::WatchServiceResponse, goal: Goal) -> String {
 ///
 /// # Errors
 /// It has a [`fault`], and the command isn't detached.
-pub fn check_unchanged(name: &str, service: &v1::Service, wait: &WaitArgs) -> Result {
-    match fault(service) {
-        Some(fault) if !wait.detach => {
-            Err(Error::new(Exit::Failed, format!("{name} is unchanged, and {fault}"))
-                .hint(fault_hint(name, service)))
-        }
-        Some(_) | None => Ok(()),
+pub async fn check_unchanged(
+    client: &Client,
+    name: &str,
+    service: &v1::Service,
+    wait: &WaitArgs,
+) -> Result {
+    if wait.detach {
+        return Ok(());
     }
+    check_fault(client, name, service, &format!("{name} is unchanged, and")).await
+}
+
+/// Fails if the service has a [`fault`]. `opening` is the start of the error's sentence.
+async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening: &str) -> Result {
+    let Some(fault) = fault(service) else { return Ok(()) };
+    let mut message = format!("{opening} {fault}");
+
+    if service.status == "failed" {
+        let tasks = client.service(name).await?.tasks;
+        if let Some(task) = tasks.iter().find(|task| task.phase == "failed") {
+            message += &format!(": {}", task.detail);
+        }
+    }
+    Err(Error::new(Exit::Failed, message).hint(fault_hint(name, service)))
 }
 
 /// Why a service doesn't work, as the rest of a sentence that begins with its name.
@@ -232,10 +248,8 @@ fn fault_hint(name: &str, service: &v1::Service) -> String {
 ///
 /// # Errors
 /// It has a [`fault`].
-pub fn check_working(name: &str, service: &v1::Service) -> Result {
-    let Some(fault) = fault(service) else { return Ok(()) };
-    Err(Error::new(Exit::Failed, format!("the change is complete, but {name} {fault}"))
-        .hint(fault_hint(name, service)))
+pub async fn check_working(client: &Client, name: &str, service: &v1::Service) -> Result {
+    check_fault(client, name, service, &format!("the change is complete, but {name}")).await
 }
 
 /// Whether a new service has failed in its `pre_start` steps.

@@ -306,10 +306,8 @@ async fn conclude(
 
     if release.status == "succeeded" {
         for step in &release.steps {
-            check_working(
-                &step.service,
-                &client.service(&step.service).await?.service.unwrap_or_default(),
-            )?;
+            let service = client.service(&step.service).await?.service.unwrap_or_default();
+            check_working(client, &step.service, &service).await?;
         }
     }
 

@@ -209,8 +209,9 @@ impl Apply {
                 "{name}: a rollout is in progress; follow it with `warren rollout watch {name}`"
             ));
         }
-        if !response.changed {
-            progress::check_unchanged(&name, there, &self.wait)?;
+        // The command waits for a one-off service anyway, and then shows its output too.
+        if !response.changed && !is_one_off(there) {
+            progress::check_unchanged(client, &name, there, &self.wait).await?;
         }
         let word = match (response.changed, response.queued) {
             (false, _) => "unchanged",

@@ -248,7 +248,7 @@ async fn check_members(client: &Client, request: &v1::ReleaseRequest, wait: &Wai
     for spec in request.members.iter().filter_map(|member| member.spec.as_ref()) {
         let name = &spec.name;
         let service = client.service(name).await?.service.unwrap_or_default();
-        check_unchanged(name, &service, wait)?;
+        check_unchanged(client, name, &service, wait).await?;
         if service.status == "pending" {
             output::say(format_args!("warning: {name} isn't ready; see `warren why {name}`"));
         }

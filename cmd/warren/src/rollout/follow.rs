@@ -90,7 +90,8 @@ pub async fn follow(
     match verdict(&end, aim) {
         Ok(line) => {
             if show == Show::Talk && end.outcome == "completed" {
-                check_working(name, &client.service(name).await?.service.unwrap_or_default())?;
+                let service = client.service(name).await?.service.unwrap_or_default();
+                check_working(client, name, &service).await?;
             }
             output::say(line);
         }

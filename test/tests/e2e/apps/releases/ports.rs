@@ -76,8 +76,8 @@ async fn failed_command_fails_every_deploy() {
             "  seed: {image: 'node:v1', command: [node, -e, 'process.exit(3)'], restart: 'no'}\n",
         )
         .await?;
-        for why in ["exit code 3", "failed"] {
-            site.deploy("v1", "", FAILED, why).await?;
+        for _ in 0..3 {
+            site.deploy("v1", "", FAILED, "code 3").await?;
         }
         Ok(())
     };
