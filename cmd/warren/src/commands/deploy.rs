@@ -2,7 +2,7 @@
 
 use crate::client::{Client, ClientArgs, change, read_spec};
 use crate::commands::service::diff;
-use crate::commands::{Run, confirm_interruption};
+use crate::commands::{Run, confirm, confirm_interruption};
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
 use crate::output::{self, Format};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use warren_compose::{Facts, Options, Plan};
 use warren_core::id::Slot;
-use warren_core::spec::{Analysis, FailureAction, Mode, Order};
+use warren_core::spec::{Analysis, FailureAction, Mode, MountKind, Order};
 use warren_wire::{convert, v1};
 
 /// Run a compose project as one app, or release its next version
@@ -61,7 +61,7 @@ pub struct Deploy {
     /// For this release only: what to do when a rollout fails [default: rollback]
     #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction>())]
     failure_action: Option<FailureAction>,
-    /// Don't ask before interrupting a version that may be migrating its data
+    /// Don't ask before interrupting a possible migration, or replacing a service's volume with another
     #[arg(long, short)]
     yes: bool,
     /// Reason to record in the history
@@ -137,6 +137,7 @@ impl Run for Deploy {
         if plan.changed {
             for service in plan.services.iter().filter(|service| service.old != service.new) {
                 confirm_interruption(&client, &service.name, self.yes).await?;
+                confirm_replaced_volumes(service, self.yes)?;
             }
             number = client.apps().apply_release(change(request)?).await?.into_inner().number;
         } else if !is_unfinished && self.wait.wait_probation {
@@ -241,6 +242,29 @@ impl Deploy {
         let app = warren_compose::app_name(&self.app.clone().or(own).unwrap_or_default());
         Ok(v1::ReleaseRequest { app, members, ..Default::default() })
     }
+}
+
+/// Asks before a service finds other data where its volume was. After a typo in the volume's name, a database starts
+/// empty and passes every check.
+fn confirm_replaced_volumes(service: &v1::PlannedService, yes: bool) -> Result {
+    if yes || service.old.is_none() || service.new.is_none() {
+        return Ok(());
+    }
+    let old = read_spec(service.old.clone())?.template;
+    let new = read_spec(service.new.clone())?.template;
+
+    for mount in old.mounts.iter().filter(|mount| !mount.read_only) {
+        let MountKind::Volume(volume) = &mount.kind else { continue };
+        let successor = new.mounts.iter().find(|other| other.target == mount.target);
+        if successor.is_some_and(|successor| successor.kind != mount.kind) {
+            output::say(format_args!(
+                "{} keeps its data in the volume {volume}, but this release mounts something else at {}.",
+                service.name, mount.target
+            ));
+            confirm(false, "Start it without that data?")?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks the services of an app that needs no release, before it's called up to date.

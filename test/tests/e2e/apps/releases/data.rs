@@ -90,3 +90,19 @@ async fn unchanged_data_or_image_still_rolls_back() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn renamed_volume_needs_confirmation() {
+    let test = concat!(module_path!(), "::renamed_volume_needs_confirmation");
+    let run = async {
+        let volume = |name| format!("    volumes: ['{name}:/data']\nvolumes: {{{name}: {{}}}}\n");
+        let site = Site::new(&volume("data")).await?;
+        site.deploy("v1", "", 0, "is live").await?;
+
+        site.project.write("compose.yaml", &format!("{}{}", super::COMPOSE, volume("dta")))?;
+        site.deploy("v2", "", 2, "keeps its data in the volume site_data").await?;
+        site.serves("200 v1").await?;
+        site.project.says(0, "warren deploy --yes", "is live").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
