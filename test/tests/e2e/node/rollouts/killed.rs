@@ -16,7 +16,7 @@ use crate::node::{SOON, on_each_runtime};
 on_each_runtime!(nightly: rollout_resumes_after_a_manager_kill_in_any_phase);
 
 /// The phases in which the manager must be killed. Shifting takes milliseconds on one node and is hit only by chance.
-const PHASES: [&str; 9] = [
+const PHASES: [&str; 10] = [
     "updating",
     "scaling",
     "holding",
@@ -25,6 +25,7 @@ const PHASES: [&str; 9] = [
     "monitoring",
     "standby",
     "finalizing",
+    "probation",
     "rolling-back",
 ];
 /// The timeout for all rollouts. A rollout that starts over after each kill does not end in time.
@@ -92,7 +93,8 @@ fn change(name: &str, version: &'static str) -> Change {
     let (strategy, config, faults) = match name {
         // One at a time, or both new tasks would start in the trial, leaving nothing to update.
         "rolling" => {
-            (DeploymentStrategy::Rolling, Settings { parallelism: Some(1), ..slow }, vec![])
+            let config = Settings { parallelism: Some(1), probation_ms: 15_000, ..slow };
+            (DeploymentStrategy::Rolling, config, vec![])
         }
         "canary" => {
             let config = Settings { steps: stepping, scale_down_delay_ms: Some(2000), ..slow };
