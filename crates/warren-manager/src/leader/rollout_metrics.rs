@@ -400,8 +400,12 @@ fn set_metrics(service: &Service, live: &Rollout) {
 fn shares(service: &Service) -> Vec<(String, Weight)> {
     let split = &service.split.weights;
     if split.is_empty() {
-        let rests = service.stable.filter(|_| service.active_rollout().is_none());
-        return rests.map(|stable| (stable.to_string(), Weight::FULL)).into_iter().collect();
+        return match service.stable {
+            Some(stable) if service.active_rollout().is_none() => {
+                vec![(stable.to_string(), Weight::FULL)]
+            }
+            Some(_) | None => Vec::new(),
+        };
     }
     split.iter().map(|(version, weight)| (version.to_string(), *weight)).collect()
 }

@@ -138,7 +138,8 @@ fn only_a_busy_service_waits_for_requests() {
              > wait web holding\n> advance 3s\n"
         ))
     };
-    let (idle, used) = (update(1), update(5));
+    let idle = update(1);
+    let used = update(5);
     assert!(idle.contains("step 3: updating"), "{idle}");
     assert!(!used.contains("step 3"), "{used}");
 }

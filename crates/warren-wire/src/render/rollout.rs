@@ -222,8 +222,10 @@ impl Sources<'_> {
         let report = self.report.services.get(&service.id);
         let mut waits = report.into_iter().flat_map(|report| &report.waits);
         let is_decided = waits.any(|wait| rollout_wait(&wait.reason).is_some_and(is_after_outcome));
-        let outcome = rollout.outcome().filter(|_| is_decided);
-        outcome.map(|(outcome, _)| outcome.to_string()).unwrap_or_default()
+        if !is_decided {
+            return String::new();
+        }
+        rollout.outcome().map(|(outcome, _)| outcome.to_string()).unwrap_or_default()
     }
 
     fn replicas(&self, service: &Service) -> u32 {

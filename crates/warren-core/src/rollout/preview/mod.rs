@@ -309,7 +309,8 @@ impl Course<'_> {
         if let [_, Step { weight: Some(weight), .. }, _] = self.steps()[..]
             && settings.analysis.mode == Analysis::On
         {
-            let (new, limit) = (&self.new, span(self.timings.compare_at(weight)));
+            let new = &self.new;
+            let limit = span(self.timings.compare_at(weight));
             let text = format!(
                 "{new} gets {weight} until it has had enough requests, usually for at most {limit}"
             );
