@@ -26,7 +26,7 @@ mod writes;
 use std::io::Write as _;
 
 /// All parts of the benchmark. `scale-NODES` also works with any other number of nodes.
-const ALL: [&str; 18] = [
+const ALL: [&str; 19] = [
     "idle",
     "writes",
     "start",
@@ -39,6 +39,7 @@ const ALL: [&str; 18] = [
     "switch-3",
     "wire",
     "proxy",
+    "tap",
     "judge",
     "metrics",
     "dashboard",
@@ -100,6 +101,7 @@ async fn measure_part(part: &str) -> anyhow::Result<()> {
         "switch-3" => switch::everywhere().await,
         "wire" => wire::run().await,
         "proxy" => proxy::run().await,
+        "tap" => proxy::tap_cost().await,
         "judge" => judge::run().await,
         "metrics" => scale::rollouts::measured().await,
         "dashboard" => dashboard::run().await,

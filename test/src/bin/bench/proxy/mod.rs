@@ -136,7 +136,6 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     let ours = Proxy { name: "Warren", http, tcp, grpc, https, pid };
     ours.responds().await?;
     compare(&node, &web, &ours, &certificate).await?;
-    tap_cost(&node, tcp).await?;
     web.roll_back().await?;
     web.end().await?;
     let mut took = Vec::new();
@@ -218,7 +217,19 @@ async fn compare(node: &Node, web: &Web, ours: &Proxy, certificate: &str) -> any
 }
 
 /// Measures what it costs to count the requests on a TCP port. The tap gives up at a target in absolute form.
-async fn tap_cost(node: &Node, address: SocketAddr) -> anyhow::Result<()> {
+pub(crate) async fn tap_cost() -> anyhow::Result<()> {
+    if !peers::are_installed() {
+        say(&format!("| (the tap is not measured without `{}`) | | | | |", peers::INSTALL));
+        return Ok(());
+    }
+
+    let node = Node::start(Runtime::Process).await?;
+    let certificate = Certificate::create(&[HOST], 2999)?.secret();
+    let web = create(&node, &certificate).await?;
+    // Counting costs most during a rollout, when it's done for each endpoint.
+    hold_canary(&web).await?;
+
+    let address = node.published(TCP_PORT);
     let script = node.scratch("absolute-form.lua");
     std::fs::write(&script, "wrk.path = 'http://web/'")?;
 
