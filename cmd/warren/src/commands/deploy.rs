@@ -253,18 +253,36 @@ fn confirm_replaced_volumes(service: &v1::PlannedService, yes: bool) -> Result {
     let old = read_spec(service.old.clone())?.template;
     let new = read_spec(service.new.clone())?.template;
 
-    for mount in old.mounts.iter().filter(|mount| !mount.read_only) {
-        let MountKind::Volume(volume) = &mount.kind else { continue };
-        let successor = new.mounts.iter().find(|other| other.target == mount.target);
-        if successor.is_some_and(|successor| successor.kind != mount.kind) {
-            output::say(format_args!(
-                "{} keeps its data in the volume {volume}, but this release mounts something else at {}.",
-                service.name, mount.target
-            ));
-            confirm(false, "Start it without that data?")?;
+    for mount in old.mounts.iter().filter(|mount| mount.holds_data()) {
+        let Some(successor) = new.mounts.iter().find(|other| other.target == mount.target) else {
+            continue;
+        };
+
+        // Replacing one directory of the host with another passes, since that's how people switch code or settings.
+        let keeps_volume = successor.kind.volume(Slot(1)) == mount.kind.volume(Slot(1));
+        if keeps_volume && !matches!(successor.kind, MountKind::Tmpfs { .. }) {
+            continue;
         }
+
+        output::say(format_args!(
+            "{} keeps its data in {}, but this release mounts {} at {}.",
+            service.name,
+            describe_source(&mount.kind),
+            describe_source(&successor.kind),
+            mount.target
+        ));
+        confirm(false, "Start it without that data?")?;
     }
     Ok(())
+}
+
+fn describe_source(source: &MountKind) -> String {
+    match source {
+        MountKind::Volume(name) => format!("the volume {name}"),
+        MountKind::VolumePerTask(name) => format!("the per-task volume {name}"),
+        MountKind::Bind(path) => path.clone(),
+        MountKind::Tmpfs { .. } => "a tmpfs".to_owned(),
+    }
 }
 
 /// Checks the services of an app that needs no release, before it's called up to date.

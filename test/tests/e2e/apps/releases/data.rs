@@ -106,3 +106,18 @@ async fn renamed_volume_needs_confirmation() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn naming_an_anonymous_volume_needs_confirmation() {
+    let test = concat!(module_path!(), "::naming_an_anonymous_volume_needs_confirmation");
+    let run = async {
+        let site = Site::new("    volumes: [/data]\n").await?;
+        site.deploy("v1", "", 0, "is live").await?;
+
+        let named = "    volumes: ['data:/data']\nvolumes: {data: {}}\n";
+        site.project.write("compose.yaml", &format!("{}{named}", super::COMPOSE))?;
+        site.deploy("v2", "", 2, "mounts the volume site_data at /data").await?;
+        site.serves("200 v1").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
