@@ -35,17 +35,24 @@ pub(super) fn recognise(
 
     // WordPress redirects to its installer, and Gitea serves it at `/`. A manual has such a title, but no such form.
     let is_redirected = is_setup_path(response.url.path()) && !is_setup_path(requested);
-    let is_setup_form =
-        document.has_password_field && title.to_lowercase().split(' ').any(is_setup_word);
+    let is_setup_form = document.has_password_field && is_setup_title(title);
     (is_redirected || is_setup_form).then_some(Placeholder::Installer)
 }
 
 /// Whether PHP has printed an error that ended the script, with `html_errors` on or off.
 pub(super) fn is_php_error(body: &[u8]) -> bool {
     let body = String::from_utf8_lossy(body);
+
+    // A page may quote a plain error, but doesn't end with one.
+    let ends_with_location = body
+        .trim_end()
+        .rsplit_once(" on line ")
+        .is_some_and(|(_, line)| line.parse::<u32>().is_ok());
+
     ["Fatal error", "Parse error"].iter().any(|kind| {
+        // PHP's HTML format has two spaces after the colon.
         body.contains(&format!("<br />\n<b>{kind}</b>:  "))
-            || body.starts_with(&format!("\n{kind}: "))
+            || (ends_with_location && body.contains(&format!("\n{kind}: ")))
     })
 }
 
@@ -53,9 +60,14 @@ pub(super) fn is_php_error(body: &[u8]) -> bool {
 fn is_setup_path(path: &str) -> bool {
     let directory = path.split('/').nth(1);
     let script = path.rsplit('/').next().and_then(|file| file.strip_suffix(".php"));
-    directory.is_some_and(is_setup_word) || script.is_some_and(is_setup_word)
+    let is_setup = |name| matches!(name, Some("install" | "installer" | "setup"));
+    is_setup(directory) || is_setup(script) || path == "/installation/index.php"
 }
 
-fn is_setup_word(word: &str) -> bool {
-    matches!(word, "install" | "installer" | "installation" | "setup")
+/// Whether a title looks like `Installation - Gitea`, but not like `Acme Solar Installation`.
+fn is_setup_title(title: &str) -> bool {
+    title
+        .to_lowercase()
+        .split(['-', '–', '|', '›', '·', ':'])
+        .any(|part| matches!(part.trim(), "install" | "installer" | "installation" | "setup"))
 }

@@ -74,7 +74,9 @@ async fn endless_responses_are_cut_off() {
 #[tokio::test]
 async fn setup_pages_are_told_from_other_redirects() {
     let installers = ["/wp-admin/install.php", "/setup/account", "/install?step=1"];
-    for to in installers.into_iter().chain(["/docs/install", "/login?next=/setup", "/installed"]) {
+    for to in
+        installers.into_iter().chain(["/docs/install", "/login?next=/setup", "/installation/"])
+    {
         let site = |path: &str| if path == "/" { redirect(to) } else { format!("{HTML}Welcome") };
         let outcome = load_from(site, "").await;
         assert_eq!(outcome.to_string().contains("setup page"), installers.contains(&to), "{to}");
@@ -89,7 +91,8 @@ async fn faults_with_a_good_status_are_recognised() {
         ("<title>Index of /</title>", "a directory listing"),
         ("<?php require 'app.php';", "PHP source code"),
         ("<h1>Shop</h1><br />\n<b>Fatal error</b>:  Uncaught Error", "a fatal PHP error"),
-        ("\nParse error: syntax error", "a fatal PHP error"),
+        ("\nParse error: syntax error in /a.php on line 3\n", "a fatal PHP error"),
+        ("\nWarning: no file\n\nFatal error: in /a.php on line 3\n", "a fatal PHP error"),
     ] {
         let outcome = load_from(|_| format!("{HTML}{page}"), "").await.to_string();
         assert!(outcome.contains(shows), "{page}: {outcome}");
@@ -100,6 +103,7 @@ async fn faults_with_a_good_status_are_recognised() {
 async fn pages_that_only_mention_faults_are_fine() {
     for page in [
         "<title>Installation - Manual</title><input type=search>",
+        "<title>Acme Solar Installation</title><input type=password>",
         "<title>Sign in</title><svg><title>Setup</title></svg><input type=password>",
         "<title>Blog</title><h2>Welcome to nginx!</h2><pre>\nFatal error: &lt;?php</pre>",
         "<br />\n<b>Deprecated</b>:  old function<h1>Shop</h1>",
