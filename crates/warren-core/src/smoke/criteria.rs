@@ -1,6 +1,6 @@
-//! What a task has to do to pass. Only kinds of outcomes are compared, never content.
+//! What a task has to do to pass. Kinds of outcomes are compared, so a page's text may change freely.
 
-use super::report::{Loaded, Outcome, Report, Sockets, Speed, port_list};
+use super::report::{Loaded, Outcome, Placeholder, Report, Sockets, Speed, port_list};
 use super::targets::{Page, PageId};
 use crate::id::RolloutId;
 use crate::time::ClusterTime;
@@ -201,15 +201,15 @@ pub(crate) fn is_worse(
     new: &Outcome,
     is_healthy: bool,
 ) -> bool {
-    if new.is_server_error() {
-        return old != Some(new);
-    }
-
     match new {
+        // 501 only means that a server has no `GET`.
+        Outcome::Status(500 | 502..) | Outcome::PhpError => old != Some(new),
         Outcome::Loaded(new) => {
-            let Some(Outcome::Loaded(old)) = old else { return false };
-            let loses_site = old.placeholder.is_none() && new.placeholder.is_some();
-            loses_site || loses_scripts(old, new)
+            let Some(Outcome::Loaded(old)) = old else {
+                // A new site may well begin with its installer, but never with its source code.
+                return new.placeholder == Some(Placeholder::SourceCode);
+            };
+            loses_site(old, new) || loses_scripts(old, new)
         }
         Outcome::Empty => matches!(old, Some(Outcome::Loaded(_))),
         // Both are how a site behaves once it requires a login.
@@ -217,7 +217,7 @@ pub(crate) fn is_worse(
         // The page may have been removed on purpose.
         Outcome::Status(404 | 410) if is_healthy => false,
         Outcome::Status(_) | Outcome::RedirectLoop => old.is_some_and(Outcome::is_success),
-        Outcome::Closed | Outcome::PhpError => true,
+        Outcome::Closed => true,
         Outcome::Timeout | Outcome::NotHttp => old.map_or(!page.is_guess, Outcome::is_response),
     }
 }
@@ -227,6 +227,16 @@ pub(crate) fn slowdown(old: Option<&Outcome>, new: &Outcome) -> Option<&'static 
     let (Outcome::Loaded(old), Outcome::Loaded(new)) = (old?, new) else { return None };
     let is_slower = old.speed == Speed::Fast && new.speed == Speed::Slow;
     is_slower.then_some("takes over 2s, up from under 500ms")
+}
+
+/// Whether a placeholder has taken the place of something better.
+fn loses_site(old: &Loaded, new: &Loaded) -> bool {
+    match (old.placeholder, new.placeholder) {
+        (_, None) => false,
+        // The site is just being set up.
+        (Some(Placeholder::DefaultPage), Some(new)) => new == Placeholder::SourceCode,
+        (old, new) => old != new,
+    }
 }
 
 /// If the old task served no script, they may come from another service, such as an nginx in front of it.

@@ -206,15 +206,10 @@ impl Report {
 }
 
 impl Outcome {
-    /// Whether it's a 2xx or a 3xx that leads somewhere.
+    /// Whether it's a 2xx without a fatal error, or a 3xx that leads somewhere.
     #[must_use]
     pub const fn is_success(&self) -> bool {
         matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere)
-    }
-
-    /// Whether it's a 5xx, or should be. 501 only means that a server has no `GET`.
-    pub(super) const fn is_server_error(&self) -> bool {
-        matches!(self, Self::Status(500 | 502..) | Self::PhpError)
     }
 
     /// Whether there was an HTTP response.
@@ -244,9 +239,8 @@ impl fmt::Display for Loaded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.status)?;
         if let Some(placeholder) = self.placeholder {
-            return write!(f, ", but it shows {placeholder}");
-        }
-        if self.scripts > 0 {
+            write!(f, ", but it shows {placeholder}")?;
+        } else if self.scripts > 0 {
             let verb = if self.scripts == 1 { "loads" } else { "load" };
             write!(f, ", {} {verb}", counted(self.scripts, "script"))?;
         }

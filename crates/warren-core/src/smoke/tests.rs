@@ -113,3 +113,15 @@ fn page_must_be_four_times_slower_to_fail() {
         assert!(passes(old, 4 * old) && passes(old, 1999), "{old}ms");
     }
 }
+
+#[test]
+fn one_placeholder_does_not_excuse_another() {
+    let showing = |what| Outcome::Loaded(Loaded { placeholder: Some(what), ..Loaded::default() });
+    let passes = |old: &Outcome, new| judge(Some(old), &showing(new), false) == Finding::Passed;
+
+    assert!(!passes(&showing(Placeholder::DirectoryListing), Placeholder::DefaultPage));
+    assert!(passes(&showing(Placeholder::DefaultPage), Placeholder::Installer));
+    for old in [showing(Placeholder::DefaultPage), Outcome::Elsewhere, Outcome::Status(401)] {
+        assert!(!passes(&old, Placeholder::SourceCode), "{old}");
+    }
+}
