@@ -145,7 +145,7 @@ pub struct TaskObserved {
     pub healthy: Option<bool>,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,
-    /// When `smoke` last changed.
+    /// When `smoke` last changed in a way that matters.
     pub smoke_since: ClusterTime,
     /// Whether its watched mounts have changed, or its node can't tell.
     pub has_changed_mounts: bool,

@@ -329,7 +329,7 @@ impl Observer {
             healthy: status.healthy,
             smoke: status.smoke.clone(),
             smoke_since: before
-                .filter(|before| before.smoke == status.smoke)
+                .filter(|before| before.smoke.is_equivalent(&status.smoke))
                 .map_or(now, |before| before.smoke_since),
             has_changed_mounts: status.has_changed_mounts,
             restarts: status.restarts,

@@ -102,11 +102,11 @@ pub struct Loaded {
     pub lacks_style: bool,
     /// What it shows instead of a site, if that's recognisable.
     pub placeholder: Option<Placeholder>,
-    /// How long it took with its redirects, but without its scripts.
+    /// Its time to first byte, including redirects.
     pub speed: Speed,
 }
 
-/// How long a page took. It's this coarse so that noise neither changes a report nor decides a verdict.
+/// How long a page took. Only a step from fast to slow counts, which noise seldom causes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Speed {
     /// Under 500ms.
@@ -164,6 +164,12 @@ impl SmokeStatus {
         self.report.as_ref().filter(|report| report.rollout == Some(rollout))
     }
 
+    /// Whether `other` says the same, apart from speeds that aren't slow.
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+        let steady = |status: &Self| status.report.as_deref().map(Report::without_jitter);
+        self == other || (self.verdict == other.verdict && steady(self) == steady(other))
+    }
+
     /// A copy that's safe to send, store and print, whatever a task or a node has put into it.
     #[must_use]
     pub fn bounded(&self) -> Self {
@@ -179,6 +185,16 @@ impl Report {
             (Some(Outcome::Loaded(old)), Outcome::Loaded(new)) => new.redirects > old.redirects,
             _ => false,
         })
+    }
+
+    fn without_jitter(&self) -> Self {
+        let mut report = self.clone();
+        for outcome in report.pages.values_mut() {
+            if let Outcome::Loaded(Loaded { speed: speed @ Speed::Fast, .. }) = outcome {
+                *speed = Speed::Moderate;
+            }
+        }
+        report
     }
 
     fn bounded(&self) -> Self {

@@ -101,7 +101,7 @@ fn site_that_serves_pages_is_not_waited_for_like_one_that_starts() {
 }
 
 #[test]
-fn page_must_be_four_times_slower_to_fail() {
+fn only_a_fast_page_that_becomes_slow_fails() {
     let taking = |ms| {
         let speed = std::time::Duration::from_millis(ms).into();
         Outcome::Loaded(Loaded { speed, ..Loaded::default() })

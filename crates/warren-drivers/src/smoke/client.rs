@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use std::net::SocketAddr;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use url::{Position, Url};
 
 /// How much of an HTML page is read.
@@ -24,6 +25,8 @@ pub(super) struct Response {
     pub(super) is_html: bool,
     /// How many redirects were followed to get it.
     pub(super) redirects: u8,
+    /// When its headers arrived. A page that streams is usable long before its last byte.
+    pub(super) arrived: Instant,
     /// The start of the body. Empty unless the status is 2xx.
     pub(super) body: Vec<u8>,
 }
@@ -67,6 +70,7 @@ pub(super) async fn get(task: SocketAddr, url: &Url) -> Result<Response, Failure
 }
 
 async fn read(url: &Url, response: hyper::Response<Incoming>) -> Result<Response, Failure> {
+    let arrived = Instant::now();
     let (head, mut incoming) = response.into_parts();
     let header =
         |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
@@ -85,5 +89,13 @@ async fn read(url: &Url, response: hyper::Response<Incoming>) -> Result<Response
             break;
         }
     }
-    Ok(Response { redirects: 0, url: url.clone(), status: head.status, location, is_html, body })
+    Ok(Response {
+        redirects: 0,
+        url: url.clone(),
+        status: head.status,
+        location,
+        is_html,
+        arrived,
+        body,
+    })
 }

@@ -35,7 +35,7 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         Ok(Err(outcome)) => return outcome,
         Err(_) => return Outcome::Timeout,
     };
-    let speed = began.elapsed().into();
+    let speed = response.arrived.duration_since(began).into();
 
     if response.body.trim_ascii().is_empty() {
         return Outcome::Empty;

@@ -1,12 +1,13 @@
 //! The smoke tests of simulated nodes. A container listens from when it's first ready. Its pages load unless its
 //! environment sets `FRONT_PAGE_STATUS`: faults of requests stand for the pages that the smoke test doesn't see.
-//! `BACKEND_STATUS` sets the status of all other services' pages, as PHP-FPM does behind a web server.
+//! `BACKEND_STATUS` sets the status of all other services' pages, as PHP-FPM does behind a web server. The
+//! status `slow` is a 200 that takes seconds.
 
 use super::World;
 use warren_core::State;
 use warren_core::assignment::Assignment;
 use warren_core::id::NodeId;
-use warren_core::smoke::{Loaded, Outcome, PortRule, Report, Sockets};
+use warren_core::smoke::{Loaded, Outcome, PortRule, Report, Sockets, Speed};
 
 impl World {
     /// Makes an attempt for each task of a node that needs one. Returns whether any of those listens.
@@ -50,9 +51,11 @@ fn report(state: &State, assignment: &Assignment) -> Report {
             .get("BACKEND_STATUS")
     });
     let status = assignment.template.env.get("FRONT_PAGE_STATUS").or(of_backend);
+    let speed =
+        if status.is_some_and(|status| status == "slow") { Speed::Slow } else { Speed::Fast };
     let outcome = match status.and_then(|status| status.parse().ok()) {
         Some(status) => Outcome::Status(status),
-        None => Outcome::Loaded(Loaded { status: 200, ..Loaded::default() }),
+        None => Outcome::Loaded(Loaded { status: 200, speed, ..Loaded::default() }),
     };
 
     Report {

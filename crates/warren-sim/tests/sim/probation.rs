@@ -202,6 +202,14 @@ fn broken_backend_fails_its_release() {
 }
 
 #[test]
+fn slow_backend_fails_its_release() {
+    let mut app = site_with_backend(0.0);
+    app.manifests[1]["env"] = json!({ "BACKEND_STATUS": "slow" });
+    app.begin_release(2);
+    app.is_rolled_back_within(100, "takes over 2s");
+}
+
+#[test]
 fn broken_backend_fails_its_update() {
     let mut app = site_with_backend(0.0);
     let backend = app.service("worker");

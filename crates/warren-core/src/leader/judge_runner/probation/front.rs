@@ -70,6 +70,7 @@ impl Front {
             release.failure.is_none()
                 && release.steps.iter().any(|step| step.rollout == Some(live.id))
         });
+        let has_passed_gate = front.on_probation().is_some_and(|own| own.id == live.id);
 
         let (why, timeout) = match Recheck::of(view, front) {
             Recheck::Unknown => return Standing::Good,
@@ -82,7 +83,7 @@ impl Front {
                 (why, timings.outage())
             }
             // Once it has been fast, a busy machine is the likelier cause.
-            Recheck::Slow(why) if self.has_worked => {
+            Recheck::Slow(why) if self.has_worked || has_passed_gate => {
                 self.failing_since = None;
                 return Standing::Doubtful(why);
             }
