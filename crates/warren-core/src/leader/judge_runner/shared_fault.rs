@@ -45,10 +45,10 @@ impl SharedFault {
 
         (self.is_ongoing && exceeds(self.both.excluding_worst(outage), tolerated)).then(|| {
             format!(
-                "{} of the requests to both versions failed, up from {} before the rollout. The cause may be in \
-                 something that they share, such as a cache, which the rollback doesn't repair",
+                "{} of the requests to both versions failed, but only {} of {} before the rollout. The cause may be \
+                 in something that they share, such as a cache, which the rollback doesn't repair",
                 percent(recent.rate()),
-                percent(before.rate())
+                before.errors, before.requests
             )
         })
     }

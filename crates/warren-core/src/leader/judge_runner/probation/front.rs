@@ -147,7 +147,8 @@ impl Front {
         let ErrorCount { requests, errors } = self.series.total();
         let unit = if self.all.new.are_connections() { "connections" } else { "requests" };
         let mut text = format!("{errors} of {requests} {unit} to {} failed", front.spec.name);
-        if before.requests > 0 {
+        // A history of two requests may have a higher rate, which proves nothing.
+        if before.requests > 0 && before.rate() < self.series.total().rate() {
             text += &format!(", up from {}", percent(before.rate()));
         }
         if let Some((endpoint, _)) = self.endpoints.culprit(Metric::Errors, &self.all) {
