@@ -214,9 +214,12 @@ async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening
     let Some(fault) = fault(service) else { return Ok(()) };
     let mut message = format!("{opening} {fault}");
 
-    if service.status == "failed" {
-        let tasks = client.service(name).await?.tasks;
-        if let Some(task) = tasks.iter().find(|task| task.phase == "failed") {
+    if service.status == "failed"
+        && let Ok(details) = client.service(name).await
+    {
+        let is_cause =
+            |task: &&v1::Task| task.phase == "failed" && task.revision == service.revision;
+        if let Some(task) = details.tasks.iter().find(is_cause) {
             message += &format!(": {}", task.detail);
         }
     }

@@ -326,7 +326,15 @@ async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -
         return error;
     }
 
-    for advice in rollout::explain::advice(&failed) {
+    let mut all = rollout::explain::advice(&failed);
+
+    // A page of another service can fail the release after this rollout has passed.
+    let page_failure = format!("{}GET ", warren_core::smoke::PREFIX);
+    if release.failure.contains(&page_failure) && !all.contains(&rollout::explain::RELEASE_ANYWAY) {
+        all.push(rollout::explain::RELEASE_ANYWAY);
+    }
+
+    for advice in all {
         if !error.hint.is_empty() {
             error.hint += "; ";
         }

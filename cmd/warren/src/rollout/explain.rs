@@ -80,6 +80,9 @@ pub(super) fn probation_error(rollout: &v1::Rollout, reason: &str) -> Error {
     Error::new(exit, format!("{name} didn't pass its probation: {reason}"))
 }
 
+/// The way out when Warren has misjudged a version.
+pub const RELEASE_ANYWAY: &str = "to release it anyway, repeat the command with `--analysis off`";
+
 /// What a user should know after a rollout has failed, besides the reason.
 pub fn advice(rollout: &v1::Rollout) -> Vec<&'static str> {
     let mut advice = Vec::new();
@@ -99,7 +102,7 @@ fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
 
     let is_judged =
         matches!(rollout.trigger.as_str(), "error_rate" | "latency" | "analysis") || is_waivable;
-    is_judged.then_some("to release it anyway, repeat the command with `--analysis off`")
+    is_judged.then_some(RELEASE_ANYWAY)
 }
 
 /// A table of both versions' requests, if they caused a rollback.

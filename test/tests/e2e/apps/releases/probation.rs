@@ -98,7 +98,7 @@ async fn broken_backend_is_rolled_back() {
             .await?;
         site.serves("200 v1").await?;
 
-        site.prepare("v2", "404")?;
+        site.deploy("v2", "404", ROLLED_BACK, "`--analysis off`").await?;
         site.project.says(0, "warren deploy --analysis off", "is live").await
     };
     testbed::or_skip(test, Box::pin(run).await);
