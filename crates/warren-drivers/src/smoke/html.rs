@@ -1,14 +1,19 @@
 //! Reads what the smoke test needs from an HTML page.
 
 use html5gum::{DefaultEmitter, Token, Tokenizer};
+use std::collections::BTreeSet;
 use url::Url;
 
 /// The maximum number of scripts, and of style sheets, that are loaded.
 const ASSETS_MAX: usize = 10;
+/// The maximum number of each that are remembered until it's known which of them are the site's own.
+const LINKS_MAX: usize = 200;
+/// The link relations with which a page gives its site's public address. The second is WordPress's.
+const OWN_ADDRESS: [&str; 2] = ["canonical", "https://api.w.org/"];
 /// Longer links are ignored. Each one is copied for every link that's resolved against it.
 const URL_BYTES_MAX: usize = 2048;
 
-/// The parts of a page that matter here. Only files of its own origin are listed.
+/// The parts of a page that matter here. Only files of its own site are listed.
 #[derive(Default)]
 pub(super) struct Document {
     pub(super) title: Option<String>,
@@ -24,6 +29,7 @@ pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
 
     let mut document = Document::default();
     let mut base = page.clone();
+    let mut origins = vec![page.origin()];
     let mut is_in_title = false;
     for token in Tokenizer::new_with_emitter(html, emitter) {
         if is_in_title && let Ok(Token::String(text)) = &token {
@@ -44,19 +50,29 @@ pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
             b"title" => is_in_title = document.title.is_none(),
             b"input" => document.has_password_field |= attribute("type") == Some("password"),
             b"base" => base = link("href").unwrap_or_else(|| page.clone()),
-            b"script" => add(&mut document.scripts, link("src"), page),
+            b"script" => add(&mut document.scripts, link("src")),
             b"link" if attribute("rel") == Some("stylesheet") => {
-                add(&mut document.styles, link("href"), page)
+                add(&mut document.styles, link("href"))
+            }
+            b"link" if attribute("rel").is_some_and(|rel| OWN_ADDRESS.contains(&rel)) => {
+                origins.extend(link("href").map(|link| link.origin()));
+                origins.truncate(1 + OWN_ADDRESS.len());
             }
             _ => {}
         }
     }
+
+    // Many sites link to their files by their public address, whichever hostname the request had.
+    for links in [&mut document.scripts, &mut document.styles] {
+        let mut seen = BTreeSet::new();
+        links.retain(|link| origins.contains(&link.origin()) && seen.insert(link.clone()));
+        links.truncate(ASSETS_MAX);
+    }
     document
 }
 
-fn add(list: &mut Vec<Url>, link: Option<Url>, page: &Url) {
-    let Some(link) = link else { return };
-    if link.origin() == page.origin() && list.len() < ASSETS_MAX && !list.contains(&link) {
-        list.push(link);
+fn add(list: &mut Vec<Url>, link: Option<Url>) {
+    if list.len() < LINKS_MAX {
+        list.extend(link);
     }
 }

@@ -22,7 +22,7 @@ async fn load_from(respond: impl Fn(&str) -> String, filler: &str) -> Outcome {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             let mut head = String::new();
             while stream.read_line(&mut head).await.unwrap() > 2 {}
-            assert!(head.contains("host: shop.example\r\nx-forwarded-proto: https\r\n"), "{head}");
+            assert!(head.contains("shop.example\r\nx-forwarded-proto: https\r\n"), "{head}");
 
             let _ = stream.write_all(respond(head.split(' ').nth(1).unwrap()).as_bytes()).await;
             while !filler.is_empty() && stream.write_all(filler.as_bytes()).await.is_ok() {}
@@ -50,6 +50,18 @@ async fn own_scripts_are_loaded_after_redirects() {
     };
     let outcome = load_from(site, "").await.to_string();
     assert_eq!(outcome, "200, 1 script loads, but its script /gone.js is an HTML page");
+}
+
+#[tokio::test]
+async fn scripts_at_the_public_address_are_requested_from_the_task() {
+    let page = "<script src=//cdn.example/lib.js></script>\
+        <script src=https://www.shop.example/app.js></script>\
+        <link rel=canonical href=https://www.shop.example/>";
+    let site = |path: &str| match path {
+        "/" => format!("{HTML}{page}"),
+        _ => "HTTP/1.1 404 Not Found\r\n\r\n".to_owned(),
+    };
+    assert_eq!(load_from(site, "").await.to_string(), "200, but its script /app.js returns 404");
 }
 
 #[tokio::test]
