@@ -10,6 +10,7 @@ mod targets;
 
 pub(crate) use criteria::{Finding, is_worse, slowdown};
 pub use criteria::{PortRule, SmokeTest, Trial};
+pub(crate) use report::port_list;
 pub use report::{
     BrokenScript, Loaded, Outcome, Placeholder, Report, SmokeStatus, Sockets, Speed, Verdict,
 };

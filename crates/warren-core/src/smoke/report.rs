@@ -286,7 +286,7 @@ impl fmt::Display for Placeholder {
 }
 
 /// Lists the first few ports, as in `80 or 443`.
-pub(super) fn port_list<'p>(ports: impl IntoIterator<Item = &'p u16>, conjunction: &str) -> String {
+pub(crate) fn port_list<'p>(ports: impl IntoIterator<Item = &'p u16>, conjunction: &str) -> String {
     let numbers: Vec<_> = ports.into_iter().take(4).map(u16::to_string).collect();
     numbers.join(&format!(" {conjunction} "))
 }

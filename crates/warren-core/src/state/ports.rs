@@ -5,10 +5,11 @@ use super::State;
 use crate::command::{Applied, Rejection};
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::Service;
+use crate::smoke::port_list;
 use crate::spec::url_path::is_below;
 use crate::spec::{
-    ClusterName, ClusterProxies, FileKind, IngressRoute, NodePorts, RouteHost, ServiceSpec,
-    Template,
+    Analysis, ClusterName, ClusterProxies, FileKind, IngressRoute, NodePorts, Protocol, RouteHost,
+    ServiceSpec, Template,
 };
 use std::sync::Arc;
 
@@ -137,6 +138,48 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Rejects an update that keeps the tasks, but sends their clients from an open port to a closed one. It would take
+/// effect at once, without a rollout that could notice.
+pub(super) fn check_new_targets(service: &Service, new: &ServiceSpec) -> Result<(), Rejection> {
+    let template = &service.spec.template;
+    if new.template != *template || new.update.for_rollout().analysis.mode != Analysis::On {
+        return Ok(());
+    }
+    let report =
+        service.revisions.get(&service.current).and_then(|revision| revision.smoke.as_ref());
+    let Some(sockets) = report.and_then(|report| report.sockets.as_ref()) else { return Ok(()) };
+
+    let before = tcp_targets(&service.spec);
+    let after = tcp_targets(new);
+    let is_open = |port: &&u16| sockets.open.contains(port);
+
+    // Files often publish a port that's never opened, so adding one is fine as long as it replaces none that works.
+    if after.iter().filter(is_open).count() >= before.iter().filter(is_open).count() {
+        return Ok(());
+    }
+    let Some(closed) = after.iter().find(|port| !is_open(port) && !before.contains(port)) else {
+        return Ok(());
+    };
+
+    Err(Rejection::NotNow(format!(
+        "{} was last seen listening on port {}, but not on {closed}, so its clients would get no \
+         response. Correct the container's port, or change it along with the image or variable \
+         that opens it",
+        new.name,
+        port_list(&sockets.open, "and")
+    )))
+}
+
+/// The task's port behind each published TCP port and each route.
+fn tcp_targets(spec: &ServiceSpec) -> Vec<u16> {
+    let routed = spec.routes.iter().filter(|route| route.rules.redirect.is_none());
+    let entries = spec.publish.iter().chain(routed.map(|route| &route.port));
+    entries
+        .filter(|entry| entry.app_in(&spec.template).transport() == Protocol::Tcp)
+        .filter_map(|entry| entry.target_in(&spec.template))
+        .collect()
 }
 
 /// Rejects a chain of redirects that starts at one of `own` and never ends, given `all` routes of the cluster.

@@ -85,6 +85,7 @@ impl State {
         if update.spec == service.spec {
             return Ok(rolled_out(service, false));
         }
+        super::ports::check_new_targets(service, &update.spec)?;
         let current = service.spec.clone();
         self.check_update(&current, &update.spec)?;
         let service = self.service_mut(id)?;

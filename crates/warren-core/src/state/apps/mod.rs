@@ -3,6 +3,7 @@
 mod advance;
 mod volumes;
 
+use super::ports::check_new_targets;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::objects::app::{
@@ -137,6 +138,12 @@ impl State {
         let (mut trial, mut steps) = (self.clone(), Vec::new());
         for mut member in in_order(members)? {
             self.pin_files(&mut member.spec.template)?;
+            if restores.is_none()
+                && let Some(service) = self.own_service(name, &member.spec.name)
+            {
+                check_new_targets(&service, &member.spec)?;
+            }
+
             let step = self.draft_step(now, name, member, last.map(Arc::as_ref))?;
             let spec = &step.member.spec;
             trial.try_member(now, spec).map_err(|why| Rejection::InMember {

@@ -83,3 +83,18 @@ async fn failed_command_fails_every_deploy() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn wrong_container_port_changes_nothing() {
+    let test = concat!(module_path!(), "::wrong_container_port_changes_nothing");
+    let run = async {
+        let site = Site::new("").await?;
+        site.deploy("v1", "", 0, "is live").await?;
+
+        site.project.write("compose.yaml", &COMPOSE.replace("8000:80", "8000:8000"))?;
+        site.deploy("v1", "", FAILED, "listening on port 80, but not on 8000").await?;
+        site.serves("200 v1").await?;
+        site.project.says(0, "warren deploy --analysis off", "is live").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
