@@ -2,7 +2,9 @@
 
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
-use crate::spec::{AppName, HostName, SafetyChecks, ServiceName, ServiceSpec, VolumeName};
+use crate::spec::{
+    AppName, HostName, PublishedPort, SafetyChecks, ServiceName, ServiceSpec, VolumeName,
+};
 use crate::time::{ClusterTime, WallTime};
 use crate::variants::unknown_variant;
 use serde::{Deserialize, Serialize};
@@ -75,6 +77,9 @@ pub struct Release {
     pub steps: Vec<Step>,
     /// The services that are deleted once it has succeeded.
     pub removed: Vec<ServiceName>,
+    /// The published ports that it gives to another service. They return if it fails.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved_ports: Vec<MovedPort>,
     /// The member that failed, and why.
     pub failure: Option<(ServiceName, String)>,
     /// Counts its transitions, so that a stale one is refused.
@@ -85,6 +90,16 @@ pub struct Release {
     pub started: WallTime,
     /// How and when it ended.
     pub end: Option<(Outcome, WallTime)>,
+}
+
+/// A published port, as it was before a release gave it to another service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MovedPort {
+    /// The service that had it.
+    pub from: ServiceName,
+    /// Its entry in that service's spec.
+    pub port: PublishedPort,
 }
 
 /// What a release does with one member.

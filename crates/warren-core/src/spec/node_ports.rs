@@ -1,6 +1,6 @@
 //! All ports that a service opens on nodes, and whether two services conflict over them.
 
-use crate::spec::{HTTP_PORT, HTTPS_PORT, Protocol, ServiceSpec, Template};
+use crate::spec::{HTTP_PORT, HTTPS_PORT, Protocol, PublishedPort, ServiceSpec, Template};
 use std::net::IpAddr;
 
 /// A range of ports that a service opens on nodes.
@@ -28,13 +28,7 @@ impl NodePorts {
     /// The published ports of a service whose tasks run `template`, followed by the host ports of these tasks, and the
     /// ports of its routes.
     pub(crate) fn of(spec: &ServiceSpec, template: &Template) -> impl Iterator<Item = Self> {
-        let published = spec.publish.iter().map(move |port| Self {
-            address: port.address,
-            first: port.port,
-            last: port.last(),
-            transport: port.app_in(template).transport(),
-            kind: NodePortKind::Published,
-        });
+        let published = spec.publish.iter().map(move |port| Self::published(port, template));
         let everywhere = |port, transport, kind| Self {
             address: None,
             first: port,
@@ -50,6 +44,17 @@ impl NodePorts {
         let routes = http.into_iter().chain(is_secure.then_some(HTTPS_PORT));
         let routes = routes.map(move |port| everywhere(port, Protocol::Tcp, NodePortKind::Routes));
         published.chain(hosts).chain(routes)
+    }
+
+    /// The ports of one entry of `publish`.
+    pub(crate) fn published(port: &PublishedPort, template: &Template) -> Self {
+        Self {
+            address: port.address,
+            first: port.port,
+            last: port.last(),
+            transport: port.app_in(template).transport(),
+            kind: NodePortKind::Published,
+        }
     }
 
     /// The first port that both would open at the same address of a node, and could not share.

@@ -231,7 +231,7 @@ impl Api {
         check_capabilities(state, spec)?;
         check_constraints(spec, &state.nodes().map(AsRef::as_ref).collect::<Vec<_>>())?;
         state.check_mounts(spec)?;
-        state.check_ports(spec)?;
+        state.check_ports_in(app, spec)?;
         self.check_route_secrets(state, spec)?;
         files::pin(state, &mut spec.template)
     }

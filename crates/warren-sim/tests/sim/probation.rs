@@ -351,3 +351,64 @@ fn repeating_a_failed_release_does_not_make_it_live() {
     app.release(3);
     app.stays();
 }
+
+/// The next release of this app gives the port of `web` to a new service.
+fn site_with_new_front(name: &str, keeps_web: bool) -> App {
+    let mut app = App::new(&[web(), worker()], 0.0, 1);
+    app.manifests[0]["name"] = name.into();
+    if keeps_web {
+        app.manifests.push(json!({ "name": "web", "image": "shop" }));
+    }
+    app
+}
+
+/// The names sort before and after `web`, which decides whose step comes first.
+const HANDOVERS: [(&str, bool); 3] = [("front", true), ("www", true), ("www", false)];
+
+#[test]
+fn port_moves_to_another_service_and_back() {
+    for (name, keeps_web) in HANDOVERS {
+        let mut app = site_with_new_front(name, keeps_web);
+        app.release(2);
+        app.stays();
+        assert_eq!(app.service(name).spec.publish.len(), 1);
+
+        app.cluster.request(change(AppChange::Rollback { to: None, force: false })).unwrap();
+        assert_eq!(finish(&mut app.cluster), Outcome::Succeeded, "{}", app.story());
+        assert_eq!(app.service("web").spec.publish.len(), 1);
+    }
+}
+
+#[test]
+fn failed_release_returns_a_port_that_has_moved() {
+    for (name, keeps_web) in HANDOVERS {
+        for fails_on_probation in [false, true] {
+            let mut app = site_with_new_front(name, keeps_web);
+            if fails_on_probation {
+                app.fault("crash:v2@30s");
+                app.release(2);
+            } else {
+                app.manifests[0]["env"] = json!({ "FRONT_PAGE_STATUS": "500" });
+                app.begin_release(2);
+            }
+
+            app.cluster.advance(secs(600));
+            assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
+            assert_eq!(app.service("web").spec.publish.len(), 1, "{}", app.story());
+        }
+    }
+}
+
+#[test]
+fn moved_port_returns_although_its_release_was_replaced() {
+    let mut app = site_with_new_front("www", false);
+    app.manifests[0]["env"] = json!({ "FRONT_PAGE_STATUS": "500" });
+    app.begin_release(2);
+    app.cluster.advance(secs(30));
+    assert_eq!(app.service("web").spec.publish, []);
+
+    app.manifests[0]["name"] = "web".into();
+    app.begin_release(3);
+    assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
+    assert_eq!(app.service("web").spec.publish.len(), 1);
+}

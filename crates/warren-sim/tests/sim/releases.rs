@@ -169,7 +169,7 @@ fn equal_or_refused_release_changes_nothing() {
     let looped = member(json!({ "name": "a", "image": "x" }), 1, &[("a", Condition::Started)]);
     for (members, why) in [
         (shop(2, 2).split_off(1), "--prune"),
-        ([shop(2, 2), vec![published("a"), published("b")]].concat(), "belongs to service a"),
+        ([shop(2, 2), vec![published("a"), published("b")]].concat(), "a and b both publish"),
         ([shop(2, 2), vec![looped]].concat(), "cycle"),
     ] {
         let refused = cluster.request(deploy(members)).unwrap_err().to_string();

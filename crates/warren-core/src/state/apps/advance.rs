@@ -53,6 +53,11 @@ impl State {
                 return Ok(Applied::Done);
             }
         }
+
+        if release.failure.is_some() {
+            self.hand_back(now, name, &release)?;
+        }
+
         (release.seq, release.changed) = (seq + 1, now.at);
         if let Some(live) = self.last_release(name) {
             *live = release;
@@ -142,9 +147,13 @@ impl State {
             return Err(Rejection::NotNow("a new image may have converted its data".to_owned()));
         }
 
-        let update =
-            Update { spec, by: Actor::warren(), cause: String::new(), freeze_override: None };
-        self.put_service(now, app, None, update)
+        let update = Update {
+            spec: spec.clone(),
+            by: Actor::warren(),
+            cause: String::new(),
+            freeze_override: None,
+        };
+        self.with_handover(now, app, &spec, |state| state.put_service(now, app, None, update))
     }
 
     /// The service with this name, if it belongs to `app`. Somebody may have replaced it with one of their own.
@@ -173,12 +182,16 @@ impl State {
                 let mut update =
                     Update { spec: step.member.spec.clone(), by, cause, freeze_override: None };
                 update.spec.update.once = step.once;
-                match service.as_deref() {
-                    Some(it) if release.restores.is_some() && has_accepted(it, &update.spec) => {
-                        self.revert_to(now, it, &update.spec, update.by, update.cause)?;
+                self.with_handover(now, app, &step.member.spec, |state| {
+                    match service.as_deref() {
+                        Some(old)
+                            if release.restores.is_some() && has_accepted(old, &update.spec) =>
+                        {
+                            state.revert_to(now, old, &update.spec, update.by, update.cause)
+                        }
+                        service => state.put_service(now, app, service, update),
                     }
-                    service => self.put_service(now, app, service, update)?,
-                }
+                })?;
                 let service = self.service_named(&step.member.spec.name);
                 step.revision = service.map(|service| service.current);
                 step.rollout = service.and_then(|service| Some(service.rollout.as_ref()?.id));
@@ -201,14 +214,9 @@ impl State {
             (Progress::Reverting, Some(service)) if service.forbids_undoing(step) => {
                 return Err(Rejection::Stale("its data has changed".to_owned()));
             }
-            (Progress::Reverting, Some(service)) if !service.deleting => match &step.before {
-                Some(before) => {
-                    self.revert_to(now, &service, before, Actor::warren(), cause + " failed")?;
-                }
-                // A job that has run stays for its logs. It does nothing on its own.
-                None if step.run.is_some() && service.spec.job.schedule.is_none() => {}
-                None => drop(self.delete_service(now, service.id, Actor::warren())?),
-            },
+            (Progress::Reverting, Some(service)) if !service.deleting => {
+                self.undo_step(now, app, &service, step, cause + " failed")?;
+            }
             (
                 Progress::Unchanged
                 | Progress::Pending
@@ -220,6 +228,26 @@ impl State {
                 | Progress::Kept,
                 _,
             ) => {}
+        }
+        Ok(())
+    }
+
+    /// Returns a service to what it was before the release, or deletes it if it's new.
+    fn undo_step(
+        &mut self,
+        now: Now,
+        app: &AppName,
+        service: &Service,
+        step: &Step,
+        reason: String,
+    ) -> Result<(), Rejection> {
+        match &step.before {
+            Some(before) => self.with_handover(now, app, before, |state| {
+                state.revert_to(now, service, before, Actor::warren(), reason)
+            })?,
+            // A job that has run stays for its logs. It does nothing on its own.
+            None if step.run.is_some() && service.spec.job.schedule.is_none() => {}
+            None => drop(self.delete_service(now, service.id, Actor::warren())?),
         }
         Ok(())
     }

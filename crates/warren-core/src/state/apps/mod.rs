@@ -1,6 +1,7 @@
 //! Starts releases. All members are checked first, so a release that's refused changes nothing.
 
 mod advance;
+mod handover;
 mod volumes;
 
 use super::ports::check_new_targets;
@@ -135,7 +136,11 @@ impl State {
     ) -> Result<Release, Rejection> {
         Rejection::limit("services in an app", members.len(), MEMBERS_MAX)?;
         let last = self.app(name).ok().and_then(|app| app.releases.last());
-        let (mut trial, mut steps) = (self.clone(), Vec::new());
+        handover::check_distinct_ports(&members)?;
+        let moved_ports = self.moved_ports(name, &members);
+
+        let mut trial = self.clone();
+        let mut steps = Vec::new();
         for mut member in in_order(members)? {
             self.pin_files(&mut member.spec.template)?;
             if restores.is_none()
@@ -146,12 +151,14 @@ impl State {
 
             let step = self.draft_step(now, name, member, last.map(Arc::as_ref))?;
             let spec = &step.member.spec;
-            trial.try_member(now, spec).map_err(|why| Rejection::InMember {
+            let tried = trial.with_handover(now, name, spec, |trial| trial.try_member(now, spec));
+            tried.map_err(|why| Rejection::InMember {
                 service: spec.name.clone(),
                 why: Box::new(why),
             })?;
             steps.push(step);
         }
+
         let due = steps.iter().map(|step| restores.is_none() && self.is_due(step, &steps));
         for (is_due, step) in due.collect::<Vec<_>>().into_iter().zip(&mut steps) {
             step.member.runs &= is_due;
@@ -167,6 +174,7 @@ impl State {
             restores,
             steps,
             removed,
+            moved_ports,
             failure: None,
             seq: 0,
             changed: now.at,

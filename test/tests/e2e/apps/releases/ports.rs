@@ -98,3 +98,22 @@ async fn wrong_container_port_changes_nothing() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn renamed_service_takes_over_the_port() {
+    let test = concat!(module_path!(), "::renamed_service_takes_over_the_port");
+    let run = async {
+        let site = Site::new("").await?;
+        site.deploy("v1", "", 0, "is live").await?;
+        site.project.write("compose.yaml", &COMPOSE.replace("web:", "front:"))?;
+
+        site.prepare("v2", "500")?;
+        site.project.says(ROLLED_BACK, "warren deploy --prune", "returns 500").await?;
+        site.serves("200 v1").await?;
+
+        site.prepare("v3", "")?;
+        site.project.says(0, "warren deploy --prune", "is live").await?;
+        site.serves("200 v3").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
