@@ -1,0 +1,3 @@
+FROM acme/python-rq:1
+WORKDIR /app
+COPY *.py ./
