@@ -26,7 +26,7 @@ b04:
   sign: VARIANT=slim
 b05:
   app: wordpress
-  what: Table prefix changed, so every page leads to the installer
+  what: Table prefix changed, so every page redirects to the installer
   edits: [[compose.yaml, "HOST: db", "HOST: db\n      WORDPRESS_TABLE_PREFIX: secure_"]]
   sign: PREFIX=secure_
 b06:
@@ -46,7 +46,7 @@ b08:
   sign: 1.25.55
 b09:
   app: gitea
-  what: Published port leads to the wrong container port
+  what: Published port maps to the wrong container port
   edits: [[compose.yaml, "3000:3000", "3000:80"]]
   sign: '"80/tcp"'
 b10:
