@@ -164,6 +164,21 @@ fn failing_pages_are_rolled_back_within_three_minutes() {
 }
 
 #[test]
+fn stop_first_service_without_a_history_is_rolled_back_too() {
+    for seed in 0..12 {
+        let mut web = with_volume(web(), "never");
+        // The errors have to show before the acceptance.
+        web["update"] = json!({ "min_ready": "20s" });
+        let mut app = App::new(&[web], 0.0, seed);
+        app.cluster.set_requests(1.0);
+        app.cluster.advance(secs(seed));
+        app.fault("errors:v2=25%");
+        app.begin_release(2);
+        app.is_rolled_back_within(200, "failed");
+    }
+}
+
+#[test]
 fn failure_under_the_full_load_is_rolled_back() {
     let mut app = App::new(&[web()], 10.0, 1);
     app.release(2);

@@ -1,7 +1,7 @@
 //! The judges of one rollout: what they see, and what follows from their findings.
 
 use super::endpoints::{Endpoints, Pair, Report};
-use super::error_series::ErrorSeries;
+use super::error_series::{ErrorSeries, exceeds, tolerated_rate};
 use super::outage::Outage;
 use super::shared_fault::SharedFault;
 use super::successes::Successes;
@@ -11,6 +11,7 @@ use crate::analysis::judge::{
 };
 use crate::analysis::request_counts::{Counts, RequestOutcome, TaskCounts};
 use crate::id::TaskId;
+use crate::objects::baseline::ErrorCount;
 use crate::objects::service::Service;
 use crate::observed::Judgement;
 use crate::rollout::{
@@ -42,6 +43,10 @@ const SUCCEEDS_AFTER: Duration = Duration::from_secs(10);
 const CONTROL_MIN: u64 = 100;
 /// A version that serves this much more of the requests successfully is the fix for an outage.
 const FIX: f64 = 0.25;
+
+/// The end of a reason to roll back that no control group backs up.
+const WITHOUT_CONTROL: &str =
+    ". No old task had traffic to compare with, so the cause may be elsewhere";
 
 /// Where [`Case::count`] keeps the unsuccessful requests.
 const UNSUCCESSFUL: usize = 1;
@@ -215,6 +220,32 @@ impl Case {
             self.convict(scene, &finding);
         }
         self.compare_with_baseline(scene, reports);
+        if self.finding.is_none() {
+            self.finding = self.lasting_errors(scene).map(|reason| (Trigger::ErrorRate, reason));
+        }
+    }
+
+    /// Applies the probation's rule for errors to a version that had all traffic from the start. With a short history
+    /// and no control group, no number of requests would make the judges sure.
+    fn lasting_errors(&self, scene: &Scene<'_>) -> Option<String> {
+        if scene.has_control() || self.has_passed(scene) || !self.looks_worse(Metric::Errors) {
+            return None;
+        }
+
+        let stable = &self.all.stable;
+        let mut before = scene.service.baseline.as_ref()?.requests.unwrap_or_default();
+        before += ErrorCount { requests: stable.total(), errors: stable.errors() };
+        if !exceeds(self.errors.excluding_worst(scene.timings.outage()), tolerated_rate(before)) {
+            return None;
+        }
+
+        let ErrorCount { requests, errors } = self.errors.total();
+        let unit = if self.all.new.are_connections() { "connections" } else { "requests" };
+        let mut reason = format!("{errors} of {requests} {unit} to the new version failed");
+        if let Some((endpoint, _)) = self.endpoints.culprit(Metric::Errors, &self.all) {
+            reason += &format!("; {endpoint} is failing");
+        }
+        Some(reason + WITHOUT_CONTROL)
     }
 
     fn compare_with_baseline(&mut self, scene: &Scene<'_>, reports: &[Report]) {
@@ -362,7 +393,7 @@ impl Case {
             reason += "; requests to both versions failed, so the rollback may not repair it";
         }
         if !scene.has_control() {
-            reason += ". No old task had traffic to compare with, so the cause may be elsewhere";
+            reason += WITHOUT_CONTROL;
         }
         if self.all.stable.are_connections() {
             reason = reason.replace("request", "connection");
