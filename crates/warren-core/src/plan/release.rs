@@ -370,6 +370,10 @@ impl<'a> ReleasePlanner<'_, 'a> {
             return None;
         }
 
+        if let Some(name) = self.kept_backend(service, failed) {
+            return Some(format!("it has taken over a port of {name}, which keeps its new image"));
+        }
+
         // A worker has to match the web server whose image it shares.
         let template = &service.spec.template;
         let is_tied = |other: &&Step| {
@@ -379,6 +383,22 @@ impl<'a> ReleasePlanner<'_, 'a> {
         };
         let tied = self.release.steps.iter().find(is_tied)?;
         Some(format!("it runs the same image as {}", tied.member.spec.name))
+    }
+
+    /// A service that gave a published port to `front` and won't roll back. Its new image may not serve that port.
+    fn kept_backend(&self, front: &Service, failed: Option<&Step>) -> Option<&ServiceName> {
+        for moved in &self.release.moved_ports {
+            let Some((_, step)) = self.release.step(&moved.from) else { continue };
+            let Some(backend) = self.service(step) else { continue };
+
+            let has_port = front.spec.publish.iter().any(|own| own.port == moved.port.port);
+            let is_kept =
+                backend.forbids_undoing(step) || self.is_upgraded_store(step, &backend, failed);
+            if has_port && is_kept && front.stable == Some(front.current) {
+                return Some(&moved.from);
+            }
+        }
+        None
     }
 
     /// Whether a service with data has started with a new image that isn't to blame, like an upgraded database.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
-use warren_core::objects::app::{AppChange, Member, Outcome};
+use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::service::{Actor, Service};
 use warren_sim::{Behaviour, Cluster, Fault};
 
@@ -426,4 +426,41 @@ fn moved_port_returns_although_its_release_was_replaced() {
     app.begin_release(3);
     assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
     assert_eq!(app.service("web").spec.publish.len(), 1);
+}
+
+#[test]
+fn moved_port_returns_from_a_service_that_was_left_behind() {
+    let mut app = site_with_new_front("www", false);
+    app.manifests[0]["env"] = json!({ "FRONT_PAGE_STATUS": "500" });
+    app.begin_release(2);
+    app.cluster.advance(secs(30));
+
+    let failing = json!({ "name": "migrate", "image": "shop", "mode": "job", "args": ["false"] });
+    let mut members = members(3, &[failing, worker()]);
+    members.push(member(web(), 3, &[("migrate", Condition::Completed)]));
+    let release = AppChange::Release { members, node: None, prune: true, reason: String::new() };
+    app.cluster.request(change(release)).unwrap();
+
+    assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
+    assert_eq!(app.service("web").spec.publish.len(), 1);
+}
+
+#[test]
+fn new_front_stays_with_a_backend_that_has_changed_its_data() {
+    let mut app = App::new(&[with_volume(web(), "start")], 0.0, 1);
+    app.manifests[0]["publish"] = json!([]);
+    app.manifests.push(json!({ "name": "front", "image": "nginx", "publish": web()["publish"] }));
+
+    let mut members = members(2, &app.manifests);
+    let failing = json!({
+        "name": "extra",
+        "image": "other",
+        "publish": [{ "port": "9000", "to": "80" }],
+        "env": { "FRONT_PAGE_STATUS": "500" },
+    });
+    members.push(member(failing, 1, &[]));
+    app.cluster.request(deploy(members)).unwrap();
+
+    assert_eq!(finish(&mut app.cluster), Outcome::PartlyRolledBack, "{}", app.story());
+    assert!(!app.service("front").deleting && app.service("web").spec.publish.is_empty());
 }

@@ -33,7 +33,13 @@ impl State {
         moved.retain(|old| self.own_service(app, &old.from).is_some());
 
         for holder in self.services_of(app).filter(|holder| !holder.deleting) {
-            for port in &holder.spec.publish {
+            // A port that only the unfinished release gave to it must not come back.
+            let original = match unfinished.and_then(|release| release.step(&holder.spec.name)) {
+                Some((_, step)) => step.before.as_ref(),
+                None => Some(&holder.spec),
+            };
+
+            for port in original.iter().flat_map(|spec| &spec.publish) {
                 let entry = MovedPort { from: holder.spec.name.clone(), port: port.clone() };
                 let moves = members.iter().any(|member| wants(&member.spec, &holder.spec, port));
                 if moves && !moved.contains(&entry) {
@@ -81,9 +87,18 @@ impl State {
 
             let mut spec = holder.spec.clone();
             spec.publish.push(port.clone());
-            if let Ok(spec) = spec.checked()
-                && self.check_ports(&spec).is_ok()
-            {
+            let Ok(spec) = spec.checked() else { continue };
+
+            // A service that a replaced release has left behind has no step that would free the port.
+            for name in &release.removed {
+                if let Some(orphan) = self.own_service(app, name)
+                    && let Some(without) = yield_ports(&orphan, &spec)
+                {
+                    self.set_ports(now, &orphan, without)?;
+                }
+            }
+
+            if self.check_ports(&spec).is_ok() {
                 self.set_ports(now, &holder, spec)?;
             }
         }
