@@ -57,7 +57,9 @@ impl Fleet {
         let inside = bed.enter()?;
         let runtime = match plan.engines {
             Engines::None => Runtime::Process,
-            Engines::Plain | Engines::Mixed | Engines::LiveRestore => Runtime::Docker,
+            Engines::Installed | Engines::Plain | Engines::Mixed | Engines::LiveRestore => {
+                Runtime::Docker
+            }
         };
         let mut fleet = Self { nodes: Vec::new(), runtime, managers, _inside: inside, bed };
         for index in 0..plan.machines {

@@ -28,8 +28,6 @@ const REQUEST_S_MAX: u64 = 60;
 pub(super) enum Kind {
     /// The one that's installed on this machine.
     Installed,
-    /// The same, with `--live-restore`.
-    LiveRestore,
     /// A current one, which `test/setup` unpacks, with the classic image store.
     Classic,
     /// A current one with the containerd image store.
@@ -41,6 +39,7 @@ pub struct Engine {
     namespace: Arc<Namespace>,
     dir: PathBuf,
     kind: Kind,
+    live_restore: bool,
     child: Option<Program>,
 }
 
@@ -53,6 +52,7 @@ impl Engine {
         namespace: Arc<Namespace>,
         dir: PathBuf,
         kind: Kind,
+        live_restore: bool,
     ) -> anyhow::Result<Self> {
         tool::find("dockerd")?;
         if matches!(kind, Kind::Classic | Kind::Containerd) {
@@ -65,7 +65,7 @@ impl Engine {
             config["features"]["containerd-snapshotter"] = (kind == Kind::Containerd).into();
         }
         std::fs::write(dir.join("daemon.json"), config.to_string())?;
-        let mut engine = Self { namespace, dir, kind, child: None };
+        let mut engine = Self { namespace, dir, kind, live_restore, child: None };
         engine.resume().await.map_err(|error| NotHere(format!("no engine starts: {error:#}")))?;
         Ok(engine)
     }
@@ -77,7 +77,7 @@ impl Engine {
     pub async fn resume(&mut self) -> anyhow::Result<()> {
         ensure!(self.child.is_none(), "it runs already");
         let mut dockerd = match self.kind {
-            Kind::Installed | Kind::LiveRestore => Command::new("dockerd"),
+            Kind::Installed => Command::new("dockerd"),
             Kind::Classic | Kind::Containerd => Command::new(CURRENT),
         };
         dockerd
@@ -93,7 +93,7 @@ impl Engine {
             .arg(self.group())
             .arg("--host")
             .arg(format!("unix://{}", self.socket().display()));
-        if self.kind == Kind::LiveRestore {
+        if self.live_restore {
             dockerd.arg("--live-restore");
         }
         let child = {

@@ -43,7 +43,7 @@ use ipnet::Ipv4Net;
 
 use self::clock::Clock;
 use self::cuts::Cuts;
-use self::engine::Engine;
+use self::engine::{Engine, Kind};
 use self::ground::Ground;
 use crate::cluster::{Node, Runtime, Seat};
 use crate::image;
@@ -75,9 +75,11 @@ pub struct Plan {
 pub enum Engines {
     /// No engines: tasks are processes.
     None,
-    /// Containers stop when their engine is told to stop.
+    /// This machine's own version, which needs no `test/setup`.
+    Installed,
+    /// A current version, with the containerd and the classic image store in turn.
     Plain,
-    /// Containers keep running without their engine (`--live-restore`).
+    /// The same, but containers keep running without their engine (`--live-restore`).
     LiveRestore,
     /// In turn: a current engine with the containerd image store, the installed one, and a current one with the
     /// classic store.
@@ -341,15 +343,13 @@ impl Testbed {
 impl Machine {
     async fn start_engine(&self, engines: Engines, index: usize) -> anyhow::Result<Engine> {
         let dir = self.dir.join("docker");
-        let kind = match engines {
-            Engines::None | Engines::Plain => engine::Kind::Installed,
-            Engines::LiveRestore => engine::Kind::LiveRestore,
-            Engines::Mixed => {
-                [engine::Kind::Containerd, engine::Kind::Installed, engine::Kind::Classic]
-                    [index % 3]
-            }
+        let in_turn: &[Kind] = match engines {
+            Engines::None | Engines::Installed => &[Kind::Installed],
+            Engines::Plain | Engines::LiveRestore => &[Kind::Containerd, Kind::Classic],
+            Engines::Mixed => &[Kind::Containerd, Kind::Installed, Kind::Classic],
         };
-        Engine::start(self.namespace.clone(), dir, kind)
+        let kind = in_turn[index % in_turn.len()];
+        Engine::start(self.namespace.clone(), dir, kind, engines == Engines::LiveRestore)
             .await
             .with_context(|| format!("the engine of {}", self.name))
     }

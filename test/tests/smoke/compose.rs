@@ -35,7 +35,7 @@ async fn project_is_deployed() -> anyhow::Result<()> {
 
 /// Returns `None` if this machine can't run one.
 async fn start_server() -> anyhow::Result<Option<Fleet>> {
-    let plan = Plan { engines: Engines::Plain, ..Plan::machines(1) };
+    let plan = Plan { engines: Engines::Installed, ..Plan::machines(1) };
     match Fleet::build(plan, 1, &[]).await {
         Err(error) if error.is::<NotHere>() => Ok(None),
         built => built.map(Some),

@@ -141,7 +141,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
 }
 
 async fn fresh() -> anyhow::Result<Testbed> {
-    let bed = Testbed::build(Plan { engines: Engines::Plain, ..Plan::machines(1) }).await?;
+    let bed = Testbed::build(Plan { engines: Engines::Installed, ..Plan::machines(1) }).await?;
     sh(bed.machine(0), IMAGES)?;
     Ok(bed)
 }
