@@ -80,7 +80,10 @@ impl Engine {
             Kind::Installed => Command::new("dockerd"),
             Kind::Classic | Kind::Containerd => Command::new(CURRENT),
         };
+        let bus = self.dir.with_file_name("bus");
         dockerd
+            // Docker finds its own machine's firewalld there, and never the real machine's.
+            .env("DBUS_SYSTEM_BUS_ADDRESS", format!("unix:path={}", bus.display()))
             .arg("--config-file")
             .arg(self.dir.join("daemon.json"))
             .arg("--data-root")

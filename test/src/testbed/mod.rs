@@ -18,6 +18,7 @@ pub mod clock;
 mod cuts;
 pub mod disk;
 pub mod engine;
+mod firewall;
 mod ground;
 mod namespace;
 pub(crate) mod processes;
