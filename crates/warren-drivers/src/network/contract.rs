@@ -109,15 +109,12 @@ pub async fn once_is_enough(stage: Stage) -> Checked {
         let actual = read(&stage).await?;
         check(actual.forwarding && actual.rules == Rules::Right, "packets pass", &actual)?;
         let hops: Vec<Hop> = actual.routes.values().map(|route| route.hop).collect();
-        let [direct, far] = [Ipv4Addr::new(198, 18, 0, 2), Ipv4Addr::new(10, 210, 3, 0)];
-        let near = match backend {
-            Backend::Vxlan => Hop::Tunnel(Ipv4Addr::new(10, 210, 2, 0)),
-            _ => Hop::Direct(direct),
-        };
-        let all = [Hop::Nowhere, near, Hop::Tunnel(far)];
+        let [near, far] = [2, 3].map(|third| Hop::Tunnel(Ipv4Addr::new(10, 210, third, 0)));
+        let all = [Hop::Nowhere, near, far];
         check(hops == all, "each peer has the expected next hop", &hops)?;
+        tears_down_cleanly(&stage).await?;
     }
-    tears_down_cleanly(&stage).await
+    Ok(())
 }
 
 /// If plain routes cannot reach a peer, it is reported as a problem. The other peers are still reached.
@@ -148,7 +145,7 @@ pub async fn peers_come_and_go(stage: Stage) -> Checked {
     let subnets: Vec<String> = actual.routes.keys().map(ToString::to_string).collect();
     let wanted = ["10.210.0.0/16", "10.210.2.0/24", "10.210.4.0/24"];
     check(subnets == wanted, "these peers", &subnets)?;
-    check(actual.tunnel.is_none(), "no peer is off-link anymore", &actual)?;
+    check(actual.forwards.len() == 2, "the tunnel has no other ends", &actual)?;
     tears_down_cleanly(&stage).await
 }
 
@@ -223,18 +220,15 @@ fn encrypted_network(stage: &Stage, backend: Backend) -> DesiredNetwork {
     DesiredNetwork { wireguard: stage.wireguard, peers, ..desired(stage, backend) }
 }
 
-/// Peers that support encryption use it: all of them if the backend requires it, but only off-link ones with `auto`.
+/// Peers with public addresses use encryption if they support it.
 pub async fn encryption_is_made_once(stage: Stage) -> Checked {
-    for (backend, near) in [
-        (Backend::WireGuard, Hop::WireGuard),
-        (Backend::Auto, Hop::Direct(Ipv4Addr::new(198, 18, 0, 2))),
-    ] {
+    for backend in [Backend::WireGuard, Backend::Auto] {
         let desired = encrypted_network(&stage, backend);
         converges(&stage, &desired).await?;
         let actual = read(&stage).await?;
         let hops: Vec<Hop> = actual.routes.values().map(|route| route.hop).collect();
         check(
-            hops == [Hop::Nowhere, near, Hop::WireGuard],
+            hops == [Hop::Nowhere, Hop::WireGuard, Hop::WireGuard],
             "each peer has the expected next hop",
             &hops,
         )?;
@@ -257,8 +251,7 @@ pub async fn encryption_is_made_once(stage: Stage) -> Checked {
         let link = actual.addresses.get(&ADDRESS).map(|uplink| uplink.name.clone());
         let blocked = link.filter(|_| backend == Backend::WireGuard);
         check(actual.blocked == blocked, "unencrypted traffic is blocked", &actual)?;
-        let ends = if backend == Backend::Auto { 1 } else { 2 };
-        check(actual.wireguard_peers.len() == ends, "and to nobody else", &actual.wireguard_peers)?;
+        check(actual.wireguard_peers.len() == 2, "and to nobody else", &actual.wireguard_peers)?;
     }
     tears_down_cleanly(&stage).await
 }

@@ -21,8 +21,8 @@ pub const WIREGUARD_OVERHEAD: u32 = 80;
 /// How containers on different nodes reach each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Backend {
-    /// Peers on this node's link are reached directly. For other peers, WireGuard is used if both ends support it, and
-    /// a VXLAN tunnel if not. Both ends have the same information, so they choose the same transport.
+    /// A tunnel to every peer, because clouds drop packets with container addresses even within a subnet. It's
+    /// WireGuard if either address is public and both ends support it, and VXLAN if not.
     #[default]
     Auto,
     /// Plain routes. They are as fast as the link, but only work between nodes on the same link.

@@ -167,14 +167,21 @@ fn hop(desired: &DesiredNetwork, peer: &Peer, uplink: &Uplink) -> Result<Hop, Pr
     let direct = Hop::Direct(peer.address);
     // Nothing uses the subnet's network address, so it can stand in for the remote tunnel endpoint.
     let tunnel = Hop::Tunnel(peer.subnet.network());
+    let is_public = !is_private(desired.address) || !is_private(peer.address);
     match desired.backend {
-        Backend::HostGw | Backend::Auto if on_link => Ok(direct),
+        Backend::HostGw if on_link => Ok(direct),
         Backend::HostGw => {
             Err(Problem::NotOnLink { node: peer.node, address: peer.address, link: uplink.link })
         }
-        Backend::Auto | Backend::WireGuard if both => Ok(Hop::WireGuard),
+        Backend::Auto | Backend::WireGuard if both && is_public => Ok(Hop::WireGuard),
         Backend::Auto | Backend::WireGuard | Backend::Vxlan | Backend::None => Ok(tunnel),
     }
+}
+
+/// Whether packets to `address` stay off the internet. Tailscale uses the shared address space of RFC 6598.
+fn is_private(address: Ipv4Addr) -> bool {
+    const SHARED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
+    address.is_private() || SHARED.contains(&address)
 }
 
 /// The node's own address in its subnet. It is the first one, and belongs to the bridge.

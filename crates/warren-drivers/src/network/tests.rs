@@ -322,7 +322,7 @@ proptest! {
 
 #[test]
 fn a_route_takes_the_bridge_s_address_once_it_is_there() {
-    let desired = desired(Backend::Auto, vec![peer(2, [198, 18, 0, 2], 2)]);
+    let desired = desired(Backend::HostGw, vec![peer(2, [198, 18, 0, 2], 2)]);
     let mut actual = applied(&plan(Some(&desired), &machine()), machine());
     let bridge = Uplink { index: 3, name: "br-1".into(), link: desired.subnet, mtu: 1500 };
     actual.addresses.insert(Ipv4Addr::new(10, 210, 0, 1), bridge);
@@ -336,14 +336,14 @@ fn a_route_takes_the_bridge_s_address_once_it_is_there() {
 }
 
 #[tokio::test]
-async fn missing_vxlan_is_reported_once_and_direct_routes_still_work() {
+async fn missing_vxlan_is_reported_once() {
     let peers = vec![peer(2, [198, 18, 0, 2], 2), peer(3, [198, 18, 9, 3], 3)];
     let desired = desired(Backend::Auto, peers);
     let network = Fake::without_vxlan(machine());
     let reconciled = reconcile(&network, Some(&desired)).await.unwrap();
     let [problem] = &reconciled.problems[..] else { panic!("{:?}", reconciled.problems) };
     assert!(problem.to_string().contains("this machine has no vxlan"), "{problem}");
-    assert_eq!(network.state().routes.len(), 2);
+    assert_eq!(network.state().routes.len(), 1);
 }
 
 #[test]
@@ -402,4 +402,24 @@ async fn missing_wireguard_is_reported_once_with_a_remedy() {
     // Nothing is sent unencrypted: the only route is the unreachable one for the whole pool.
     let hops: Vec<Hop> = network.state().routes.values().map(|route| route.hop).collect();
     assert_eq!(hops, [Hop::Nowhere]);
+}
+
+#[test]
+fn auto_encrypts_unless_both_addresses_are_private() {
+    let key = |byte| Some(WireGuard { key: WireGuardKey([byte; 32]), port: 7403 });
+    let address = Ipv4Addr::new(10, 0, 0, 1);
+    let mut actual = Actual { has_wireguard: true, ..machine() };
+    actual.addresses.insert(address, actual.addresses[&contract::ADDRESS].clone());
+
+    for (theirs, is_encrypted) in
+        [([10, 9, 0, 2], false), ([100, 99, 0, 2], false), ([5, 9, 0, 2], true)]
+    {
+        let mut peer = peer(2, theirs, 2);
+        peer.encryption.wireguard = key(2);
+        let desired =
+            DesiredNetwork { address, wireguard: key(1), ..desired(Backend::Auto, vec![peer]) };
+        let after = applied(&plan(Some(&desired), &actual), actual.clone());
+        assert_eq!(after.wireguard.is_some(), is_encrypted, "{theirs:?}");
+        assert_eq!(after.tunnel.is_none(), is_encrypted, "{theirs:?}");
+    }
 }

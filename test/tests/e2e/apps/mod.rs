@@ -16,6 +16,7 @@ mod routes;
 mod shop;
 mod short_names;
 mod sources;
+mod stock;
 mod volumes;
 
 use anyhow::Context as _;

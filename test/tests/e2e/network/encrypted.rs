@@ -245,16 +245,14 @@ async fn guests_talk_encrypted_in_the_kernel() {
 /// m1 and m3 are on one link, m2 and m4 on another; m4 does not speak WireGuard.
 async fn choose_by_pair(ring: &Ring) -> anyhow::Result<()> {
     ring.settle_all(Backend::Auto).await?;
-    let far = |index: usize| Hop::Tunnel(subnet(index).network());
-    let near = |index: usize| Hop::Direct(ring.bed.machine(index).address);
-    ensure!(ring.hops(0).await? == [Hop::WireGuard, near(2), far(3)], "{:?}", ring.hops(0).await?);
-    ensure!(
-        ring.hops(1).await? == [Hop::WireGuard, Hop::WireGuard, near(3)],
-        "{:?}",
-        ring.hops(1).await?
-    );
-    ensure!(ring.hops(3).await? == [far(0), near(1), far(2)], "{:?}", ring.hops(3).await?);
-    for (from, to, hidden) in [(0, 1, true), (0, 2, false), (0, 3, false), (3, 1, false)] {
+    let plain = |index: usize| Hop::Tunnel(subnet(index).network());
+    for index in [0, 1] {
+        let hops = ring.hops(index).await?;
+        ensure!(hops == [Hop::WireGuard, Hop::WireGuard, plain(3)], "{hops:?}");
+    }
+    ensure!(ring.hops(3).await? == [0, 1, 2].map(plain), "{:?}", ring.hops(3).await?);
+
+    for (from, to, hidden) in [(0, 1, true), (0, 2, true), (0, 3, false), (3, 1, false)] {
         let heard = ring.overheard(from, to)?;
         ensure!((heard == 0) == hidden, "m{} to m{}: {heard} in the clear", from + 1, to + 1);
     }
