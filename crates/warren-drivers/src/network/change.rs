@@ -58,7 +58,7 @@ pub enum MissingFeature {
 /// again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Problem {
-    /// No interface has this node's advertised address, so it can't send from that address.
+    /// No interface has this node's advertised address, and there's no default route to a NAT gateway.
     AddressNotHere(Ipv4Addr),
     /// A peer is not on this node's link, and the backend cannot reach it otherwise.
     NotOnLink {

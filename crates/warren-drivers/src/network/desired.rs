@@ -145,7 +145,7 @@ pub struct DesiredNetwork {
     pub owner: Owner,
     /// How the nodes are connected.
     pub backend: Backend,
-    /// This machine's advertised address, which one of its interfaces must have.
+    /// This machine's advertised address. Behind NAT, none of its interfaces has it.
     pub address: Ipv4Addr,
     /// The subnet of this node's containers.
     pub subnet: Ipv4Net,

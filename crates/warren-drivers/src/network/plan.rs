@@ -58,7 +58,7 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
         return target;
     }
     target.active = true;
-    let Some(uplink) = actual.addresses.get(&desired.address) else {
+    let Some((local, uplink)) = actual.uplink(desired.address) else {
         problems.push(Problem::AddressNotHere(desired.address));
         return target;
     };
@@ -91,7 +91,7 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
             Ok(Hop::WireGuard) if !peer.key().is_some_and(|key| keys.insert(key)) => {
                 problems.push(Problem::SameKey { node: peer.node });
             }
-            Ok(hop) => target.reach(desired, uplink, peer, Route { hop, source }),
+            Ok(hop) => target.reach(desired, *local, uplink, peer, Route { hop, source }),
             Err(problem) => problems.push(problem),
         }
     }
@@ -99,7 +99,14 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
 }
 
 impl Target {
-    fn reach(&mut self, desired: &DesiredNetwork, uplink: &Uplink, peer: &Peer, route: Route) {
+    fn reach(
+        &mut self,
+        desired: &DesiredNetwork,
+        local: Ipv4Addr,
+        uplink: &Uplink,
+        peer: &Peer,
+        route: Route,
+    ) {
         self.routes.insert(peer.subnet, route);
         match (route.hop, desired.wireguard, peer.encryption.wireguard) {
             (Hop::Tunnel(end), ..) => {
@@ -109,7 +116,7 @@ impl Target {
                 self.tunnel.get_or_insert_with(|| Tunnel {
                     number: desired.owner.network_number(),
                     port: TUNNEL_PORT,
-                    local: desired.address,
+                    local,
                     mac: mac_of(desired.subnet),
                     mtu: uplink.mtu.saturating_sub(TUNNEL_OVERHEAD),
                     uplink: uplink.index,

@@ -110,6 +110,8 @@ pub enum Rules {
 pub struct Actual {
     /// Every address of this machine, with its interface.
     pub addresses: BTreeMap<Ipv4Addr, Uplink>,
+    /// The source address of the default route, if there is one.
+    pub outbound: Option<Ipv4Addr>,
     /// The subnets of routes that are not Warren's, without the default route.
     pub foreign: BTreeSet<Ipv4Net>,
     /// Warren's routes.
@@ -132,4 +134,14 @@ pub struct Actual {
     pub rules: Rules,
     /// The interface from which the rules drop packets with a source address in the pool.
     pub blocked: Option<String>,
+}
+
+impl Actual {
+    /// The local address and interface behind a node's `advertised` address. If no interface has that, it belongs to a
+    /// NAT gateway on the default route.
+    #[must_use]
+    pub fn uplink(&self, advertised: Ipv4Addr) -> Option<(&Ipv4Addr, &Uplink)> {
+        let own = self.addresses.get_key_value(&advertised);
+        own.or_else(|| self.addresses.get_key_value(&self.outbound?))
+    }
 }

@@ -187,7 +187,8 @@ pub(crate) async fn check_free(pool: Ipv4Net) -> Result {
 pub(crate) async fn mtu(backend: Backend, address: IpAddr) -> Option<u16> {
     let IpAddr::V4(address) = address else { return None };
     let actual = Kernel::new(nobody(Ipv4Net::default())).read().await.ok()?;
-    container_mtu(backend, actual.addresses.get(&address)?.mtu)
+    let (_, uplink) = actual.uplink(address)?;
+    container_mtu(backend, uplink.mtu)
 }
 
 /// An owner that has nothing on this machine.

@@ -26,19 +26,25 @@ use warren_test::testbed::{self, Engines, Plan};
 
 /// Starts a cluster with one manager, whose engines all have these images.
 async fn fleet_with(machines: usize, names: &[&str]) -> anyhow::Result<Fleet> {
-    let mut images = Vec::new();
+    // An image that isn't cached needs the real network, which the fleet's thread leaves.
     for name in names {
-        images.push(Image::build(name).await?);
+        Image::build(name).await?;
     }
+
     let fleet =
         Fleet::build(Plan { engines: Engines::Plain, ..Plan::machines(machines) }, 1, &[]).await?;
-    for machine in fleet.bed().machines() {
-        let docker = machine.engine.as_ref().context("an engine")?.client()?;
-        for image in &images {
-            image.load(&docker).await?;
+    load_images(&fleet, names).await?;
+    Ok(fleet)
+}
+
+async fn load_images(fleet: &Fleet, names: &[&str]) -> anyhow::Result<()> {
+    for name in names {
+        let image = Image::build(name).await?;
+        for machine in fleet.bed().machines() {
+            image.load(&machine.engine.as_ref().context("an engine")?.client()?).await?;
         }
     }
-    Ok(fleet)
+    Ok(())
 }
 
 /// Runs the `docker` command against the engine of a machine.

@@ -18,6 +18,7 @@ use super::desired::Owner;
 use super::error::NetworkError;
 use super::state::Actual;
 use async_trait::async_trait;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -68,6 +69,7 @@ impl NodeNetwork for Kernel {
             limited("reading the WireGuard device", wireguard).await?;
         }
         (actual.rules, actual.blocked) = rules;
+        actual.outbound = outbound_address();
         actual.forwarding =
             std::fs::read_to_string(FORWARDING).is_ok_and(|text| text.trim() != "0");
         Ok(actual)
@@ -102,6 +104,16 @@ impl NodeNetwork for Kernel {
                 limited(&change.words(), netlink::change(&self.owner, change)).await
             }
         }
+    }
+}
+
+/// Asks the kernel for the source of packets to an address that no network has (RFC 5737). Nothing is sent.
+fn outbound_address() -> Option<Ipv4Addr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
+    match socket.local_addr().ok()?.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
     }
 }
 
