@@ -3,6 +3,7 @@
 use crate::runtime::{RuntimeError, RuntimeInfo, RuntimeKind, Scope, label};
 use bollard::ClientVersion;
 use bollard::errors::Error;
+use hyper::Uri;
 use std::collections::HashMap;
 use std::time::Duration;
 use warren_core::units::{Bytes, MilliCpu};
@@ -61,6 +62,15 @@ impl Client {
                 ),
             });
         }
+
+        // bollard negotiates a version, but drops it from its URLs. A newer engine would then use its latest API.
+        let prefix = format!("/v{major_version}.{minor_version}");
+        let docker = docker.with_request_modifier(move |mut request| {
+            if let Some(uri) = with_prefix(request.uri(), &prefix) {
+                *request.uri_mut() = uri;
+            }
+            request
+        });
         Ok(Self { docker, name })
     }
 
@@ -132,6 +142,12 @@ impl Client {
     }
 }
 
+fn with_prefix(uri: &Uri, prefix: &str) -> Option<Uri> {
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(format!("{prefix}{}", uri.path_and_query()?).parse().ok()?);
+    Uri::from_parts(parts).ok()
+}
+
 /// A filter for objects with the labels of this scope.
 pub(super) fn ours(scope: &Scope) -> HashMap<String, Vec<String>> {
     let labels = vec![
@@ -156,4 +172,30 @@ const BAD_SETTINGS: &str = "unable to find user|unable to find group|error durin
 fn mentions(message: &str, phrases: &str) -> bool {
     let message = message.to_ascii_lowercase();
     phrases.split('|').any(|phrase| message.contains(phrase))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn requests_name_the_negotiated_version() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("tcp://{}", listener.local_addr().unwrap());
+        let respond = async || {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = String::new();
+            while !request.ends_with("\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap().into());
+            }
+            stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n{\"ApiVersion\":\"1.44\"}").await.unwrap();
+            request
+        };
+
+        let (client, _) = tokio::join!(Client::connect(&endpoint), respond());
+        let client = client.unwrap();
+        let (_, request) = tokio::join!(client.docker.info(), respond());
+        assert!(request.starts_with("GET /v1.44/info "), "{request}");
+    }
 }
