@@ -15,7 +15,7 @@ use warren_core::id::NodeId;
 use warren_core::units::Bytes;
 use warren_drivers::runtime::docker::DockerOptions;
 use warren_drivers::runtime::process::ProcessOptions;
-use warren_drivers::runtime::{self, Options, RuntimeInfo, RuntimeKind, Scope};
+use warren_drivers::runtime::{self, Options, RuntimeError, RuntimeInfo, RuntimeKind, Scope};
 
 /// The timeout for a runtime to describe itself. An engine under load takes seconds.
 const INFO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,6 +68,7 @@ impl Recipe {
         let asked = async { runtime::open(self.options(scope)).await?.info().await };
         match timeout(INFO_TIMEOUT, asked).await {
             Ok(Ok(info)) => Ok(info),
+            Ok(Err(error @ RuntimeError::Refused { .. })) => Err(Error::usage(error)),
             Ok(Err(error)) => Err(Error::new(Kind::Failed, error)),
             Err(_) => {
                 let why = format!("the runtime did not respond within {INFO_TIMEOUT:?}");
@@ -106,11 +107,11 @@ impl NodeRuntime {
         let kept = dir.stored_runtime()?;
         let recipe = Self::recipe(config, dir, kept.as_ref().filter(|_| has_joined)).await?;
         let info = recipe.info().await.map_err(|failure| match &recipe {
-            Recipe::Docker { .. } => failure.hint(
+            Recipe::Docker { .. } if failure.kind != Kind::Usage => failure.hint(
                 "start Docker, set its socket with --docker-socket, or run tasks as processes with \
                  --runtime process",
             ),
-            Recipe::Process { .. } => failure,
+            Recipe::Docker { .. } | Recipe::Process { .. } => failure,
         })?;
         let subnet = match info.kind {
             RuntimeKind::Docker => None,
@@ -143,6 +144,8 @@ impl NodeRuntime {
             (RuntimeChoice::Process, _) | (RuntimeChoice::Auto, Some(_)) => Ok(process),
             (RuntimeChoice::Auto, None) => match docker.info().await {
                 Ok(_) => Ok(docker),
+                // Whoever has an engine expects containers.
+                Err(failure) if failure.kind == Kind::Usage => Err(failure),
                 Err(failure) => {
                     tracing::info!(why = %failure, "docker does not respond, running tasks as processes");
                     Ok(process)

@@ -121,6 +121,12 @@ impl Client {
 
     pub(super) async fn info(&self) -> Result<RuntimeInfo, RuntimeError> {
         let info = self.call("asking the engine what it is", READ, self.docker.info()).await?;
+        let version =
+            self.call("asking the engine for its version", READ, self.docker.version()).await?;
+        if let Some(why) = super::support::objection(&version, &info) {
+            return Err(RuntimeError::Refused { what: self.name.clone(), why });
+        }
+
         let ClientVersion { major_version, minor_version } = self.docker.client_version();
         let cpus = info.ncpu.and_then(|cpus| u32::try_from(cpus).ok()).unwrap_or_default();
         let architecture = info.architecture.unwrap_or_default();

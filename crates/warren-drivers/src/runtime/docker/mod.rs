@@ -18,6 +18,7 @@ mod progress;
 mod read;
 mod store;
 mod stream;
+mod support;
 mod volume;
 
 use self::client::Client;
