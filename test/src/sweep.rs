@@ -10,6 +10,8 @@ use bollard::query_parameters::{
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use warren_drivers::network::kernel::Kernel;
+use warren_drivers::network::{Change, NodeNetwork as _, Owner};
 
 use crate::image;
 
@@ -111,6 +113,10 @@ fn nat_tables_of(cluster: &str) {
 
 async fn remove_all_of(cluster: &str) -> anyhow::Result<()> {
     nat_tables_of(cluster);
+    // Chains are found by their tag alone.
+    let owner = Owner { tag: format!("{cluster:.8}"), pool: ipnet::Ipv4Net::default() };
+    let _ = Kernel::new(owner).change(&Change::RemoveRules).await;
+
     let Some(docker) = image::docker().await else { return Ok(()) };
     let label = &*format!("warren.cluster={cluster}");
     let filters = HashMap::from([("label", vec![label])]);

@@ -149,11 +149,11 @@ pub async fn peers_come_and_go(stage: Stage) -> Checked {
     tears_down_cleanly(&stage).await
 }
 
-/// A single node changes nothing on its machine.
-pub async fn alone_is_nothing_to_do(stage: Stage) -> Checked {
+/// A single node only needs the firewall rules.
+pub async fn alone_needs_only_rules(stage: Stage) -> Checked {
     let desired = DesiredNetwork { peers: Vec::new(), ..desired(&stage, Backend::Auto) };
     let reconciled = reconciled(&stage, Some(&desired)).await?;
-    check(reconciled == Reconciled::default(), "nothing is done", &reconciled)?;
+    check(reconciled.changes == [Change::WriteRules(None)], "nothing else is done", &reconciled)?;
     tears_down_cleanly(&stage).await
 }
 
@@ -328,7 +328,7 @@ pub async fn encryption_is_mended(stage: Stage) -> Checked {
 macro_rules! network_contract {
     ($stage:path) => {
         $crate::network_contract!(@ $stage: once_is_enough, what_cannot_be_reached_is_named,
-            peers_come_and_go, alone_is_nothing_to_do, virtual_addresses_are_here,
+            peers_come_and_go, alone_needs_only_rules, virtual_addresses_are_here,
             what_was_lost_is_mended, repeating_is_harmless, a_source_must_be_here);
     };
     (encrypted $stage:path) => {

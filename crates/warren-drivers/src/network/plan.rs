@@ -25,7 +25,8 @@ pub struct Plan {
 /// The desired state of everything that belongs to the owner.
 #[derive(Default)]
 struct Target {
-    active: bool,
+    has_rules: bool,
+    has_peers: bool,
     /// The interface from which packets with a source address in the pool are dropped.
     blocked: Option<String>,
     tunnel: Option<Tunnel>,
@@ -46,7 +47,7 @@ pub fn plan(desired: Option<&DesiredNetwork>, actual: &Actual) -> Plan {
 }
 
 fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>) -> Target {
-    let mut target = Target::default();
+    let mut target = Target { has_rules: true, ..Target::default() };
     if let Some(pool) = desired.virtual_pool {
         match overlap(pool, desired, actual) {
             Some(by) => problems.push(Problem::VirtualTaken { pool, by }),
@@ -57,7 +58,7 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
     if desired.backend == Backend::None || desired.peers.is_empty() {
         return target;
     }
-    target.active = true;
+    target.has_peers = true;
     let Some((local, uplink)) = actual.uplink(desired.address) else {
         problems.push(Problem::AddressNotHere(desired.address));
         return target;
@@ -215,10 +216,10 @@ fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
     if actual.wireguard.is_some() && !same_wireguard {
         changes.push(Change::RemoveWireGuard);
     }
-    if target.active && !actual.forwarding {
+    if target.has_peers && !actual.forwarding {
         changes.push(Change::AllowForwarding);
     }
-    match (target.active, actual.rules) {
+    match (target.has_rules, actual.rules) {
         (true, Rules::Right) if actual.blocked == target.blocked => {}
         (true, _) => changes.push(Change::WriteRules(target.blocked.clone())),
         (false, Rules::Right | Rules::Wrong) => changes.push(Change::RemoveRules),

@@ -190,9 +190,10 @@ proptest! {
         let second = plan(desired.as_ref(), &after);
         prop_assert_eq!(&second.changes, &vec![]);
         prop_assert_eq!(second.problems, first.problems, "the same problems are reported");
+        prop_assert_eq!(after.rules, if desired.is_some() { Rules::Right } else { Rules::Absent });
         if desired.is_none_or(|desired| desired.backend == Backend::None || desired.peers.is_empty()) {
             prop_assert!(after.routes.is_empty() && after.tunnel.is_none() && after.wireguard.is_none());
-            prop_assert_eq!((after.rules, after.blocked), (Rules::Absent, None));
+            prop_assert_eq!(after.blocked, None);
         }
     }
 

@@ -3,6 +3,7 @@
 use super::super::desired::Owner;
 use super::super::state::Rules;
 use std::fmt::Write as _;
+use warren_core::objects::node::VIRTUAL_POOL;
 
 /// A firewall table in which Warren has a chain.
 pub(super) struct Table {
@@ -15,14 +16,13 @@ pub(super) struct Table {
     after: Option<&'static str>,
     /// Targets that would shadow Warren's chain if they came before the jump to it.
     too_early: &'static [&'static str],
-    /// Whether this table has the rule that blocks an interface.
-    bars: bool,
 }
 
 /// The tables with Warren's chains. In `filter`, the chain accepts traffic within the pool: Docker would drop it if the
 /// port is not published. In `nat`, the chain keeps the source address of this traffic: Docker would replace it with
 /// the machine's. In `raw`, it gets ahead of Docker 28, which drops all packets for a container that come from another
-/// interface.
+/// interface. In `INPUT`, it lets containers past ufw to their DNS server and to virtual addresses, and opens nothing
+/// to other machines.
 pub(super) const TABLES: &[Table] = &[
     Table {
         name: "filter",
@@ -30,7 +30,6 @@ pub(super) const TABLES: &[Table] = &[
         hook: "FORWARD",
         after: Some("DOCKER-USER"),
         too_early: &["DROP", "REJECT"],
-        bars: true,
     },
     Table {
         name: "nat",
@@ -38,15 +37,14 @@ pub(super) const TABLES: &[Table] = &[
         hook: "POST",
         after: None,
         too_early: &["MASQUERADE", "SNAT"],
-        bars: false,
     },
+    Table { name: RAW, base: "PREROUTING", hook: "RAW", after: None, too_early: &["DROP"] },
     Table {
-        name: RAW,
-        base: "PREROUTING",
-        hook: "RAW",
+        name: "filter",
+        base: "INPUT",
+        hook: "INPUT",
         after: None,
-        too_early: &["DROP"],
-        bars: false,
+        too_early: &["DROP", "REJECT"],
     },
 ];
 
@@ -60,10 +58,24 @@ impl Table {
 
     /// The rules of Warren's chain, as `iptables` lists them.
     fn rules(&self, owner: &Owner, blocked: Option<&str>) -> Vec<String> {
-        let (chain, pool) = (self.chain(owner), owner.pool.trunc());
-        let bar = blocked.filter(|_| self.bars);
-        let bar = bar.map(|name| format!("{}{name}{DROPPED}", self.bar(owner)));
-        bar.into_iter().chain([format!("-A {chain} -s {pool} -d {pool} -j ACCEPT")]).collect()
+        let chain = self.chain(owner);
+        let pool = owner.pool.trunc();
+        if self.base == "INPUT" {
+            return vec![
+                format!("-A {chain} -s {pool} -d {pool} -p udp -m udp --dport 53 -j ACCEPT"),
+                format!("-A {chain} -s {pool} -d {pool} -p tcp -m tcp --dport 53 -j ACCEPT"),
+                format!("-A {chain} -s {pool} -d {VIRTUAL_POOL} -j ACCEPT"),
+            ];
+        }
+
+        let mut rules = Vec::new();
+        if let Some(interface) = blocked
+            && self.base == "FORWARD"
+        {
+            rules.push(format!("{}{interface}{DROPPED}", self.bar(owner)));
+        }
+        rules.push(format!("-A {chain} -s {pool} -d {pool} -j ACCEPT"));
+        rules
     }
 
     /// The prefix of the rule that blocks an interface.
