@@ -9,6 +9,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use warren_core::closed_ports::FIREWALLED;
 use warren_core::safe_text;
 use warren_core::units::counted;
 use warren_view::format::image;
@@ -231,8 +232,15 @@ fn fault(service: &v1::Service) -> Option<String> {
     match service.status.as_str() {
         "crash-looping" => Some("keeps crashing".to_owned()),
         "failed" => Some("has failed".to_owned()),
+        _ if is_firewalled(service) => {
+            Some(format!("can't be reached: {}", service.closed_ports.first()?))
+        }
         _ => Some(format!("lacks a port: {}", service.closed_ports.first()?)),
     }
+}
+
+fn is_firewalled(service: &v1::Service) -> bool {
+    service.closed_ports.first().is_some_and(|problem| problem.contains(FIREWALLED))
 }
 
 /// What to do about a [`fault`].
@@ -243,6 +251,10 @@ fn fault_hint(name: &str, service: &v1::Service) -> String {
         "failed" => format!(
             "`warren service logs {name}` shows why; `warren service restart {name}` runs it again"
         ),
+        _ if is_firewalled(service) => {
+            "it's reachable once the port is open; `warren status` lists all closed ports"
+                .to_owned()
+        }
         _ => "free the port or publish another one; Warren keeps trying to open it".to_owned(),
     }
 }

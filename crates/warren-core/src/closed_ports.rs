@@ -7,6 +7,9 @@ use crate::spec::{HTTP_PORT, HTTPS_PORT, Protocol, ServiceName, ServiceSpec};
 use crate::state::State;
 use std::fmt;
 
+/// What follows the [`subject`] if the node listens on the port, but clients can't get there.
+pub const FIREWALLED: &str = " in the firewall";
+
 /// What a port of a node is used for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum PortUse {

@@ -1,7 +1,7 @@
 //! The last stage of a release: once all its steps are done, the app as a whole has to work.
 
 use super::{Planner, baseline};
-use crate::closed_ports::closed_ports;
+use crate::closed_ports::{FIREWALLED, closed_ports};
 use crate::objects::app::{App, Outcome, Progress, Release, Step, Transition};
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
@@ -83,7 +83,10 @@ fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option
         added.routes.retain(|route| !old.routes.contains(route));
     }
 
-    let closed = closed_ports(planner.state, planner.observed, &added);
+    // Nothing is wrong with a release behind a firewall: it works as soon as the operator opens the port.
+    let mut closed = closed_ports(planner.state, planner.observed, &added);
+    closed.retain(|problem| !problem.contains(FIREWALLED));
+
     let entry_points =
         planner.observed.nodes.values().filter(|node| node.connected && node.ingress);
     if closed.len() < entry_points.count() {

@@ -7,6 +7,7 @@
 mod addresses;
 mod connection;
 mod dashboard_routes;
+mod firewalled;
 mod forwarder;
 mod instances;
 mod lifecycle;
@@ -212,6 +213,7 @@ impl DataPlane {
         sources.spawn(reports.clone().pass_on_problems(problems.clone()));
         let lifecycle = Lifecycle { data_dir, settings, updates, reports };
         let view = agent.traffic.clone();
+        sources.spawn(firewalled::follow(own, view.clone(), open.clone(), problems.clone()));
         sources.spawn(local_view::follow(own, view, splits, open, by_kernel, dashboard, adapted));
         sources.spawn(traffic_changes.run(agent.clone(), shutdown.clone()));
         // Finding out who holds a port is slow on a large machine, and the data plane mustn't wait for it.

@@ -3,6 +3,7 @@
 pub mod conntrack;
 mod firewall;
 mod hairpin;
+mod host_firewall;
 pub mod nat;
 mod netlink;
 mod request;
@@ -10,6 +11,7 @@ mod rules;
 mod transparent;
 mod wireguard;
 
+pub use host_firewall::HostFirewall;
 pub use wireguard::WireGuardAccess;
 
 use super::NodeNetwork;

@@ -280,7 +280,7 @@ pub(super) fn is_here(ip: IpAddr) -> bool {
 }
 
 /// Whether `ip` is a service's virtual address.
-fn is_virtual(ip: IpAddr) -> bool {
+pub(super) fn is_virtual(ip: IpAddr) -> bool {
     let IpAddr::V4(ip) = ip else { return false };
     VIRTUAL_POOL.contains(&ip) || VIRTUAL_LOOPBACK_POOL.contains(&ip)
 }

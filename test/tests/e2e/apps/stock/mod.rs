@@ -1,6 +1,7 @@
 //! An ordinary app on servers as people rent them: behind firewalls and NAT, in networks that filter packets.
 
 mod clouds;
+mod firewalls;
 
 use super::project::Project;
 use crate::node::{SOON, tasks};
@@ -66,4 +67,26 @@ impl Container {
 /// Loads nftables rules into the network between the machines.
 fn provider(rules: &str) -> anyhow::Result<()> {
     warren_test::testbed::run("nft", &["-f", "-"], rules).map(drop)
+}
+
+/// Waits until a node's problems contain `text`, and returns that one.
+async fn problem(fleet: &Fleet, machine: usize, text: &str) -> anyhow::Result<String> {
+    wait::until(text, SOON, async || {
+        let problems = fleet.seen(0, machine).await?["problems"].take();
+        let problems: Vec<String> = serde_json::from_value(problems)?;
+        let found = problems.iter().find(|problem| problem.contains(text));
+        found.cloned().with_context(|| format!("{problems:?}"))
+    })
+    .await
+}
+
+async fn no_problems(fleet: &Fleet) -> anyhow::Result<()> {
+    wait::until("no node has a problem", SOON, async || {
+        for machine in 0..fleet.nodes().len() {
+            let problems = &fleet.seen(0, machine).await?["problems"];
+            ensure!(problems.as_array().is_some_and(Vec::is_empty), "{problems}");
+        }
+        Ok(())
+    })
+    .await
 }

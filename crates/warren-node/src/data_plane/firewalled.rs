@@ -1,0 +1,99 @@
+//! Reports published ports and routes that the machine's firewall keeps closed.
+//!
+//! Docker's own published ports bypass ufw, so people who come from Compose have never had to open one.
+
+use super::Open;
+use super::sockets::is_virtual;
+use super::wanted::{Wanted, wanted};
+use crate::status::conditions::{self, Problems};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use warren_core::closed_ports::{FIREWALLED, PortUse, subject};
+use warren_core::id::NodeId;
+use warren_core::traffic::TrafficView;
+use warren_drivers::network::kernel::HostFirewall;
+
+/// How often the firewall is read, and how often while somebody may be about to open a port and try again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Never returns.
+pub(super) async fn follow(
+    own: NodeId,
+    traffic: watch::Receiver<Arc<TrafficView>>,
+    mut sockets: watch::Receiver<Arc<Open>>,
+    problems: watch::Sender<Problems>,
+) {
+    let mut reported = Problems::new();
+    loop {
+        let addresses = external_addresses(&sockets.borrow_and_update());
+        let mut found = Problems::new();
+        if !addresses.is_empty()
+            && let Some(firewall) = HostFirewall::read().await
+        {
+            found = blocked(&firewall, &wanted(&traffic.borrow(), own, &addresses));
+        }
+        for problem in conditions::report(&problems, &mut reported, found) {
+            tracing::warn!(problem, "the firewall blocks a port");
+        }
+
+        let pause = if reported.is_empty() { CHECK_INTERVAL } else { RECHECK_INTERVAL };
+        tokio::select! {
+            () = sleep(pause) => {}
+            Ok(()) = sockets.changed() => {}
+        }
+    }
+}
+
+/// The addresses at which the node expects clients from other machines.
+fn external_addresses(open: &Open) -> BTreeSet<IpAddr> {
+    let addresses = open.keys().filter(|name| !name.is_dns()).map(|name| name.address.ip());
+    addresses.filter(|ip| ip.is_ipv4() && !ip.is_loopback() && !is_virtual(*ip)).collect()
+}
+
+fn blocked(firewall: &HostFirewall, wanted: &Wanted) -> Problems {
+    let mut closed: BTreeMap<_, BTreeSet<u16>> = BTreeMap::new();
+    for (socket, port_use) in wanted {
+        let port = socket.address.port();
+        if !matches!(port_use, PortUse::Virtual(_)) && !firewall.has_rule_for(port, socket.protocol)
+        {
+            closed.entry((port_use, socket.protocol)).or_default().insert(port);
+        }
+    }
+
+    let mut problems = Problems::new();
+    for ((port_use, protocol), ports) in closed {
+        // A database's port is better left closed.
+        let otherwise = match port_use {
+            PortUse::Published(_) => {
+                "; if it's private, publish it on 127.0.0.1, or add a rule of your own for it"
+            }
+            PortUse::Routes | PortUse::Virtual(_) => "",
+        };
+        for range in ranges(&ports) {
+            problems.insert(format!(
+                "{}{FIREWALLED} ({firewall}). To open it to everyone, run `{}` on that node{otherwise}",
+                subject(*range.start(), protocol, port_use),
+                firewall.command_to_open(&range, protocol),
+            ));
+        }
+    }
+    problems
+}
+
+/// Joins consecutive ports.
+fn ranges(ports: &BTreeSet<u16>) -> Vec<RangeInclusive<u16>> {
+    let mut ranges: Vec<RangeInclusive<u16>> = Vec::new();
+    for &port in ports {
+        match ranges.last_mut() {
+            Some(last) if last.end() + 1 == port => *last = *last.start()..=port,
+            Some(_) | None => ranges.push(port..=port),
+        }
+    }
+    ranges
+}
