@@ -174,8 +174,10 @@ impl Nat {
     /// - The reverse path check keeps out neighbours that forge a container's address.
     /// - A reply between two containers on the same bridge would bypass the host and so miss its reverse NAT. Source
     ///   NAT brings it back. It also gives the host's own connections an address that other nodes accept.
+    /// - A connection only gets one source NAT. Mapping an address to itself keeps Docker from masquerading it on its
+    ///   way to another node, whatever the order of the iptables rules.
     /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged packets.
-    /// - Docker before version 28 relies on the `FORWARD` policy to keep neighbours from unpublished ports.
+    /// - Docker leaves it to this table to keep neighbours from unpublished ports.
     /// - A connection that starts here from a foreign address is the proxy's, for a client. See [`transparent`].
     fn base(&self, subnet: Ipv4Net, gateway: Ipv4Addr) -> String {
         let (deleted, table, pool, refusing) = (self.deleted(), &self.table, self.pool, refusing());
@@ -200,6 +202,7 @@ impl Nat {
                     type nat hook postrouting priority 90
                     {was_virtual} ip saddr {subnet} ip daddr {subnet} snat to {gateway}
                     {was_virtual} ip saddr != {pool} ip daddr {pool} snat to {gateway}
+                    ip saddr {subnet} ip daddr {pool} ip daddr != {subnet} snat to ip saddr
                 }}
                 chain transparent_out {{
                     type filter hook output priority -150

@@ -29,7 +29,7 @@ pub(super) const TABLES: &[Table] = &[
         base: "FORWARD",
         hook: "FORWARD",
         after: Some("DOCKER-USER"),
-        too_early: &["DROP", "REJECT"],
+        too_early: &["DROP", "REJECT", "DOCKER-FORWARD"],
     },
     Table {
         name: "nat",

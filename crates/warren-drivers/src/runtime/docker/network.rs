@@ -2,12 +2,16 @@
 
 use crate::runtime::docker::client::{CHANGE, Client, READ, ours};
 use crate::runtime::{NetworkSpec, RuntimeError, Scope, label};
+use bollard::ClientVersion;
 use bollard::models::{Ipam, IpamConfig, Network, NetworkCreateRequest};
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use std::collections::HashMap;
 
 /// Maximum length of a network interface name.
 const INTERFACE_NAME_BYTES_MAX: usize = 15;
+
+/// The API version of Docker 28. Docker 27 refuses the gateway mode `nat-unprotected`.
+const UNPROTECTED_SINCE: ClientVersion = ClientVersion { major_version: 1, minor_version: 48 };
 
 /// Creates the network if it does not exist, and checks its subnet if it does.
 pub(super) async fn prepare(
@@ -27,7 +31,15 @@ pub(super) async fn prepare(
         );
         return Err(RuntimeError::Conflict { what, why });
     }
-    let request = request(scope, spec);
+
+    let mut request = request(scope, spec);
+    if client.docker.client_version() >= UNPROTECTED_SINCE {
+        // Docker would drop packets from other nodes whenever its rules get ahead of Warren's, as they do after a
+        // firewall reload. Warren's own table keeps other machines out.
+        let mode = "com.docker.network.bridge.gateway_mode_ipv4".to_owned();
+        request.options.get_or_insert_default().insert(mode, "nat-unprotected".to_owned());
+    }
+
     match client.call(&what, CHANGE, client.docker.create_network(request)).await {
         Ok(_) => Ok(()),
         Err(RuntimeError::Refused { what, why } | RuntimeError::Conflict { what, why })

@@ -1,9 +1,12 @@
 //! The real ufw and firewalld. The tests run the commands that Warren prints.
 
-use super::{DEPLOY, IMAGE, no_problems, problem, project};
+use super::{DEPLOY, IMAGE, container, containers_connect, no_problems, problem, project};
 use crate::apps::fleet_with;
+use crate::node::SOON;
 use anyhow::{Context as _, ensure};
+use std::net::SocketAddrV4;
 use warren_test::fleet::Fleet;
+use warren_test::testbed::pump::{self, Sink};
 use warren_test::{http, testbed};
 
 /// Waits for a problem with `text` in it, and runs its command on that machine.
@@ -55,4 +58,36 @@ async fn deploy_and_open(fleet: &Fleet, command: &str) -> anyhow::Result<()> {
 
     no_problems(fleet).await?;
     project.expect(0, DEPLOY).await.map(drop)
+}
+
+#[tokio::test]
+async fn order_of_dockers_rules_does_not_matter() {
+    let test = concat!(module_path!(), "::order_of_dockers_rules_does_not_matter");
+    testbed::or_skip(test, Box::pin(reordered()).await);
+}
+
+async fn reordered() -> anyhow::Result<()> {
+    let mut fleet = fleet_with(2, &[IMAGE]).await?;
+    project(&fleet)?.expect(0, DEPLOY).await?;
+    containers_connect(&fleet).await?;
+    let from = container(&fleet, "shop-web", 0).await?;
+    let to = container(&fleet, "shop-web", 1).await?;
+
+    // Without their nodes, nothing repairs the order.
+    for index in 0..2 {
+        fleet.node_mut(index).crash()?;
+        let rules = "*filter\n-I FORWARD -j DOCKER-FORWARD\nCOMMIT\n\
+                     *nat\n-I POSTROUTING -s 10.210.0.0/16 -o wr+ -j MASQUERADE\nCOMMIT\n";
+        fleet.bed().machine(index).namespace.run("iptables-restore", &["--noflush"], rules)?;
+    }
+
+    let sink = Sink::open(&to.network, SocketAddrV4::new(to.address, 0), 1)?;
+    pump::echo(&from.network, sink.address, SOON)?;
+    ensure!(sink.seen()?[0].ip() == from.address, "the connection was masqueraded");
+
+    // Another machine still can't connect to a container.
+    let route = [&to.address.to_string(), "via", &fleet.bed().machine(1).address.to_string()];
+    testbed::run("ip", &[&["route", "add"][..], &route].concat(), "")?;
+    ensure!(http::get((to.address, 80).into(), "/").await.is_err());
+    Ok(())
 }
