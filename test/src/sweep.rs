@@ -105,8 +105,10 @@ pub fn containers_of(cluster: &str) {
 fn nat_tables_of(cluster: &str) {
     let nft = |arguments: &str| std::process::Command::new("nft").arg(arguments).output();
     let Ok(listed) = nft("list tables") else { return };
-    let ours = format!("table ip warren-{cluster:.8}-");
-    for table in String::from_utf8_lossy(&listed.stdout).lines().filter(|t| t.starts_with(&ours)) {
+    let ours = format!(" warren-{cluster:.8}-");
+    for table in
+        String::from_utf8_lossy(&listed.stdout).lines().filter(|table| table.contains(&ours))
+    {
         let _ = nft(&format!("delete {table}"));
     }
 }

@@ -10,6 +10,15 @@ use warren_core::objects::node::WireGuardKey;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Mac(pub [u8; 6]);
 
+impl Mac {
+    /// The MAC address of the container at `address`. Docker derived it in the same way before version 28.
+    #[must_use]
+    pub const fn of_container(address: Ipv4Addr) -> Self {
+        let [a, b, c, d] = address.octets();
+        Self([0x02, 0x42, a, b, c, d])
+    }
+}
+
 impl fmt::Display for Mac {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [a, b, c, d, e, g] = self.0;

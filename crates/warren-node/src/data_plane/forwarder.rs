@@ -9,7 +9,7 @@ use crate::status::conditions::{self, Problems};
 use ipnet::Ipv4Net;
 use socket2::SockRef;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -173,6 +173,7 @@ impl Forwarder {
         };
         let has_peers =
             view.hosts.values().any(|host| host.node != me.node && host.subnet.is_some());
+        memory.nat.set_peers(peer_addresses(&view, me.node));
         memory.nat.admit(match has_peers {
             // The operator routes the pool.
             _ if self.backend == Backend::None => Ipv4Net::default(),
@@ -204,6 +205,17 @@ impl Forwarder {
         let ack = forwards.then_some(KernelAck { epoch, busy, isolates });
         self.reports.update(|instances| instances.set_kernel(ack));
     }
+}
+
+/// The other machines that run containers.
+fn peer_addresses(view: &TrafficView, own: NodeId) -> BTreeSet<Ipv4Addr> {
+    let mut addresses = BTreeSet::new();
+    for host in view.hosts.values().filter(|host| host.node != own && host.subnet.is_some()) {
+        if let IpAddr::V4(address) = host.address {
+            addresses.insert(address);
+        }
+    }
+    addresses
 }
 
 fn problem(written: Result<(), String>, checked: Result<(), NetworkError>) -> Option<String> {

@@ -8,6 +8,7 @@ pub mod nat;
 mod netlink;
 mod request;
 mod rules;
+mod spoofing;
 mod transparent;
 mod wireguard;
 

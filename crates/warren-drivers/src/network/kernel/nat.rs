@@ -7,7 +7,7 @@ use super::super::desired::Owner;
 use super::super::error::NetworkError;
 use super::firewall::run;
 use super::transparent::{self, MARK};
-use super::{hairpin, limited};
+use super::{hairpin, limited, spoofing};
 use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -33,7 +33,12 @@ pub type VirtualServices = BTreeMap<Ipv4Addr, VirtualService>;
 pub struct Nat {
     /// The family and name of the table.
     table: String,
+    /// The name alone, which the node's bridge table has too.
+    name: String,
     pool: Ipv4Net,
+    /// The VXLAN network identifier, and the machines that may use it.
+    tunnel_id: u32,
+    peers: BTreeSet<Ipv4Addr>,
     /// Who may connect to containers, other than through a host port.
     sources: Ipv4Net,
     /// What the kernel has. Absent if that's unknown.
@@ -47,10 +52,27 @@ impl Nat {
     /// Names the table of `node`, without reading or changing anything.
     #[must_use]
     pub fn new(owner: &Owner, node: NodeId) -> Self {
-        let table = format!("ip warren-{:.8}-{node}", owner.tag);
+        let name = format!("warren-{:.8}-{node}", owner.tag);
         let pool = owner.pool.trunc();
-        let (isolation, wanted) = Default::default();
-        Self { table, pool, sources: pool, written: None, isolation, wanted }
+        Self {
+            table: format!("ip {name}"),
+            name,
+            pool,
+            tunnel_id: owner.network_number(),
+            peers: BTreeSet::new(),
+            sources: pool,
+            written: None,
+            isolation: Isolation::default(),
+            wanted: Isolation::default(),
+        }
+    }
+
+    /// Sets which machines may send into the VXLAN tunnel from the next write on. By default, none may.
+    pub fn set_peers(&mut self, peers: BTreeSet<Ipv4Addr>) {
+        if self.peers != peers {
+            self.peers = peers;
+            self.written = None;
+        }
     }
 
     /// Sets who may connect to containers from the next write on. By default, that's the pool.
@@ -108,7 +130,9 @@ impl Nat {
             Some(before) => self.changes(&before, &services),
             None => {
                 self.route_replies().await?;
-                self.base(subnet, gateway) + &self.changes(&VirtualServices::new(), &services)
+                self.base(subnet, gateway)
+                    + &self.anti_spoofing(subnet)
+                    + &self.changes(&VirtualServices::new(), &services)
             }
         };
         if !has_policy {
@@ -165,7 +189,29 @@ impl Nat {
 
     /// Deleting a table that doesn't exist is an error, but adding one that does isn't.
     fn deleted(&self) -> String {
-        format!("add table {0}\ndelete table {0}\n", self.table)
+        let name = &self.name;
+        ["ip", "bridge"]
+            .map(|family| format!("add table {family} {name}\ndelete table {family} {name}\n"))
+            .concat()
+    }
+
+    /// Adds the rules against forged addresses to a new table.
+    fn anti_spoofing(&self, subnet: Ipv4Net) -> String {
+        let mut rules = vec![spoofing::tunnel_rule(self.tunnel_id, &self.peers)];
+        // An operator's own routes may be asymmetric.
+        if self.pool.contains(&self.sources) {
+            rules.push(spoofing::reverse_path_rule(self.pool));
+        }
+        self.chain("sources", &rules) + &spoofing::bridge_table(&self.name, subnet)
+    }
+
+    /// Replaces the rules of a chain.
+    fn chain(&self, name: &str, rules: &[String]) -> String {
+        let mut script = format!("flush chain {} {name}\n", self.table);
+        for rule in rules {
+            script += &format!("add rule {} {name} {rule}\n", self.table);
+        }
+        script
     }
 
     /// Replaces the table with one that has no services.
@@ -212,6 +258,7 @@ impl Nat {
                     type filter hook prerouting priority -140
                     ct mark {MARK} ct direction reply meta mark set {MARK}
                 }}
+                chain sources {{ type filter hook prerouting priority -300; }}
                 chain isolate {{ }}
                 chain forward {{
                     type filter hook forward priority -10
@@ -246,8 +293,7 @@ impl Nat {
         rules.extend(set(closed).map(|it| format!("ip saddr {it} {to} {cluster} drop")));
         rules.extend(set(closed).map(|it| format!("ip saddr {pool} {to} {it} drop")));
         rules.extend(set(internal).map(|it| format!("ip saddr {it} {to} != {cluster} drop")));
-        let rules = rules.iter().map(|rule| format!("add rule {} isolate {rule}\n", self.table));
-        format!("flush chain {} isolate\n", self.table) + &rules.collect::<String>()
+        self.chain("isolate", &rules)
     }
 
     fn changes(&self, before: &VirtualServices, after: &VirtualServices) -> String {

@@ -1,5 +1,6 @@
 //! Creates, starts, stops and deletes containers.
 
+use crate::network::Mac;
 use crate::runtime::docker::client::{CHANGE, Client, READ, timeout};
 use crate::runtime::docker::{DockerOptions, health, image, network};
 use crate::runtime::{ContainerKey, ContainerSpec, Labels, RuntimeError, label};
@@ -252,6 +253,7 @@ fn body(
     let health = health.and_then(|check| serde_json::to_string(check).ok()).unwrap_or_default();
     let health = (label::HEALTH.to_owned(), health);
     let endpoint = EndpointSettings {
+        mac_address: Some(Mac::of_container(spec.address).to_string()),
         ipam_config: Some(EndpointIpamConfig {
             ipv4_address: Some(spec.address.to_string()),
             ..Default::default()

@@ -2,6 +2,7 @@
 
 mod clouds;
 mod firewalls;
+mod neighbours;
 
 use super::project::Project;
 use crate::node::{SOON, tasks};
