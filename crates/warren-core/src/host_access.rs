@@ -230,6 +230,7 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
 fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
     let ContainerOptions {
         ulimits,
+        sysctls,
         cap_add,
         security_opt,
         privileged,
@@ -247,7 +248,6 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         tty: _,
         stdin_open: _,
         read_only: _,
-        sysctls: _,
         cap_drop: _,
         group_add: _,
     } = options;
@@ -255,6 +255,11 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
     let is_unconfined = security_opt.iter().any(|option| !option.starts_with("no-new-privileges"));
     let uses = [
         ("ulimits", has_priority, "can starve the node's other processes"),
+        (
+            "sysctls",
+            !sysctls.keys().all(|name| is_safe_sysctl(name)),
+            "changes how its network routes packets",
+        ),
         ("cap_add", cap_add.iter().any(|one| !one.is_default()), "has additional capabilities"),
         ("security_opt", is_unconfined, "changes its confinement"),
         ("privileged", *privileged, "is privileged"),
@@ -268,6 +273,24 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         does: does.to_owned(),
         instead: "remove the option",
     })
+}
+
+/// Whether a sysctl only affects the container's own sockets or IPC. Others can make it answer ARP for its neighbours.
+fn is_safe_sysctl(name: &str) -> bool {
+    const SAFE: [&str; 9] = [
+        "net.core.somaxconn",
+        "net.ipv4.ip_local_port_range",
+        "net.ipv4.ip_local_reserved_ports",
+        "net.ipv4.ip_unprivileged_port_start",
+        "net.ipv4.ping_group_range",
+        "net.ipv6.conf.all.disable_ipv6",
+        "net.ipv6.conf.default.disable_ipv6",
+        "net.ipv6.conf.lo.disable_ipv6",
+        "net.unix.max_dgram_qlen",
+    ];
+    // runc reads slashes as separators too.
+    !name.contains('/')
+        && (!name.starts_with("net.") || name.starts_with("net.ipv4.tcp_") || SAFE.contains(&name))
 }
 
 fn is_for_managers(constraint: &Constraint) -> bool {
@@ -374,6 +397,22 @@ mod tests {
 
     fn fields(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<String> {
         uses(spec, open).into_iter().map(|one| one.field).collect()
+    }
+
+    #[test]
+    fn only_sysctls_of_sockets_and_ipc_are_for_everyone() {
+        for (name, uses) in [
+            ("net.core.somaxconn", 0),
+            ("net.ipv4.tcp_keepalive_time", 0),
+            ("kernel.shmmax", 0),
+            ("net.ipv4.ip_forward", 1),
+            ("net.ipv4.conf.eth0.proxy_arp_pvlan", 1),
+            ("net.ipv4.tcp_x/../ip_forward", 1),
+        ] {
+            let sysctls = [(name.to_owned(), "1".to_owned())].into();
+            let options = ContainerOptions { sysctls, ..ContainerOptions::default() };
+            assert_eq!(container_uses(&options).count(), uses, "{name}");
+        }
     }
 
     #[test]
