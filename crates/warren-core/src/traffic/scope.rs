@@ -111,9 +111,10 @@ impl Isolation {
         policy.internal.extend(unknown);
         let is_here = |members: &BTreeSet<_>| members.iter().any(|member| subnet.contains(member));
         policy.networks = networks.into_values().filter(is_here).collect();
-        let subnets = view.hosts.values().filter_map(|host| host.subnet);
-        let subnets = subnets.filter(|_| !policy.closed.is_empty());
-        policy.gateways = subnets.filter_map(|subnet| subnet.hosts().next()).collect();
+        if !policy.closed.is_empty() || !policy.internal.is_empty() {
+            let subnets = view.hosts.values().filter_map(|host| host.subnet);
+            policy.gateways = subnets.filter_map(|subnet| subnet.hosts().next()).collect();
+        }
         policy
     }
 }

@@ -260,6 +260,7 @@ impl Nat {
                 }}
                 chain sources {{ type filter hook prerouting priority -300; }}
                 chain isolate {{ }}
+                chain to_node {{ }}
                 chain forward {{
                     type filter hook forward priority -10
                     ct state != {{ established, related }} jump isolate
@@ -269,6 +270,8 @@ impl Nat {
                     type filter hook input priority -10
                     ip daddr {VIRTUAL_POOL} iif != lo ct status & dnat == 0 drop
                     ip daddr {VIRTUAL_POOL} iif != lo ct state new jump isolate
+                    ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 accept
+                    ip daddr != {VIRTUAL_POOL} ct state != {{ established, related }} jump to_node
                 }}
             }}\n"
         )
@@ -292,8 +295,16 @@ impl Nat {
         );
         rules.extend(set(closed).map(|it| format!("ip saddr {it} {to} {cluster} drop")));
         rules.extend(set(closed).map(|it| format!("ip saddr {pool} {to} {it} drop")));
-        rules.extend(set(internal).map(|it| format!("ip saddr {it} {to} != {cluster} drop")));
-        self.chain("isolate", &rules)
+
+        let mut to_node = Vec::new();
+        if let Some(internal) = set(internal) {
+            rules.push(format!("ip saddr {internal} {to} != {cluster} drop"));
+            if let Some(gateways) = set(gateways) {
+                rules.push(format!("ip saddr {internal} {to} {gateways} drop"));
+            }
+            to_node.push(format!("ip saddr {internal} drop"));
+        }
+        self.chain("isolate", &rules) + &self.chain("to_node", &to_node)
     }
 
     fn changes(&self, before: &VirtualServices, after: &VirtualServices) -> String {

@@ -84,3 +84,35 @@ async fn forge() -> anyhow::Result<()> {
     ensure!(!arrives(&impostor, send)?, "by ARP");
     Ok(())
 }
+
+const INTERNAL: &str = "
+services:
+  web:
+    networks: [default, back]
+    x-warren: {routes: [{host: staff.test, to: 80, allow: [10.0.0.0/8, 198.18.0.0/24]}]}
+  db: {image: musl:v1, init: true, command: sleep 3600, networks: [back]}
+networks: {back: {internal: true}}
+";
+
+#[tokio::test]
+async fn containers_get_no_privileges_from_their_nodes() {
+    let test = concat!(module_path!(), "::containers_get_no_privileges_from_their_nodes");
+    testbed::or_skip(test, Box::pin(reach_nodes()).await);
+}
+
+async fn reach_nodes() -> anyhow::Result<()> {
+    let fleet = fleet_with(2, &[IMAGE]).await?;
+    let project = project(&fleet)?;
+    project.write("compose.override.yaml", INTERNAL)?;
+    project.expect(0, DEPLOY).await?;
+    project.says(0, "warren service exec shop-db -- timeout 20 fetch web 80", "open for").await?;
+
+    for machine in fleet.bed().machines() {
+        let fetch = format!("fetch {} 8000", machine.address);
+        project
+            .says(0, &format!("warren service exec shop-web -- timeout 20 {fetch}"), "open for")
+            .await?;
+        project.expect(143, &format!("warren service exec shop-db -- timeout 2 {fetch}")).await?;
+    }
+    Ok(())
+}
