@@ -34,6 +34,49 @@ pub(crate) fn is_below(path: &str, start: &str) -> bool {
     start == "/" || path.strip_prefix(start).is_some_and(is_rest)
 }
 
+/// Whether some framework would take `path` for one below `start`.
+///
+/// Express and ASP.NET ignore case. Rails and Apache's content negotiation ignore a suffix such as `.json`, Spring and
+/// Flask trim whitespace, and PHP's front controllers also serve `/admin` as `/index.php/admin`.
+pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
+    let is_ignored =
+        |c: char| c.is_whitespace() || c.is_control() || "\u{feff}\u{fffd}".contains(c);
+    let is_spelling = |segment: &str, name: &str| {
+        let suffix = segment.trim_start_matches(is_ignored).strip_prefix(name);
+        suffix.is_some_and(|suffix| {
+            suffix.chars().next().is_none_or(|c| is_ignored(c) || ".:;?#".contains(c))
+        })
+    };
+
+    // A second proxy in front of the application may decode the path once more.
+    let once = fold(path);
+    let path = fold(&once);
+    if path != once && path.split(['/', '\\']).any(|segment| matches!(segment, "." | "..")) {
+        return true;
+    }
+
+    let mut segments = path.split('/').filter(|segment| !segment.is_empty());
+    for name in fold(start).split('/').filter(|name| !name.is_empty()) {
+        let next = segments.find(|segment| is_spelling(segment, name) || !segment.contains(".php"));
+        if !next.is_some_and(|segment| is_spelling(segment, name)) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Decodes all escapes, and folds the case. The detour through upper case turns `ı` and `ſ` into ASCII, as Java does.
+fn fold(path: &str) -> String {
+    let mut bytes = Vec::with_capacity(path.len());
+    let mut rest = path.as_bytes();
+    while let [first, others @ ..] = rest {
+        let escaped = unescape(rest);
+        bytes.push(escaped.unwrap_or(*first));
+        rest = if escaped.is_some() { &others[2..] } else { others };
+    }
+    String::from_utf8_lossy(&bytes).replace('İ', "i").to_uppercase().to_lowercase()
+}
+
 /// What some servers read as a separator, and others don't.
 const SEPARATORS: [(&str, &str); 4] = [("%2F", "/"), ("%5C", "/"), ("\\", "/"), ("%3B", ";")];
 

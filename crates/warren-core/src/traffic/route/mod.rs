@@ -12,6 +12,7 @@
 mod affinity;
 mod asset;
 mod browser;
+mod guard;
 mod rules;
 mod turns;
 
@@ -218,22 +219,40 @@ impl Routes {
     /// such a route.
     #[must_use]
     pub fn find_host(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
-        let (host, path) = (plain_host(host), url_path::normalize(path));
-        let at = |host: &str| {
-            let routes = self.hosts.get(host)?;
-            routes.iter().find(|route| url_path::is_below(&path, route.path()))
-        };
-        // The catch-all never gets a path of somebody else's hostname, where it would share their cookies.
-        let catch_all = || at("").filter(|_| !self.knows_host(&host));
-        at(&host).or_else(|| at(&host[host.find('.')?..])).or_else(catch_all)
+        let found = self.first_match(host, path, Route::has_or_guards_path)?;
+        if !found.is_guarded() {
+            return Some(found);
+        }
+
+        // If neither route can serve this spelling safely, `is_ambiguous` has the proxy refuse it.
+        let exact = self.first_match(host, path, Route::has_path)?;
+        Some(if found.can_stand_in_for(exact) { found } else { exact })
     }
 
     /// Whether some server would read `path` as one that belongs to another route. `//admin` and `/x/../admin` would
     /// otherwise bypass the route for `/admin`, to a service that then normalises them.
     #[must_use]
     pub fn is_ambiguous(&self, host: &str, path: &str) -> bool {
-        let found = |path: &str| self.find_host(host, path).map(Arc::as_ptr);
-        url_path::readings(path).any(|reading| found(&reading) != found(path))
+        let chosen = self.find_host(host, path).map(Arc::as_ptr);
+        let is_elsewhere = |path: &str| {
+            self.first_match(host, path, Route::has_or_guards_path).map(Arc::as_ptr) != chosen
+        };
+        is_elsewhere(path) || url_path::readings(path).any(|reading| is_elsewhere(&reading))
+    }
+
+    fn first_match(
+        &self,
+        host: &str,
+        path: &str,
+        matches: fn(&Route, &str) -> bool,
+    ) -> Option<&Arc<Route>> {
+        let host = plain_host(host);
+        let path = url_path::normalize(path);
+        let at = |host: &str| self.hosts.get(host)?.iter().find(|route| matches(route, &path));
+
+        // The catch-all never gets a path of somebody else's hostname, where it would share their cookies.
+        let catch_all = || at("").filter(|_| !self.knows_host(&host));
+        at(&host).or_else(|| at(&host[host.find('.')?..])).or_else(catch_all)
     }
 
     /// The TLS setting for a request to `host` that matched `route`, or `None` for plain HTTP. All paths of a hostname

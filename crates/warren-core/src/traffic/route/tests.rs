@@ -487,3 +487,36 @@ fn cookie_reaches_no_revision_without_traffic() {
         assert_eq!(browse(&route, &mut forged, accept, Draw { turn: 0, random: 0 }), OLD);
     }
 }
+
+fn view_with_routes(routes: &[&str]) -> TrafficView {
+    let mut view = view(None);
+    for route in routes {
+        let route = Arc::new(route.parse().unwrap());
+        web(&mut view).routes.push(RouteTraffic { route, app: AppProtocol::Http, targets: vec![] });
+    }
+    view
+}
+
+#[test]
+fn guard_covers_other_spellings_of_its_path() {
+    const SPELLINGS: &str = "/Admin /ADMIN/users /admin.json /admin%20 /%20admin /admin%00 /adm%C4%B1n /%252e/admin \
+                             /%2561dmin /index.php/admin /x/../Admin //ADMIN /Admin;x /admin%85";
+    for guard in ["basic-auth=staff", "allow=10.0.0.1", "allow=10.0.0.1,strip"] {
+        let view =
+            view_with_routes(&["x.test", "x.test/admin/help", &format!("x.test/admin,{guard}")]);
+        let routes = Routes::new(&view, NodeId(1), &BTreeSet::new());
+        let is_open = |path| {
+            !routes.is_ambiguous("x.test", path)
+                && !routes.find_host("x.test", path).unwrap().is_guarded()
+        };
+
+        for path in SPELLINGS.split(' ') {
+            assert!(!is_open(path), "{path} gets past {guard}");
+        }
+        for path in ["/", "/administrator", "/admin-guide", "/x/admin", "/index.php", "/admin/help"]
+        {
+            assert!(is_open(path), "{path}");
+        }
+        assert_eq!(routes.is_ambiguous("x.test", "/admin.css"), guard.ends_with("strip"));
+    }
+}
