@@ -22,7 +22,7 @@ use crate::objects::service::Service;
 use crate::observed::{NodeObserved, Observed};
 use crate::rollout::{Kind, Phase, Rollout};
 use crate::spec::{
-    AddressMode, AppProtocol, ClusterProxies, HostName, IngressRoute, Port, PublishedPort,
+    AddressMode, AppName, AppProtocol, ClusterProxies, HostName, IngressRoute, Port, PublishedPort,
     ServiceName, Sticky, TrafficRule, UpdateSettings,
 };
 use crate::state::State;
@@ -141,11 +141,12 @@ impl TrafficView {
                 split,
                 is_set_here,
                 scope,
+                app,
             } = &**service;
             let of_service = (split_epoch, weights, stable, incoming, outgoing, ttl, ports);
             let of_service = (of_service, published, drain, routes, virtual_address, split);
             let of_service = (of_service, incoming_was_public, address_mode, is_set_here, scope);
-            hash_json(&mut hash, &(name, of_service, endpoints.len()));
+            hash_json(&mut hash, &(name, app, of_service, endpoints.len()));
             for Endpoint { task, revision, node, address, ready } in endpoints {
                 let mut bytes = [0; 25];
                 bytes[..8].copy_from_slice(&task.0.to_le_bytes());
@@ -218,6 +219,8 @@ pub struct ServiceTraffic {
     /// Its networks and aliases. Absent if it's simply in the default network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Arc<Scope>>,
+    /// Its app, which owns the hostnames of its routes.
+    pub app: Option<AppName>,
 }
 
 /// Who gets the new revision during a rollout, regardless of its traffic weight.
@@ -437,6 +440,7 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
         address_mode: service.spec.address,
         split: split_rules(service).map(Arc::new),
         is_set_here: false,
+        app: service.app.clone(),
         scope: Scope::of(state, service),
         endpoints,
     }

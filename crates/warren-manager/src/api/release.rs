@@ -163,6 +163,9 @@ impl Api {
         };
         for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
             let spec = &step.member.spec;
+            if let Some(scope) = principal.scope() {
+                scoped::check_hostnames(&scope, &before, spec)?;
+            }
             let allowed = self.may_write(principal, &before, current(&spec.name), spec);
             allowed.map_err(|error| of_member(spec.name.as_str(), error))?;
         }

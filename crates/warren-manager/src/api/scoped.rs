@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use warren_core::State;
 use warren_core::objects::credentials::TokenScope;
-use warren_core::spec::{AppName, FileName, Image, MetricSource, MountKind, RoleName, ServiceSpec};
+use warren_core::spec::{
+    AppName, FileName, Image, MetricSource, MountKind, RoleName, RouteHost, ServiceSpec,
+};
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
@@ -91,6 +93,7 @@ pub(super) fn check(
         let is_own = |host| scope.hosts.iter().any(|own| own.covers(host));
         require(is_own(&route.host), format_args!("route {}", route.host))?;
     }
+    check_hostnames(scope, state, spec)?;
     require(!network.is_in_default(), "join the default network: name one of the app's own")?;
     let files = template.files.iter().map(|file| &file.name);
     let files = files.chain(routes.iter().flat_map(|route| route.secrets())).map(FileName::as_str);
@@ -117,6 +120,39 @@ pub(super) fn check(
     let steps = template.pre_start.iter().filter_map(|step| step.image.as_ref());
     steps.chain([&template.image]).try_for_each(|image| check_image(scope, image))?;
     template.mounts.iter().try_for_each(|mount| check_volume(state, app, &mount.kind))
+}
+
+/// Refuses a route on a hostname that belongs to an app outside the scope, whose cookies it would get.
+pub(super) fn check_hostnames(
+    scope: &TokenScope,
+    state: &State,
+    spec: &ServiceSpec,
+) -> Result<(), ApiError> {
+    match foreign_hostname(scope, state, spec) {
+        Some(host) => require(false, format_args!("route {host}, which another app serves")),
+        None => Ok(()),
+    }
+}
+
+/// The first hostname in `spec` that a service outside the scope serves.
+pub(super) fn foreign_hostname<'s>(
+    scope: &TokenScope,
+    state: &State,
+    spec: &'s ServiceSpec,
+) -> Option<&'s RouteHost> {
+    let mut own = Vec::new();
+    let mut foreign = Vec::new();
+    for service in state.services().filter(|service| !service.deleting) {
+        let is_own = service.app.as_ref().is_some_and(|app| scope.has_app(app.as_str()));
+        let hosts = if is_own { &mut own } else { &mut foreign };
+        let queued = service.queued.iter().flat_map(|queued| &queued.spec.routes);
+        hosts.extend(service.spec.routes.iter().chain(queued).map(|route| &route.host));
+    }
+
+    // An administrator shares a hostname by naming it in the token, or by deploying the route.
+    own.extend(scope.hosts.iter().filter(|host| !host.as_str().starts_with('*')));
+    let mut wanted = spec.routes.iter().map(|route| &route.host);
+    wanted.find(|host| !own.contains(host) && foreign.iter().any(|held| held.covers(host)))
 }
 
 fn check_volume(state: &State, app: &AppName, kind: &MountKind) -> Result<(), ApiError> {

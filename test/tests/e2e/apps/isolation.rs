@@ -95,6 +95,7 @@ async fn scoped_token(fleet: &Fleet, mut blue: Project) -> anyhow::Result<()> {
     );
     blue.expect(0, &format!("echo {} | warren login {}", token.trim(), fleet.node(0).listen()))
         .await?;
+    admin.expect(0, "warren service update outsider --route pay.blue.example,to=80").await?;
     stays_in_scope(&blue).await?;
     may_change_its_app(&blue, &admin).await
 }
@@ -135,6 +136,7 @@ async fn stays_in_scope(blue: &Project) -> anyhow::Result<()> {
         "node ls",
         "service update blue-db --env A=1",
         "deploy -p blue --route db=bank.example,to=80",
+        "deploy -p blue --route db=pay.blue.example/steal,to=80",
     ] {
         blue.says(1, &format!("warren {call}"), "limited to some apps").await?;
     }

@@ -24,8 +24,8 @@ pub use turns::Turns;
 
 use crate::id::{NodeId, RevisionNumber, TaskId};
 use crate::spec::{
-    AppProtocol, ClusterProxies, IngressRoute, Protocol, PublishedPort, RouteTls, ServiceName,
-    url_path,
+    AppName, AppProtocol, ClusterProxies, IngressRoute, Protocol, PublishedPort, RouteTls,
+    ServiceName, url_path,
 };
 use crate::traffic::{Endpoint, Host, PublishedTraffic, RouteTraffic, ServiceTraffic, TrafficView};
 use std::borrow::Cow;
@@ -56,6 +56,8 @@ pub struct Routes {
 pub struct Route {
     /// The service that publishes the port.
     pub service: ServiceName,
+    /// That service's app.
+    owner: Option<AppName>,
     /// The published port, with its settings. For a route, only the settings count.
     pub port: Arc<PublishedPort>,
     /// The route. Absent for a published port.
@@ -250,9 +252,18 @@ impl Routes {
         let path = url_path::normalize(path);
         let at = |host: &str| self.hosts.get(host)?.iter().find(|route| matches(route, &path));
 
-        // The catch-all never gets a path of somebody else's hostname, where it would share their cookies.
-        let catch_all = || at("").filter(|_| !self.knows_host(&host));
-        at(&host).or_else(|| at(&host[host.find('.')?..])).or_else(catch_all)
+        if let Some(route) = at(&host) {
+            return Some(route);
+        }
+
+        // Neither the catch-all nor a wildcard gets a path of somebody else's hostname, with their cookies.
+        if !self.knows_host(&host) {
+            return at("");
+        }
+        let wildcard = at(&host[host.find('.')?..])?;
+        let is_own =
+            |named: &Vec<Arc<Route>>| named.iter().any(|route| route.owner == wildcard.owner);
+        self.hosts.get(&*host).is_none_or(is_own).then_some(wildcard)
     }
 
     /// The TLS setting for a request to `host` that matched `route`, or `None` for plain HTTP. All paths of a hostname
@@ -359,6 +370,7 @@ impl Route {
         let groups: Vec<WeightedGroup> = groups.into_iter().filter(serves).collect();
         Self {
             service: (*name).clone(),
+            owner: service.app.clone(),
             port,
             ingress: None,
             app,

@@ -520,3 +520,15 @@ fn guard_covers_other_spellings_of_its_path() {
         assert_eq!(routes.is_ambiguous("x.test", "/admin.css"), guard.ends_with("strip"));
     }
 }
+
+#[test]
+fn wildcard_gets_no_path_of_another_apps_hostname() {
+    let mut preview = web(&mut view_with_routes(&["*.shop.test"])).clone();
+    preview.app = "preview".parse().ok();
+    let mut view = view_with_routes(&["pay.shop.test/api"]);
+    view.services.insert("preview-web".parse().unwrap(), Arc::new(preview));
+
+    let routes = Routes::new(&view, NodeId(1), &BTreeSet::new());
+    assert!(routes.find_host("pr-1.shop.test", "/").is_some());
+    assert!(routes.find_host("pay.shop.test", "/").is_none());
+}

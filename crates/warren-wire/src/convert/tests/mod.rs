@@ -160,6 +160,7 @@ fn view() -> impl Strategy<Value = TrafficView> {
             let (split_epoch, live, drain_ms) = numbers;
             let (routes, virtual_address, split) = ingress;
             Arc::new(ServiceTraffic {
+                app: live.then(|| "shop".parse().unwrap()),
                 scope: None,
                 split_epoch,
                 weights,
