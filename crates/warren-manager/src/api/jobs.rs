@@ -2,7 +2,7 @@
 
 use super::actor::actor;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
+use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup, scoped};
 use crate::wall_clock::wall_now;
 use tonic::Request;
 use v1::jobs_server::Jobs;
@@ -141,7 +141,11 @@ impl Api {
         let whole = ServiceSpec { template, ..service.spec.clone() };
         check_capabilities(&whole, state.nodes().map(AsRef::as_ref))?;
         if let Some(image) = spec.image.clone() {
-            self.admit(Some(&service), &Template::new(image)).await?;
+            let other = Template::new(image);
+            if let Some(scope) = author.principal.scope() {
+                scoped::check_images(&scope, &state, &other)?;
+            }
+            self.admit(Some(&service), &other).await?;
         }
         let change = RunChange::Command { revision, spec: Box::new(spec), attach, by };
         self.commit(&author, Command::ChangeRuns { service: service.id, change }).await

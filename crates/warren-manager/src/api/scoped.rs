@@ -1,10 +1,11 @@
 //! What a token that's limited to some apps may put in a release. It must reach nothing that others share.
 
+use super::images::is_valid_resolution;
 use std::collections::BTreeSet;
 use warren_core::State;
 use warren_core::objects::credentials::TokenScope;
 use warren_core::spec::{
-    AppName, FileName, Image, MetricSource, MountKind, RoleName, RouteHost, ServiceSpec,
+    AppName, FileName, Image, MetricSource, MountKind, RoleName, RouteHost, ServiceSpec, Template,
 };
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
@@ -57,6 +58,36 @@ pub(super) fn check_image(scope: &TokenScope, image: &Image) -> Result<(), ApiEr
     require(!is_local, format_args!("use {image}: write a repository and a tag"))?;
     let what = format_args!("use {image}, only warren.internal/APP/NAME");
     require(!image.is_pushed() || scope.has_image(image), what)
+}
+
+/// Checks all images that a template would start, whether it's that of a service or of a run.
+pub(super) fn check_images(
+    scope: &TokenScope,
+    state: &State,
+    template: &Template,
+) -> Result<(), ApiError> {
+    for image in images_of(template) {
+        check_image(scope, image)?;
+    }
+    require(has_own_pin(scope, state, template), "pin an image by its ID")
+}
+
+pub(super) fn images_of(template: &Template) -> impl Iterator<Item = &Image> {
+    let steps = template.pre_start.iter().filter_map(|step| step.image.as_ref());
+    steps.chain([&template.image])
+}
+
+/// Nodes run what `pinned` says, so it mustn't be the ID of just any image that they have.
+pub(super) fn has_own_pin(scope: &TokenScope, state: &State, template: &Template) -> bool {
+    let Some(pinned) = &template.pinned else { return true };
+    if pinned.0.contains('@') {
+        return is_valid_resolution(template.image.as_str(), &pinned.0, false);
+    }
+
+    let own = state.restricted(scope);
+    let mut kept = own.services().flat_map(|service| service.revisions.values());
+    kept.any(|revision| revision.template.pinned == template.pinned)
+        || own.images().any(|image| image.pinned() == *pinned)
 }
 
 /// Checks one service of `app`.
@@ -117,8 +148,7 @@ pub(super) fn check(
         update.hooks.is_empty() && update.steps.iter().all(|step| step.run.is_none()),
         "set hooks",
     )?;
-    let steps = template.pre_start.iter().filter_map(|step| step.image.as_ref());
-    steps.chain([&template.image]).try_for_each(|image| check_image(scope, image))?;
+    check_images(scope, state, template)?;
     template.mounts.iter().try_for_each(|mount| check_volume(state, app, &mount.kind))
 }
 

@@ -23,11 +23,18 @@ pub(super) struct Person {
 
 impl Person {
     pub(super) async fn with(node: &Node, name: &str, roles: &[&str]) -> anyhow::Result<Self> {
+        let flags: Vec<&str> = roles.iter().flat_map(|role| ["--role", role]).collect();
+        Self::with_flags(node, name, &flags).await
+    }
+
+    pub(super) async fn with_flags(
+        node: &Node,
+        name: &str,
+        flags: &[&str],
+    ) -> anyhow::Result<Self> {
         let authority = thief::credentials(&node.data_dir())?.authority;
         let channel = connect_by_ca(node.listen(), &authority).await?;
-        let roles = roles.iter().flat_map(|role| ["--role", role]);
-        let words: Vec<&str> =
-            ["token", "create", name, "--quiet"].into_iter().chain(roles).collect();
+        let words = [&["token", "create", name, "--quiet"], flags].concat();
         let token = format!("Bearer {}", node.ok(&words).await?.trim()).parse()?;
         Ok(Self { channel, token })
     }

@@ -49,3 +49,23 @@ async fn commands_and_their_output_are_protected() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn scoped_token_runs_no_image_of_others() -> anyhow::Result<()> {
+    let node = Node::start(Runtime::Process).await?;
+    let app = tempfile::tempdir()?;
+    std::fs::write(app.path().join("job.yaml"), "name: shop-job\nmode: job\nimage: /bin/echo\n")?;
+    node.ok(&["deploy", "--app=shop", "-f", &app.path().to_string_lossy()]).await?;
+    let person = Person::with_flags(&node, "ci", &["--role=deployer", "--app=shop"]).await?;
+
+    for image in ["3f2a", "sha256:3f2a", "warren.internal/bank/web"] {
+        let spec = Some(v1::RunSpec { image: image.to_owned(), ..Default::default() });
+        let start = v1::StartRunRequest { service_id: "shop-job".to_owned(), spec, attach: None };
+        let started = JobsClient::new(person.channel.clone()).start_run(person.asks(start)).await;
+        ensure!(
+            started.is_err_and(|status| status.message().contains("limited to some apps")),
+            "{image}"
+        );
+    }
+    Ok(())
+}
