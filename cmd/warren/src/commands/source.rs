@@ -141,7 +141,7 @@ pub struct Add {
     /// Time between two polls
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse::duration)]
     every: Duration,
-    /// Allow bind mounts, and whatever else needs the role host
+    /// Allow other apps' secrets and volumes, bind mounts, and whatever else needs the role host
     #[arg(long)]
     allow_host: bool,
     /// Delete services that leave the files, unless they have volumes or are most of the app

@@ -39,6 +39,7 @@ mod router;
 mod routes;
 mod scoped;
 mod services;
+mod source_scope;
 mod sources;
 mod tasks;
 mod tokens;

@@ -2,8 +2,8 @@
 
 use super::services::check_capabilities;
 use super::update::safety_checks;
-use super::{Api, dashboard, files, lookup, scoped, update};
-use crate::access::Principal;
+use super::{Api, dashboard, files, lookup, scoped, source_scope, update};
+use crate::access::{Permission, Principal};
 use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +73,9 @@ impl Api {
             uploads.extend(self.upload(principal, &mut state, &app, &upload, &mut versions)?);
         }
         let mut members = all(request.members.iter().map(|member| parse(member, &versions)))?;
+        if commit.is_some() && !principal.may(Permission::Host) {
+            check_source_scope(&state, &app, &members)?;
+        }
         if commit.is_some() {
             members.iter_mut().for_each(|member| keep_pins(&state, &mut member.spec));
         }
@@ -310,6 +313,14 @@ impl Api {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
         }
     }
+}
+
+fn check_source_scope(state: &State, app: &AppName, members: &[Member]) -> Result<(), ApiError> {
+    for Member { spec, .. } in members {
+        source_scope::check(state, app, spec)
+            .map_err(|error| of_member(spec.name.as_str(), error))?;
+    }
+    Ok(())
 }
 
 /// A source only changes its own app, so it can't replace a secret or a config that came from elsewhere.

@@ -241,3 +241,29 @@ mod nightly {
         testbed::or_skip(test, Box::pin(run).await);
     }
 }
+
+#[tokio::test]
+async fn commit_stays_within_its_app() {
+    let test = concat!(module_path!(), "::commit_stays_within_its_app");
+    testbed::or_skip(test, Box::pin(confined()).await);
+}
+
+async fn confined() -> anyhow::Result<()> {
+    let shop = Shop::start(1, "1h").await?;
+    shop.project.expect(0, &shop.add.replace(" --allow-host", "")).await?;
+    shop.repository.git(&["tag", "good"], "")?;
+    for name in ["bank_key", "shop_key"] {
+        shop.project.expect(0, &format!("echo x | warren secret create {name}")).await?;
+    }
+
+    for theft in [
+        "secrets: [{name: bank_key}]",
+        "mounts: [{volume: bank_data, target: /data}]",
+        "networks: [bank_default]",
+    ] {
+        shop.commit(theft)?;
+        shop.refuses("limited to its app").await?;
+    }
+    shop.commit("secrets: [{name: shop_key}]")?;
+    shop.project.expect(0, SYNC).await.map(drop)
+}
