@@ -9,7 +9,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, BufRead as _, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -126,6 +126,11 @@ impl Blobs {
         file.sync_all().await.map_err(broken)?;
         let bytes = self.verify(&temporary, digest).await;
         let bytes = bytes.map_err(|error| ApiError::field("data", error))?;
+        if self.find(digest).await.is_some() {
+            // Other apps may depend on the intact file.
+            return Ok(());
+        }
+
         let modified = file.metadata().await.and_then(|it| it.modified()).map_err(broken)?;
         let path = self.directory.join(digest.hex());
         temporary.persist(&path).map_err(|failed| broken(failed.error))?;
@@ -156,12 +161,7 @@ impl Blobs {
     /// Checks a file's digest, and returns its uncompressed size.
     async fn verify(&self, path: &Path, digest: &Digest) -> io::Result<u64> {
         let (file, limit) = (File::open(path)?, self.space.0.saturating_mul(4));
-        let hashed = tokio::task::spawn_blocking(move || {
-            let (mut content, mut hash) =
-                (flate2::read::GzDecoder::new(file).take(limit), Sha256::new());
-            io::copy(&mut content, &mut hash)
-                .map(|bytes| (bytes, Digest::of(hash.finalize().into())))
-        });
+        let hashed = tokio::task::spawn_blocking(move || hash_content(file, limit));
         match hashed.await?? {
             (bytes, _) if bytes == limit => {
                 Err(io::Error::other(format!("it unpacks to {} or more", Bytes(limit))))
@@ -190,6 +190,22 @@ impl Blobs {
     fn known(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The size and digest of what a gzip file unpacks to, up to `limit` bytes. The digest doesn't cover padding, which
+/// would break or slow down the pulls of every image with this layer, so that's an error.
+fn hash_content(file: File, limit: u64) -> io::Result<(u64, Digest)> {
+    let packed = file.metadata()?.len();
+    let mut reader = io::BufReader::new(file);
+    let mut hash = Sha256::new();
+    let bytes = io::copy(&mut flate2::bufread::GzDecoder::new(&mut reader).take(limit), &mut hash)?;
+
+    // Deflate's worst case is nine bits for a byte. Empty blocks or a long header could add any amount.
+    let is_padded = !reader.fill_buf()?.is_empty() || packed > bytes + bytes / 4 + 1024;
+    if bytes < limit && is_padded {
+        return Err(io::Error::other("it has more data than its gzip stream needs"));
+    }
+    Ok((bytes, Digest::of(hash.finalize().into())))
 }
 
 pub(crate) fn missing(digest: &Digest) -> ApiError {
@@ -230,6 +246,27 @@ pub(crate) mod tests {
         let noise: Vec<u8> = (0..400_u32).flat_map(|n| Sha256::digest(n.to_le_bytes())).collect();
         assert!(store(&blobs, &noise, &noise).await.unwrap_err().contains("image_space"));
         assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn intact_blob_is_neither_padded_nor_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let blobs = Blobs::new(directory.path().into(), Bytes(10_000), Dialer::local());
+        let digest = store(&blobs, b"layer", b"layer").await.unwrap();
+        let stored = || std::fs::read(directory.path().join(digest.hex())).unwrap();
+        let original = stored();
+
+        let (header, rest) = original.split_at(10);
+        let empty_block = [0, 0, 0, 0xff, 0xff];
+        for (upload, is_accepted) in [
+            ([header, rest, b"x"].concat(), false),
+            ([header, &empty_block.repeat(1000), rest].concat(), false),
+            ([header, &empty_block, rest].concat(), true),
+        ] {
+            let result = blobs.store(&digest, futures::stream::iter([Ok(upload)])).await;
+            assert_eq!(result.is_ok(), is_accepted);
+            assert_eq!(stored(), original);
+        }
     }
 
     #[tokio::test]
