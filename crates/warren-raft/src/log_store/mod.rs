@@ -53,7 +53,7 @@ struct Shared {
     path: PathBuf,
     faults: FaultCell,
     watermark: Mutex<(Watermark, Option<WatermarkFile>)>,
-    /// Bytes of entries written since this node started.
+    /// Bytes of entries since the snapshot from which this node started, including those of earlier runs.
     written_bytes: AtomicU64,
     recent: Mutex<Recent>,
     unflushed: Mutex<Unflushed>,
@@ -114,7 +114,7 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Bytes of entries written since this node started.
+    /// Bytes of entries since the snapshot from which this node started, including those of earlier runs.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
@@ -264,11 +264,19 @@ impl Shared {
         let mut last = purged;
         let mut next = purged.map_or(0, |id| id.index + 1);
         loop {
-            let entries = self.entries(next..u64::MAX, CHECK_BYTES)?;
-            if entries.is_empty() {
+            let records = self
+                .db
+                .read(next..u64::MAX, CHECK_BYTES)
+                .map_err(|error| self.unreadable(error))?;
+            if records.is_empty() {
                 break;
             }
-            for entry in entries {
+            for (index, record) in records {
+                if applied.is_none_or(|snapshot| index > snapshot.index) {
+                    self.written_bytes.fetch_add(record.len() as u64, Ordering::Relaxed);
+                }
+
+                let entry = self.entry(index, &record)?;
                 if entry.log_id.index != next {
                     let found = entry.log_id.index;
                     return damaged(format!("log entry {next} is missing (the next is {found})"));

@@ -174,6 +174,28 @@ async fn log_is_compacted_into_snapshots() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn log_from_before_a_restart_counts_towards_a_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(dir.path(), StoreKind::Redb);
+    let manager = Manager::alone(options.clone()).await;
+    manager.raft.propose(found()).await.unwrap();
+    for count in 0..100 {
+        manager.grow_log("count", &count.to_string()).await;
+    }
+    manager.stop().await.unwrap();
+
+    options.snapshots.bytes = 4096;
+    let manager = Manager::alone(options).await;
+    let snapshot = async {
+        while manager.raft.status().snapshot == LogIndex(0) {
+            tokio::time::sleep(PATIENCE / 100).await;
+        }
+    };
+    timeout(PATIENCE, snapshot).await.expect("a snapshot");
+    manager.stop().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_killed_leader_is_replaced_and_no_acknowledged_write_is_lost() {
     let network = LocalNetwork::new();
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
