@@ -27,7 +27,8 @@ pub struct Acme {
     /// The DNS server that it uses.
     pub names: Names,
     dir: TempDir,
-    address: SocketAddr,
+    /// Where it serves the ACME API.
+    pub address: SocketAddr,
     /// Where the server has its own certificate authority.
     management: SocketAddr,
     /// Trusts the server itself, but not the certificates that it issues.

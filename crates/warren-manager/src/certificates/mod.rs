@@ -149,6 +149,7 @@ impl CertificateLoop {
             }
             let Some(self_check) = work.self_check() else { return };
             let order = Order {
+                last_pause: work.postponed.get(host).map_or(Duration::ZERO, |(_, last)| last.pause),
                 raft: self.raft.clone(),
                 secrets: self.secrets.clone(),
                 acme: acme.clone(),

@@ -21,7 +21,7 @@ use warren_core::objects::certificate::{
 use warren_core::objects::secret::StoredContent;
 use warren_core::observed::Observed;
 use warren_core::spec::RouteHost;
-use warren_outbound::acme::{Acme, AcmeError, Challenge, SelfCheck};
+use warren_outbound::acme::{Acme, AcmeError, Challenge, RETRY_PAUSES, SelfCheck};
 use warren_raft::Raft;
 use warren_wire::pki::SiteCertificate;
 use zeroize::Zeroizing;
@@ -29,6 +29,8 @@ use zeroize::Zeroizing;
 /// The interval between preflight checks of a hostname that isn't ready. A check costs a few connections, and whoever
 /// changed the DNS record is waiting for the result.
 const CHECK_PAUSE: Duration = Duration::from_secs(10);
+/// The longest backoff while the ACME server is unreachable or failing.
+const OUTAGE_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How often the leader polls whether entry points are serving a challenge.
 const CHALLENGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum attempts to write a result to the log, and the delay between them. Orders are rate-limited, so a certificate
@@ -48,6 +50,8 @@ pub(super) struct Order {
     pub(super) self_check: Challenge,
     pub(super) host: RouteHost,
     pub(super) known: HostCertificate,
+    /// How long this order was postponed, if at all.
+    pub(super) last_pause: Duration,
 }
 
 /// An order that was not placed, or whose result was lost.
@@ -81,11 +85,26 @@ impl Order {
         if !was_requested {
             self.check().await.map_err(too_early)?;
         }
-        let placed = match self.place().await {
-            // This says nothing about the hostname (RFC 8555, section 6.5), so it isn't worth an hour's backoff.
-            Err(error) if error.downcast_ref() == Some(&AcmeError::BadNonce) => self.place().await,
-            placed => placed,
-        };
+
+        let mut placed = self.place().await;
+        for pause in RETRY_PAUSES {
+            if placed.as_ref().is_err_and(is_transient) {
+                sleep(pause).await;
+                placed = self.place().await;
+            }
+        }
+
+        // A user who waits for the result gets the error instead.
+        if let Err(error) = &placed
+            && is_transient(error)
+            && !was_requested
+        {
+            metrics::warren_certificate_orders_total("failed").increment(1);
+            tracing::warn!(%host, %error, "no certificate issued, trying again soon");
+            let pause = (self.last_pause * 2).clamp(CHECK_PAUSE, OUTAGE_PAUSE_MAX);
+            return Err(Postponed { why: error.to_string(), pause, was_requested });
+        }
+
         let written = match placed.map_err(|error| error.to_string()) {
             Ok(certificate) => {
                 metrics::warren_certificate_orders_total("issued").increment(1);
@@ -210,6 +229,10 @@ impl Order {
     fn state(&self) -> Arc<State> {
         Arc::clone(&self.raft.state().borrow())
     }
+}
+
+fn is_transient(error: &BoxError) -> bool {
+    error.downcast_ref().is_some_and(AcmeError::is_transient)
 }
 
 /// Writes a change to the state. Each attempt rebuilds it, because the seal key may have been rotated.

@@ -26,6 +26,9 @@ use zeroize::Zeroizing;
 /// seconds for each.
 const RETRIES: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(60));
 
+/// The pauses before the immediate retries after a [transient](AcmeError::is_transient) error.
+pub const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
+
 /// Resolves a hostname. An empty list means that it has no addresses; an error says why the lookup failed.
 pub type Lookup =
     Arc<dyn Fn(String) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> + Send + Sync>;
@@ -58,6 +61,17 @@ pub enum AcmeError {
     /// The server is unreachable, or its response is invalid.
     #[error("the ACME server cannot be used: {0}")]
     Failed(String),
+    /// The server has issued the certificate, but it couldn't be downloaded. It still counts towards the rate limits.
+    #[error("the ACME server doesn't deliver the certificate: {0}")]
+    Undelivered(String),
+}
+
+impl AcmeError {
+    /// Whether the error says nothing about the hostname, and another order soon would cost nothing.
+    #[must_use]
+    pub const fn is_transient(&self) -> bool {
+        matches!(self, Self::BadNonce | Self::Failed(_))
+    }
 }
 
 /// An HTTP-01 challenge, which proves control of a hostname. Every server that the hostname's clients can reach must
@@ -175,8 +189,23 @@ impl Order {
             return Err(self.refusal().await);
         }
         let key = Zeroizing::new(self.order.finalize().await.map_err(explained)?);
-        let chain = self.order.poll_certificate(&RETRIES).await.map_err(explained)?;
+        let chain = self.download().await?;
         Ok(Zeroizing::new(format!("{chain}\n{}", key.as_str())))
+    }
+
+    async fn download(&mut self) -> Result<String, AcmeError> {
+        let mut pauses = RETRY_PAUSES.into_iter();
+        loop {
+            match (self.order.poll_certificate(&RETRIES).await.map_err(explained), pauses.next()) {
+                (Err(error), Some(pause)) if error.is_transient() => {
+                    tokio::time::sleep(pause).await
+                }
+                (Err(error), None) if error.is_transient() => {
+                    return Err(AcmeError::Undelivered(error.to_string()));
+                }
+                (result, _) => return result,
+            }
+        }
     }
 
     /// Why the server rejected a challenge.
@@ -206,6 +235,7 @@ fn refused(problem: &Problem) -> AcmeError {
     match kind {
         Some("urn:ietf:params:acme:error:accountDoesNotExist") => AcmeError::NoAccount,
         Some("urn:ietf:params:acme:error:badNonce") => AcmeError::BadNonce,
+        _ if problem.status >= Some(500) => AcmeError::Failed(first_words(why.as_bytes())),
         _ => AcmeError::Refused(first_words(why.as_bytes())),
     }
 }

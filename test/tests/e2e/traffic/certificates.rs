@@ -187,3 +187,34 @@ async fn from_secret() -> anyhow::Result<()> {
     node.crash()?;
     leads_to(&site, "/", "v1").await
 }
+
+#[tokio::test]
+async fn order_outlasts_an_outage_of_the_acme_server() -> anyhow::Result<()> {
+    let Some(acme) = acme("order_outlasts_an_outage_of_the_acme_server").await? else {
+        return Ok(());
+    };
+    let front = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let address = front.local_addr()?.to_string();
+    let arguments = acme.arguments().map(|word| word.replace(&acme.address.to_string(), &address));
+    let node =
+        Node::start_with(Runtime::Process, &arguments.each_ref().map(String::as_str)).await?;
+    acme.names.lead_to(&[node.entry()]);
+    create_web(&node, Runtime::Process, "web", &["--route=shop.test,tls=auto"]).await?;
+
+    // One more than the immediate retries cover.
+    let flaky = async {
+        for _ in 0..4 {
+            front.accept().await?;
+        }
+        loop {
+            let (mut client, _) = front.accept().await?;
+            let mut server = tokio::net::TcpStream::connect(acme.address).await?;
+            let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+        }
+    };
+    let site = Site::https(node.published(443), "shop.test", &acme.trusted().await?);
+    tokio::select! {
+        failed = flaky => failed,
+        served = leads_to(&site, "/", "v1") => served,
+    }
+}
