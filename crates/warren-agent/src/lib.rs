@@ -46,6 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use tokio::sync::watch;
 use warren_core::objects::node::{Encryption, NodeFacts};
+use warren_core::paths::Paths;
 use warren_wire::channel::{Dialer, Target};
 
 /// An agent's settings, which are read once before it starts.
@@ -80,6 +81,8 @@ pub struct Options {
     pub mtu: Option<u16>,
     /// Node problems that don't prevent it from running tasks. Every heartbeat reports them.
     pub problems: watch::Receiver<BTreeSet<String>>,
+    /// The results of the node's network probes, once there are any.
+    pub paths: watch::Receiver<Option<Paths>>,
 }
 
 /// Why an agent cannot start.

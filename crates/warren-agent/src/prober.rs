@@ -19,7 +19,7 @@ use warren_core::time::Tick;
 use warren_drivers::probe::{ProbeOutcome, Target, probe};
 use warren_drivers::runtime::{ContainerKey, ContainerRuntime};
 
-/// Maximum number of concurrent probes, not counting slow ones. 253 tasks whose probes take 2s every 10s need 51.
+/// Maximum number of concurrent probes, not counting slow ones. 252 tasks whose probes take 2s every 10s need 51.
 const CONCURRENT_MAX: usize = 64;
 /// A probe that takes this long gives up its permit: by then it's only waiting for its task, and must not hold up other
 /// probes.

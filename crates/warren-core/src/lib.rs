@@ -32,6 +32,7 @@ pub mod lease;
 pub mod metrics;
 pub mod objects;
 pub mod observed;
+pub mod paths;
 pub mod plan;
 mod recheck;
 pub mod report;

@@ -6,6 +6,7 @@ use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
 use crate::objects::baseline::ErrorCount;
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
+use crate::paths::Paths;
 use crate::rollout::{Comparison, Evidence, Standing, Trigger};
 use crate::smoke::SmokeStatus;
 use crate::time::ClusterTime;
@@ -74,6 +75,8 @@ pub struct NodeObserved {
     pub problems: Vec<String>,
     /// Whether it can't use its container runtime. It gets no new tasks, but keeps its own, which may still be running.
     pub runtime_down: bool,
+    /// The results of its network probes. Absent if it sends none, or has only just begun.
+    pub paths: Option<Paths>,
     /// What the whole machine uses.
     pub usage: Usage,
     /// What each of its running tasks uses.
@@ -257,6 +260,32 @@ impl Probes {
 }
 
 impl Observed {
+    /// What's wrong with a node's paths. A peer that's offline or still starting says nothing about the network.
+    #[must_use]
+    pub fn path_problems(&self, node: NodeId) -> Vec<String> {
+        let Some(paths) = self.paths_of(node) else { return Vec::new() };
+        let broken = paths.broken.iter().filter(|(peer, _)| self.paths_of(**peer).is_some());
+        paths.local.iter().chain(broken.map(|(_, why)| why)).cloned().collect()
+    }
+
+    /// Whether a task on this node would be without DNS, or apart from the rest of the cluster.
+    pub(crate) fn is_cut_off(&self, node: NodeId) -> bool {
+        let Some(paths) = self.paths_of(node) else { return false };
+
+        // Of nodes that reach nobody, the oldest counts as the cluster, so that tasks at least stay together.
+        let is_better = |peer: &NodeId| {
+            self.paths_of(*peer).is_some_and(|theirs| {
+                theirs.local.is_none() && (theirs.reaches_peers || *peer < node)
+            })
+        };
+        paths.local.is_some() || (!paths.reaches_peers && paths.broken.keys().any(is_better))
+    }
+
+    fn paths_of(&self, node: NodeId) -> Option<&Paths> {
+        let is_silent = self.probes.contains_key(&node);
+        self.nodes.get(&node).filter(|node| node.connected && !is_silent)?.paths.as_ref()
+    }
+
     /// Whether the leader has heard anything new since `before`, apart from heartbeats. The cost depends on the number
     /// of nodes, not of tasks. Tasks that were written again count as changed.
     #[must_use]
@@ -267,6 +296,7 @@ impl Observed {
                     && had.acks == node.acks
                     && had.drained == node.drained
                     && had.problems == node.problems
+                    && had.paths == node.paths
                     && had.runtime_down == node.runtime_down
             })
         };

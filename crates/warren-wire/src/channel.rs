@@ -27,7 +27,7 @@ use warren_core::id::NodeId;
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum response size for the public API: twice a list of 50,000 tasks at 600 bytes each.
 pub const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum size of a message from a manager to an agent. It fits a node's 253 tasks, each with a spec of the maximum
+/// Maximum size of a message from a manager to an agent. It fits a node's 252 tasks, each with a spec of the maximum
 /// size.
 pub const SESSION_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Maximum size of a message from an agent to a manager. A node's request history for one service needs nearly all of

@@ -61,6 +61,7 @@ impl LeaderSession {
                 task_usage: samples.iter().map(|(task, one)| (task.0, one.usage.into())).collect(),
                 problems,
                 runtime_down: runtime.is_some(),
+                paths: self.options.paths.borrow().as_ref().map(internal::Paths::from),
                 signer: self.options.dialer.signer().unwrap_or_default(),
             }));
             link.beats.extend(sent.then_some(now));

@@ -131,6 +131,7 @@ pub(crate) fn options(dir: &Path, socket: PathBuf) -> Options {
         ingress: true,
         resolver: true,
         mtu: None,
+        paths: watch::channel(None).1,
         problems: watch::channel(BTreeSet::new()).1,
     }
 }

@@ -14,6 +14,7 @@ use crate::leader::past_requests::PastRequests;
 use crate::leader_view::LeaderView;
 use crate::objects::task::{Desired, Incident, TaskPhase};
 use crate::observed::{Observed, Run, TaskObserved, Usage};
+use crate::paths::Paths;
 use crate::spec::ServiceName;
 use crate::state::State;
 use crate::time::ClusterTime;
@@ -267,6 +268,13 @@ impl Observer {
         self.observed.advice =
             self.autoscalers.advise(LeaderView { state, observed: &self.observed, now });
         self.changed |= !self.observed.scaling().eq(before);
+    }
+
+    /// Records the results of a node's network probes.
+    pub fn reported_paths(&mut self, node: NodeId, paths: Option<Paths>) {
+        let node = self.observed.nodes.entry(node).or_default();
+        self.changed |= node.paths != paths;
+        node.paths = paths;
     }
 
     /// Records the problems that a node reports. The messages are only for display, so long ones are truncated.

@@ -15,7 +15,7 @@ use strum::{Display, EnumString, VariantNames};
 
 /// The loopback addresses for tasks that run as processes, without containers.
 pub const LOOPBACK_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 64, 0, 0), 10);
-/// The size of each node's slice of [`LOOPBACK_POOL`]: 1,021 tasks.
+/// The size of each node's slice of [`LOOPBACK_POOL`]: 1,020 tasks.
 pub const LOOPBACK_PREFIX_LEN: u8 = 22;
 
 /// The virtual addresses of services. Each node with containers serves all of them itself.
@@ -189,11 +189,11 @@ impl Node {
         Ipv4Addr::from(u32::from(self.subnet.network()) + 1)
     }
 
-    /// The number of tasks for which its subnet has addresses.
+    /// The number of tasks for which its subnet has addresses. The first and the last host address are the node's.
     #[must_use]
     pub fn address_capacity(&self) -> u32 {
         let all = 1_u32.checked_shl(u32::from(32 - self.subnet.prefix_len())).unwrap_or(u32::MAX);
-        all.saturating_sub(3)
+        all.saturating_sub(4)
     }
 
     /// The next free address after `cursor`, with its offset in the subnet.

@@ -285,6 +285,7 @@ fn end_of(ended: Option<TaskView<'_>>) -> String {
 #[cfg(test)]
 mod tests {
     use crate::command::Command;
+    use crate::paths::Paths;
     use crate::plan::plan;
     use crate::plan::tests::World;
     use crate::spec::Strategy;
@@ -313,6 +314,28 @@ mod tests {
         world.observed.nodes[&a].runtime_down = false;
         world.settle();
         assert_eq!(counts(&world), [2, 5]);
+    }
+
+    #[test]
+    fn node_that_is_cut_off_is_the_last_resort() {
+        let mut world = World::with_nodes(&["a", "b"]);
+        let [a, b] = world.nodes[..] else { panic!("two nodes") };
+        let counts = |world: &World| [a, b].map(|node| world.feed.state.tasks_on(node).count());
+        for (node, peer) in [(a, b), (b, a)] {
+            let broken = [(peer, String::new())].into();
+            world.observed.nodes[&node].paths = Some(Paths { broken, ..Paths::default() });
+        }
+
+        world.feed.create("web", 4);
+        world.settle();
+        assert_eq!(counts(&world), [4, 0]);
+        world.rebalance();
+        assert!(world.feed.state.services().all(|service| service.moves.is_empty()));
+
+        world.observed.nodes[&a].runtime_down = true;
+        world.feed.create("db", 1);
+        world.settle();
+        assert_eq!(counts(&world), [4, 1]);
     }
 
     #[test]

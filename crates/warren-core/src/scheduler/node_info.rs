@@ -19,6 +19,8 @@ pub(crate) struct NodeInfo<'a> {
     pub(crate) unheard: bool,
     /// Whether the node can't use its container runtime.
     pub(crate) runtime_down: bool,
+    /// Whether its network probes fail. It only gets tasks that fit nowhere else, since the probes may be wrong.
+    pub(crate) is_cut_off: bool,
 }
 
 impl NodeInfo<'_> {
@@ -63,6 +65,7 @@ impl<'a> NodeSet<'a> {
             host_ports: BTreeSet::new(),
             unheard: false,
             runtime_down: false,
+            is_cut_off: false,
         };
         Self { nodes: nodes.map(info).collect() }
     }
@@ -82,6 +85,7 @@ impl<'a> NodeSet<'a> {
     /// Marks the nodes that are up, but can't start a task for now.
     pub(crate) fn with_outages(mut self, observed: &Observed) -> Self {
         for info in &mut self.nodes {
+            info.is_cut_off = observed.is_cut_off(info.node.id);
             info.unheard = observed.probes.get(&info.node.id).is_some_and(|it| it.is_vouched());
             info.runtime_down = observed.nodes.get(&info.node.id).is_some_and(|it| it.runtime_down);
         }

@@ -374,7 +374,8 @@ impl<'a> Balance<'a> {
         let info = self.nodes.at(index);
         let fits = filter::obstacle(&service.group, info, &service.presence).is_none();
         let failed = service.presence.failed.contains(&to);
-        (fits && !failed).then(|| Candidate::new(&service.group, info, index, &service.presence))
+        (fits && !failed && !info.is_cut_off)
+            .then(|| Candidate::new(&service.group, info, index, &service.presence))
     }
 
     fn relocate(&mut self, index: usize, from: NodeId, to: NodeId, why: Improvement) {

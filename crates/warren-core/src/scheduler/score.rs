@@ -15,6 +15,7 @@ pub(super) struct Candidate(Reverse<Key>);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
+    is_cut_off: bool,
     failed_here: bool,
     domains: Vec<u32>,
     same_revision: u32,
@@ -39,6 +40,7 @@ impl Candidate {
             counts.get(value).copied().unwrap_or(0)
         });
         Self(Reverse(Key {
+            is_cut_off: info.is_cut_off,
             failed_here: presence.failed.contains(&info.node.id),
             domains: domains.collect(),
             same_revision,

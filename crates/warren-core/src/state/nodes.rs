@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of each node's subnet in the pool: 253 tasks, more than a machine of this size class runs.
+/// The size of each node's subnet in the pool: 252 tasks, more than a machine of this size class runs.
 const NODE_PREFIX_LEN: u8 = 24;
 
 /// Rejects a worker that reconnects with a subnet other than the one that its tasks use.

@@ -1,5 +1,6 @@
 //! The traffic view, which says where traffic goes. Every DNS server and proxy serves from it.
 
+mod detour;
 pub mod dns;
 mod forwarding;
 mod host;

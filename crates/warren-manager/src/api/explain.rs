@@ -44,6 +44,22 @@ impl Api {
                 waits.extend(self.problems(look, Some(service.id)));
             }
         }
+
+        // Any node may forward a service's requests, or run one of its clients.
+        for node in state.nodes() {
+            let mut reasons = sources.observed.path_problems(node.id);
+            if !reasons.is_empty() && crate::access::scope::current().is_some() {
+                // A scoped token may not see the nodes' addresses.
+                reasons = vec!["its network has a fault: ask an administrator".to_owned()];
+            }
+            for reason in reasons {
+                waits.push(v1::Wait {
+                    subject: state.host(node.id),
+                    reason,
+                    ..v1::Wait::default()
+                });
+            }
+        }
         Ok(v1::ExplainServiceResponse { waits })
     }
 

@@ -32,6 +32,7 @@ impl Dispatcher {
                 traffic_epoch,
                 problems,
                 runtime_down,
+                paths,
                 signer,
                 usage,
                 task_usage,
@@ -39,6 +40,7 @@ impl Dispatcher {
                 self.observer.used(node, usage, task_usage);
                 self.take_applied(node, traffic_epoch, &[]);
                 self.observer.reported_problems(node, problems, runtime_down);
+                self.observer.reported_paths(node, paths);
                 self.observer.signed_by(node, signer);
                 // A heartbeat acknowledged without an `AssignmentSnapshot` tells the node that its assignments are
                 // correct.

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::watch;
 use warren_core::id::{NodeId, RevisionNumber};
+use warren_core::paths::Paths;
 use warren_core::spec::{AddressMode, PublishedPort, ServiceName};
 use warren_core::traffic::{Host, ServiceTraffic, TTL_LIVE, TrafficView};
 use warren_core::units::Weight;
@@ -15,22 +16,34 @@ use warren_proxy::control::SocketName;
 /// The traffic splits that root has set on this node.
 pub(super) type Splits = BTreeMap<ServiceName, Vec<(RevisionNumber, Weight)>>;
 
-/// Keeps `local` in sync with the leader's view. `forwards` is whether the kernel forwards virtual addresses. Never
-/// returns.
+/// What the local view is made from.
+pub(super) struct Inputs {
+    /// The leader's view.
+    pub(super) traffic: watch::Receiver<Arc<TrafficView>>,
+    pub(super) splits: watch::Receiver<Arc<Splits>>,
+    pub(super) sockets: watch::Receiver<Arc<Open>>,
+    /// Whether the kernel forwards virtual addresses.
+    pub(super) forwards: watch::Receiver<bool>,
+    pub(super) paths: watch::Receiver<Option<Paths>>,
+}
+
+/// Keeps `local` in sync with the leader's view. Never returns.
 pub(super) async fn follow(
     own: NodeId,
-    mut traffic: watch::Receiver<Arc<TrafficView>>,
-    mut splits: watch::Receiver<Arc<Splits>>,
-    mut sockets: watch::Receiver<Arc<Open>>,
-    mut forwards: watch::Receiver<bool>,
+    inputs: Inputs,
     dashboard: Option<u16>,
     local: watch::Sender<Arc<TrafficView>>,
 ) {
+    let Inputs { mut traffic, mut splits, mut sockets, mut forwards, mut paths } = inputs;
     loop {
         let view = Arc::clone(&traffic.borrow_and_update());
         let (open, by_kernel) =
             (Arc::clone(&sockets.borrow_and_update()), *forwards.borrow_and_update());
-        let next = adapt(&view, own, &splits.borrow_and_update(), &open, by_kernel);
+        let mut next = adapt(&view, own, &splits.borrow_and_update(), &open, by_kernel);
+        if let Some(paths) = &*paths.borrow_and_update() {
+            paths.avoid_broken(&mut next);
+        }
+
         let next = dashboard_routes::lead(next, own, dashboard);
         local.send_if_modified(|known| {
             let is_new = *known != next;
@@ -42,6 +55,7 @@ pub(super) async fn follow(
             Ok(()) = splits.changed() => {}
             Ok(()) = sockets.changed() => {}
             Ok(()) = forwards.changed() => {}
+            Ok(()) = paths.changed() => {}
             // The node is stopping.
             else => std::future::pending().await,
         }

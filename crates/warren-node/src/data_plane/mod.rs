@@ -52,6 +52,7 @@ use traffic_changes::TrafficChanges;
 use updates::Updates;
 use warren_agent::{Acked, Agent, Published};
 use warren_core::id::NodeId;
+use warren_core::paths::Paths;
 use warren_drivers::network::{Backend, Owner};
 use warren_proxy::control::SocketName;
 use warren_wire::convert::request_counts::SERVICES_MAX;
@@ -89,6 +90,8 @@ pub(crate) struct DataPlane {
     metrics_requests: watch::Sender<u64>,
     /// The port of the dashboard at 127.0.0.1, if this node serves one.
     dashboard: Option<u16>,
+    /// The results of the node's network probes.
+    paths: watch::Receiver<Option<Paths>>,
 }
 
 impl DataPlane {
@@ -102,6 +105,7 @@ impl DataPlane {
         dir: &Arc<DataDir>,
         member: Option<&Member>,
         dns: &[SocketAddr],
+        paths: watch::Receiver<Option<Paths>>,
     ) -> Result<(Self, mpsc::Receiver<internal::RequestCounts>)> {
         let socket_settings = SocketSettings {
             node: member.map_or(FIRST_NODE, |member| member.node),
@@ -134,6 +138,7 @@ impl DataPlane {
             reports,
             metrics_requests,
             dashboard: None,
+            paths,
         };
         Ok((data_plane, counted))
     }
@@ -214,7 +219,14 @@ impl DataPlane {
         let lifecycle = Lifecycle { data_dir, settings, updates, reports };
         let view = agent.traffic.clone();
         sources.spawn(firewalled::follow(own, view.clone(), open.clone(), problems.clone()));
-        sources.spawn(local_view::follow(own, view, splits, open, by_kernel, dashboard, adapted));
+        let inputs = local_view::Inputs {
+            traffic: view,
+            splits,
+            sockets: open,
+            forwards: by_kernel,
+            paths: self.paths,
+        };
+        sources.spawn(local_view::follow(own, inputs, dashboard, adapted));
         sources.spawn(traffic_changes.run(agent.clone(), shutdown.clone()));
         // Finding out who holds a port is slow on a large machine, and the data plane mustn't wait for it.
         sources.spawn(sockets.follow(agent, containers, problems.clone()));

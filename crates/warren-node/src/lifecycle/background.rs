@@ -27,6 +27,8 @@ pub(crate) enum BackgroundTask {
     Sources,
     /// The network between containers of different nodes.
     Network,
+    /// Checks that packets arrive in that network.
+    Probes,
     /// Checks the free space on the disk.
     Disk,
     /// Renews the node's certificate.
@@ -83,6 +85,7 @@ impl BackgroundTask {
             Self::ApiHealth => ("api health", Log, 1),
             Self::Sources => ("sources", StopNode, 1),
             Self::Network => ("network", Log, 1),
+            Self::Probes => ("probes", Log, 1),
             Self::Disk => ("disk", Log, 1),
             Self::Certificates => ("certificates", Log, 1),
             Self::Managers => ("managers", StopNode, 1),

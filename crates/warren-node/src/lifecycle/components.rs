@@ -13,6 +13,7 @@ use crate::lifecycle::running::RunningNode;
 use crate::manager::cluster;
 use crate::manager::{ManagerPart, RunningRole};
 use crate::network::encryption::NodeWireGuard;
+use crate::network::probes::Prober;
 use crate::network::subnet;
 use crate::network::{self, ContainerNetwork};
 use crate::runtime::NodeRuntime;
@@ -30,6 +31,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use warren_agent::{Agent, Published};
 use warren_core::objects::node::{NodeFacts, Role};
+use warren_core::paths::Paths;
 use warren_drivers::network::{Backend, Owner};
 use warren_wire::channel::Target;
 
@@ -51,6 +53,8 @@ pub(crate) struct Components {
     alive_port: Option<TcpListener>,
     /// The problems of this node.
     problems: watch::Sender<Problems>,
+    /// The results of its network probes.
+    paths: watch::Sender<Option<Paths>>,
     /// How traffic between the containers of different nodes is encrypted. Absent if it never is.
     wireguard: Option<NodeWireGuard>,
 }
@@ -77,6 +81,7 @@ impl Components {
             identity.trust(dir, member.managers.clone())?;
         }
         let (problems, problems_seen) = watch::channel(Problems::new());
+        let paths = watch::Sender::new(None);
         let (wireguard, encryption) =
             NodeWireGuard::begin(config, dir, member.as_ref(), &facts).await?;
         let options = warren_agent::Options {
@@ -94,12 +99,13 @@ impl Components {
             resolver: runtime.has_containers(),
             mtu: mtu(config, &runtime, &facts).await,
             problems: problems_seen,
+            paths: paths.subscribe(),
         };
         let (agent, published) = Agent::new(options, runtime.opener()).map_err(failed)?;
         permissions::restrict(dir.path())?;
         let listen = dns_addresses(config, &runtime);
         let (data_plane, counts) =
-            DataPlane::prepare(config, dir, member.as_ref(), &listen).await?;
+            DataPlane::prepare(config, dir, member.as_ref(), &listen, paths.subscribe()).await?;
         let agent = data_plane.connect(agent, counts);
         let (manager, alive_port) = match listener {
             Some(listener) if role == Role::Manager => {
@@ -125,6 +131,7 @@ impl Components {
             manager,
             alive_port,
             problems,
+            paths,
             wireguard,
         })
     }
@@ -187,8 +194,7 @@ impl Components {
         if let Some(owner) = owner {
             let (backend, address, wireguard) = (config.network, self.address, self.wireguard);
             let network = ContainerNetwork { owner, backend, address, wireguard };
-            let (known, problems) = (self.published.clone(), self.problems.clone());
-            tasks.spawn_simple(BackgroundTask::Network, |stop| network.run(known, problems, stop));
+            run_network(network, &self.published, self.paths, &self.problems, tasks);
         }
         let port = ManagerPort { listen: config.listen, is_open, problems: self.problems };
         Ok(RunningNode {
@@ -258,6 +264,28 @@ fn run_data_plane(
     let (agent, problems) = (agent.clone(), problems.clone());
     tasks.spawn_simple(BackgroundTask::DataPlane, |stop| {
         data_plane.run(agent, network, problems, stop)
+    });
+}
+
+fn run_network(
+    network: ContainerNetwork,
+    agent: &Published,
+    paths: watch::Sender<Option<Paths>>,
+    problems: &watch::Sender<Problems>,
+    tasks: &mut BackgroundTasks,
+) {
+    let prober = Prober {
+        owner: network.owner.clone(),
+        backend: network.backend,
+        agent: agent.clone(),
+        paths,
+        problems: problems.clone(),
+    };
+    tasks.spawn_simple(BackgroundTask::Probes, |stop| async move {
+        stop.run_until_cancelled(Box::pin(prober.run())).await;
+    });
+    tasks.spawn_simple(BackgroundTask::Network, |stop| {
+        network.run(agent.clone(), problems.clone(), stop)
     });
 }
 

@@ -3,6 +3,7 @@
 //! changes rules too.
 
 pub(crate) mod encryption;
+pub(crate) mod probes;
 pub(crate) mod subnet;
 
 use crate::error::{Error, Kind, Result};

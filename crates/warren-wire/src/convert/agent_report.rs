@@ -14,6 +14,7 @@ use warren_core::analysis::request_counts::ServiceCounts;
 use warren_core::converge::TaskStatus;
 use warren_core::id::{NodeId, TaskId};
 use warren_core::observed::Usage;
+use warren_core::paths::Paths;
 use warren_core::spec::{FieldError, PinnedImage, ServiceName};
 use warren_core::time::ClusterTime;
 
@@ -69,6 +70,8 @@ pub enum AgentReport {
         problems: Vec<String>,
         /// Whether the node can't use its container runtime.
         runtime_down: bool,
+        /// The results of its network probes.
+        paths: Option<Paths>,
         /// The key identifier of the CA that signed the node's certificate.
         signer: Vec<u8>,
         /// What the machine uses.
@@ -150,6 +153,7 @@ pub fn parse(message: Message) -> Result<AgentReport, FieldError> {
             traffic_epoch: beat.traffic_epoch,
             problems: sentences(&beat.problems),
             runtime_down: beat.runtime_down,
+            paths: beat.paths.map(Paths::from),
             signer: known_digest(beat.signer)?,
             usage: beat.usage.unwrap_or_default().into(),
             task_usage: (beat.task_usage.into_iter().take(USAGES_MAX))
@@ -193,6 +197,30 @@ fn known_digest(digest: Vec<u8>) -> Result<Vec<u8>, FieldError> {
 pub fn sentences<'a>(problems: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     let first = problems.into_iter().take(PROBLEMS_MAX);
     first.map(|problem| sanitize(problem, SENTENCE_BYTES_MAX)).collect()
+}
+
+impl From<&Paths> for internal::Paths {
+    fn from(paths: &Paths) -> Self {
+        let broken = paths.broken.iter().take(PROBLEMS_MAX);
+        Self {
+            local: paths.local.clone(),
+            broken: broken.map(|(peer, why)| (peer.0, why.clone())).collect(),
+            reaches_peers: paths.reaches_peers,
+        }
+    }
+}
+
+impl From<internal::Paths> for Paths {
+    fn from(paths: internal::Paths) -> Self {
+        let broken = paths.broken.iter().take(PROBLEMS_MAX);
+        Self {
+            local: paths.local.map(|why| sanitize(&why, SENTENCE_BYTES_MAX)),
+            broken: broken
+                .map(|(peer, why)| (NodeId(*peer), sanitize(why, SENTENCE_BYTES_MAX)))
+                .collect(),
+            reaches_peers: paths.reaches_peers,
+        }
+    }
 }
 
 /// Checks a reply to a request that was relayed to the node.

@@ -262,7 +262,11 @@ impl Sources<'_> {
             drain_left_ms: node.drain_until.map(|until| millis(until.since(self.now))),
             traffic: None,
             usage: Some(heard.map(|heard| heard.usage).unwrap_or_default().into()),
-            problems: heard.map(|heard| heard.problems.clone()).unwrap_or_default(),
+            problems: [
+                heard.map(|heard| heard.problems.clone()).unwrap_or_default(),
+                self.observed.path_problems(node.id),
+            ]
+            .concat(),
         }
     }
 

@@ -43,7 +43,8 @@ async fn one_of_a_thousand_services_is_updated_alone() -> anyhow::Result<()> {
     ));
 
     let rules = testbed::run("nft", &["list", "ruleset"], "")?;
-    let forwarded = rules.matches("dnat to 10.210.").count();
+    let is_to_task = |rule: &&str| rule.contains("dnat to 10.210.") && rule.ends_with(".2");
+    let forwarded = rules.lines().filter(is_to_task).count();
     ensure!(forwarded == 998 * 3 + 1, "{forwarded} rules forward to tasks");
     Ok(())
 }

@@ -88,6 +88,13 @@ impl HostFirewall {
         }
     }
 
+    /// The shell command that lets all packets from containers pass. `None` for ufw, which needs none.
+    #[must_use]
+    pub fn command_to_trust(&self, pool: Ipv4Net) -> Option<String> {
+        (self.kind == Kind::Firewalld)
+            .then(|| firewall_cmd(&format!("--zone=trusted --add-source={pool}")))
+    }
+
     /// Parses the output of `iptables -S`.
     fn ufw(listed: &str) -> Option<Self> {
         if !listed.contains("-P INPUT DROP") || !listed.contains("-j ufw-user-input") {

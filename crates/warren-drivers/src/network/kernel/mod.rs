@@ -6,6 +6,7 @@ mod hairpin;
 mod host_firewall;
 pub mod nat;
 mod netlink;
+pub mod probe_namespace;
 mod request;
 mod rules;
 mod spoofing;

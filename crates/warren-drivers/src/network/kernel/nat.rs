@@ -6,6 +6,7 @@
 use super::super::desired::Owner;
 use super::super::error::NetworkError;
 use super::firewall::run;
+use super::probe_namespace::probe_address;
 use super::transparent::{self, MARK};
 use super::{hairpin, limited, spoofing};
 use ipnet::Ipv4Net;
@@ -222,6 +223,7 @@ impl Nat {
     ///   NAT brings it back. It also gives the host's own connections an address that other nodes accept.
     /// - A connection only gets one source NAT. Mapping an address to itself keeps Docker from masquerading it on its
     ///   way to another node, whatever the order of the iptables rules.
+    /// - The node's probe of a virtual address comes back to its sender.
     /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged packets.
     /// - Docker leaves it to this table to keep neighbours from unpublished ports.
     /// - A connection that starts here from a foreign address is the proxy's, for a client. See [`transparent`].
@@ -229,11 +231,13 @@ impl Nat {
         let (deleted, table, pool, refusing) = (self.deleted(), &self.table, self.pool, refusing());
         let was_virtual = format!("ct original ip daddr {VIRTUAL_POOL}");
         let sources = self.sources;
+        let probe = probe_address(subnet);
         format!(
             "{deleted}table {table} {{
                 map services {{ type ipv4_addr : verdict; elements = {{ {refusing} : continue }}; }}
                 chain virtual {{
                     ip daddr vmap @services
+                    ip saddr {probe} dnat to {probe}
                     meta l4proto {{ tcp, udp }} dnat to {refusing}:1
                 }}
                 chain prerouting {{

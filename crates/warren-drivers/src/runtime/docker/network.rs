@@ -1,5 +1,6 @@
 //! The bridge network that this node's tasks join.
 
+use crate::network::kernel::probe_namespace::probe_address;
 use crate::runtime::docker::client::{CHANGE, Client, READ, ours};
 use crate::runtime::{NetworkSpec, RuntimeError, Scope, label};
 use bollard::ClientVersion;
@@ -127,7 +128,9 @@ fn request(scope: &Scope, spec: &NetworkSpec) -> NetworkCreateRequest {
         subnet: Some(spec.subnet.to_string()),
         gateway: Some(spec.gateway.to_string()),
         ip_range: Some(spec.runtime_range().to_string()),
-        ..Default::default()
+        auxiliary_addresses: Some(
+            [("probe".to_owned(), probe_address(spec.subnet).to_string())].into(),
+        ),
     };
     NetworkCreateRequest {
         name: spec.name.clone(),

@@ -26,7 +26,7 @@ use crate::{Figure, Unit, row, say};
 
 const SERVICES: u16 = 1_000;
 const REPLICAS: u32 = 3;
-/// The nodes that forward requests. Each one reports on every service. A subnet has addresses for 253 tasks, so fewer
+/// The nodes that forward requests. Each one reports on every service. A subnet has addresses for 252 tasks, so fewer
 /// nodes would not hold three tasks and a canary of each service.
 const NODES: usize = 16;
 /// The first published port.

@@ -1,8 +1,10 @@
 //! What providers do to packets.
 
-use super::{DEPLOY, IMAGE, containers_connect, project, provider};
+use super::{DEPLOY, IMAGE, containers_connect, no_problems, problem, project, provider};
 use crate::apps::{fleet_with, load_images};
+use anyhow::ensure;
 use warren_test::fleet::Fleet;
+use warren_test::http;
 use warren_test::images::Image;
 use warren_test::testbed::{self, Engines, Plan};
 
@@ -50,4 +52,63 @@ async fn behind_nat() -> anyhow::Result<()> {
 
     project(&fleet)?.expect(0, DEPLOY).await?;
     containers_connect(&fleet).await
+}
+
+#[tokio::test]
+async fn broken_paths_are_named_and_avoided() {
+    let test = concat!(module_path!(), "::broken_paths_are_named_and_avoided");
+    testbed::or_skip(test, Box::pin(broken()).await);
+}
+
+async fn broken() -> anyhow::Result<()> {
+    let fleet = fleet_with(2, &[IMAGE]).await?;
+    let project = project(&fleet)?;
+    project.expect(0, DEPLOY).await?;
+
+    provider(
+        "add table bridge cloud
+         add chain bridge cloud filter { type filter hook prerouting priority 0; }
+         add rule bridge cloud filter udp dport { 7402, 7403 } drop",
+    )?;
+    for machine in 0..2 {
+        problem(&fleet, machine, "/udp is probably blocked").await?;
+    }
+    for command in ["warren status", "warren why shop"] {
+        project.says(0, command, "can't reach those on m2").await?;
+    }
+
+    let fetches = "for i in 1 2 3 4 5 6 7 8 9 10; do timeout 5 fetch web 80 || exit 1; done";
+    project.expect(0, &format!("warren run shop-web -- sh -c '{fetches}'")).await?;
+    project
+        .expect(0, "warren service create idle --image musl:v1 --replicas 2 --init -- sleep 600")
+        .await?;
+    ensure!(fleet.runs(1).await?.len() == 1, "the node that's cut off has got a task");
+
+    provider(
+        "flush chain bridge cloud filter
+         add rule bridge cloud filter udp length > 1300 drop",
+    )?;
+    problem(&fleet, 0, "large packets").await?;
+    provider("delete table bridge cloud")?;
+    no_problems(&fleet).await
+}
+
+#[tokio::test]
+async fn failing_probes_take_no_service_down() {
+    let test = concat!(module_path!(), "::failing_probes_take_no_service_down");
+    testbed::or_skip(test, Box::pin(false_alarm()).await);
+}
+
+async fn false_alarm() -> anyhow::Result<()> {
+    let fleet = fleet_with(2, &[IMAGE]).await?;
+    let only_probes = "add table inet own
+         add chain inet own early { type filter hook prerouting priority -200; }
+         add rule inet own early ip saddr & 0.0.0.255 == 0.0.0.254 drop";
+    fleet.bed().machine(1).namespace.run("nft", &["-f", "-"], only_probes)?;
+    problem(&fleet, 1, "no response from DNS").await?;
+    problem(&fleet, 0, "can't reach those on m2").await?;
+
+    project(&fleet)?.expect(0, &format!("{DEPLOY} --on m2")).await?;
+    ensure!(http::get((fleet.bed().machine(0).address, 8000).into(), "/").await?.0 == 200);
+    Ok(())
 }

@@ -91,3 +91,29 @@ async fn reordered() -> anyhow::Result<()> {
     ensure!(http::get((to.address, 80).into(), "/").await.is_err());
     Ok(())
 }
+
+#[tokio::test]
+async fn printed_commands_connect_two_servers() {
+    let test = concat!(module_path!(), "::printed_commands_connect_two_servers");
+    testbed::or_skip(test, Box::pin(two_servers()).await);
+}
+
+async fn two_servers() -> anyhow::Result<()> {
+    let mut fleet = fleet_with(2, &[IMAGE]).await?;
+    let (_, api_port) = fleet.node(0).listen().rsplit_once(':').context("a port")?;
+    fleet.bed().machine(0).firewall(&format!("ufw allow {api_port} && ufw --force enable"))?;
+    start_firewalld(&mut fleet, 1).await?;
+
+    for machine in 0..2 {
+        problem(&fleet, machine, "blocks port").await?;
+    }
+    follow_advice(&fleet, 0, "ufw allow from 198.18.0.12").await?;
+    follow_advice(&fleet, 1, "source address=198.18.0.11").await?;
+    no_problems(&fleet).await?;
+    project(&fleet)?.says(1, DEPLOY, "8000/tcp").await?;
+    containers_connect(&fleet).await?;
+
+    fleet.bed().machine(0).firewall("ufw reload")?;
+    fleet.bed().machine(1).firewall("firewall-cmd --reload")?;
+    containers_connect(&fleet).await
+}

@@ -1,0 +1,37 @@
+//! Steers a node's traffic around the paths that its probes have found broken.
+
+use super::{Endpoint, TrafficView};
+use crate::paths::Paths;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Paths {
+    /// Marks the tasks behind broken paths as not ready, for each service that has a ready one elsewhere.
+    pub fn avoid_broken(&self, view: &mut Arc<TrafficView>) {
+        if self.broken.is_empty() {
+            return;
+        }
+
+        let is_reachable = |endpoint: &Endpoint| !self.broken.contains_key(&endpoint.node);
+        for service in Arc::make_mut(view).services.values_mut() {
+            let mut alternatives = BTreeSet::new();
+            for endpoint in &service.endpoints {
+                if endpoint.ready && is_reachable(endpoint) && service.has_weight(endpoint.revision)
+                {
+                    alternatives.insert(endpoint.revision);
+                }
+            }
+
+            // The probes may be wrong, so they never hand the stable revision's traffic to a canary.
+            let has_stable = service.stable.is_some_and(|stable| alternatives.contains(&stable));
+            let is_avoided = |endpoint: &Endpoint| {
+                !is_reachable(endpoint) && (has_stable || alternatives.contains(&endpoint.revision))
+            };
+            if service.endpoints.iter().any(is_avoided) {
+                for endpoint in &mut Arc::make_mut(service).endpoints {
+                    endpoint.ready &= !is_avoided(endpoint);
+                }
+            }
+        }
+    }
+}
