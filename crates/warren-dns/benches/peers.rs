@@ -329,6 +329,7 @@ fn view() -> TrafficView {
     };
     let web = (ServiceName::parse("web").unwrap(), Arc::new(web));
     TrafficView {
+        pool: None,
         proxies: Arc::default(),
         epoch: 1,
         zone: "warren".to_owned(),

@@ -168,6 +168,7 @@ fn view_of(epoch: u64, web: ServiceTraffic) -> TrafficView {
         (HostName::parse(name).unwrap(), Host::plain(NodeId(1), address))
     };
     TrafficView {
+        pool: None,
         proxies: Arc::default(),
         epoch,
         zone: "warren".to_owned(),

@@ -9,7 +9,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::time::Duration;
 
 /// The maximum number of a cluster's trusted networks. Cloudflare has 22, and Amazon's CDN about 200.
@@ -64,18 +63,6 @@ pub struct ProxyOptions {
 }
 
 impl ProxyOptions {
-    /// Whether a client at `address` may connect.
-    #[must_use]
-    pub fn allows(&self, address: IpAddr) -> bool {
-        self.allow.is_empty() || contains(&self.allow, address)
-    }
-
-    /// Whether `address` is a trusted proxy, which may supply the client's address.
-    #[must_use]
-    pub fn trusts(&self, address: IpAddr) -> bool {
-        contains(&self.trusted_proxies, address)
-    }
-
     /// Checks the options of a port on which clients speak `app`.
     pub(super) fn check(&self, app: AppProtocol) -> Checked {
         let only_http = [
@@ -205,10 +192,6 @@ fn check_header(name: &str, value: &str) -> Checked {
     require(field, name.len() + value.len() <= HEADERS_MAX.1, || "is longer than 4 KiB")
 }
 
-fn contains(networks: &[IpNet], address: IpAddr) -> bool {
-    networks.iter().any(|network| network.contains(&address.to_canonical()))
-}
-
 /// The load balancers and CDNs in front of the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -221,12 +204,6 @@ pub struct ClusterProxies {
 }
 
 impl ClusterProxies {
-    /// Whether a connection from `peer` to the ports of routes must start with a PROXY protocol header.
-    #[must_use]
-    pub fn expects_header(&self, peer: IpAddr) -> bool {
-        self.proxy_protocol && contains(&self.trusted, peer)
-    }
-
     /// Parses the trusted networks.
     ///
     /// # Errors

@@ -30,6 +30,7 @@ use crate::state::State;
 use crate::time::ClusterTime;
 use crate::timings::Timings;
 use crate::units::Weight;
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,6 +104,8 @@ pub struct TrafficView {
     pub epoch: u64,
     /// The zone, without dots at the ends, as in `warren`.
     pub zone: String,
+    /// The addresses of all containers. Absent before there's a cluster.
+    pub pool: Option<Ipv4Net>,
     /// The services, by name.
     pub services: BTreeMap<ServiceName, Arc<ServiceTraffic>>,
     /// The nodes, by hostname (`HOST.node`).
@@ -120,7 +123,8 @@ impl TrafficView {
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
-        let head = (self.epoch, &self.zone, &self.hosts, &self.proxies, self.services.len());
+        let head =
+            (self.epoch, &self.zone, self.pool, &self.hosts, &self.proxies, self.services.len());
         hash_json(&mut hash, &head);
         for (name, service) in &self.services {
             // There are many endpoints, and they consist of numbers. So they are hashed as numbers.
@@ -171,7 +175,14 @@ impl TrafficView {
         let services =
             services.map(|(name, traffic)| (name.clone(), Arc::new(traffic.cut_off()))).collect();
         let (hosts, proxies) = (self.hosts.clone(), Arc::clone(&self.proxies));
-        Self { epoch: self.epoch, zone: self.zone.clone(), services, hosts, proxies }
+        Self {
+            epoch: self.epoch,
+            zone: self.zone.clone(),
+            pool: self.pool,
+            services,
+            hosts,
+            proxies,
+        }
     }
 }
 
@@ -376,6 +387,7 @@ pub fn view(state: &State, observed: &Observed) -> TrafficView {
     TrafficView {
         epoch: state.traffic_epoch(),
         proxies: Arc::clone(state.proxies()),
+        pool: state.cluster().map(|cluster| cluster.pool),
         zone: state.cluster().map(|cluster| cluster.zone.clone()).unwrap_or_default(),
         services: services
             .map(|service| {

@@ -39,6 +39,7 @@ fn view() -> TrafficView {
     };
     let named = |(name, traffic)| (ServiceName::parse(name).unwrap(), Arc::new(traffic));
     TrafficView {
+        pool: None,
         proxies: Arc::default(),
         epoch: (1 << 32) + 7,
         zone: "warren".to_owned(),

@@ -99,6 +99,7 @@ impl Traffic {
             let view = Arc::make_mut(&mut self.view);
             view.epoch = state.traffic_epoch();
             zone.clone_into(&mut view.zone);
+            view.pool = state.cluster().map(|cluster| cluster.pool);
             view.proxies = Arc::clone(state.proxies());
         }
         if std::mem::take(&mut self.hosts_changed) {

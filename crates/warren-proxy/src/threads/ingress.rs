@@ -26,7 +26,7 @@ pub(super) async fn serve(
 ) {
     let Ok(mut stream) = TcpStream::from_std(stream) else { return };
     let port = worker.port(address, Protocol::Tcp);
-    if worker.routes().proxies.expects_header(client.ip()) {
+    if worker.routes().expects_proxy_header(client.ip()) {
         match timeout(worker.limits.request_head, super::proxy_protocol::read(&mut stream)).await {
             Ok(Ok(source)) => client = source.unwrap_or(client),
             Ok(Err(_)) | Err(_) => {

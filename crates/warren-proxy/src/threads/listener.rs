@@ -114,7 +114,7 @@ async fn serve(
         return worker.log(&port, &Entry::closed(peer, Reason::NotPublished));
     };
     let (app, header) = (route.app, route.port.options.proxy_protocol);
-    let is_trusted = route.port.options.trusts(peer.ip());
+    let is_trusted = route.trusts(peer.ip());
     // The connection may long outlive these routes.
     drop(routes);
     let mut client = peer;
@@ -131,10 +131,7 @@ async fn serve(
             http::serve(worker, seat, port, client, stream, is_http2, SocketUse::Published).await;
         }
         AppProtocol::Tcp | AppProtocol::Udp => {
-            if port
-                .route(&worker.routes())
-                .is_some_and(|route| !route.port.options.allows(client.ip()))
-            {
+            if port.route(&worker.routes()).is_some_and(|route| !route.allows(client.ip())) {
                 return worker.log(&port, &Entry::closed(client, Reason::Forbidden));
             }
             let sends_header = matches!(header, ProxyProtocol::Send | ProxyProtocol::Both);

@@ -123,7 +123,7 @@ fn make_room(sessions: &mut Sessions) {
 
 /// Chooses a task for a new client.
 fn begin(worker: &Worker, port: &Port, client: SocketAddr) -> Option<(Rc<Session>, Attempt)> {
-    port.route(&worker.routes()).filter(|route| route.port.options.allows(client.ip()))?;
+    port.route(&worker.routes()).filter(|route| route.allows(client.ip()))?;
     let mut attempt = worker.choose_now(port, &Caller::at(client.ip()))?.attempt;
     let connect = || {
         let socket = std::net::UdpSocket::from(Socket::new(Domain::IPV4, Type::DGRAM, None)?);

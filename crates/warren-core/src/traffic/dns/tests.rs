@@ -50,6 +50,7 @@ fn view(services: impl IntoIterator<Item = (&'static str, ServiceTraffic)>) -> T
         (HostName::parse(name).unwrap(), Host::plain(NodeId(1), address))
     };
     TrafficView {
+        pool: None,
         proxies: Arc::default(),
         epoch: 12,
         zone: "warren".to_owned(),

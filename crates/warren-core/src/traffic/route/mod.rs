@@ -17,6 +17,7 @@ mod rules;
 mod turns;
 
 pub use asset::is_fingerprinted;
+use guard::Insiders;
 use ipnet::Ipv4Net;
 use rules::Rules;
 pub use rules::{Caller, cookie_values};
@@ -48,7 +49,8 @@ pub struct Routes {
     /// The subnet of this node's containers, if they can see their clients' addresses.
     transparent: Option<Ipv4Net>,
     /// The proxies in front of the cluster. Each route's options include their networks.
-    pub proxies: Arc<ClusterProxies>,
+    proxies: Arc<ClusterProxies>,
+    insiders: Arc<Insiders>,
 }
 
 /// The backends and settings of one published port or route.
@@ -80,6 +82,7 @@ pub struct Route {
     rules: Option<Arc<Rules>>,
     /// The ready tasks of revisions that have or recently had public traffic, while there's more than one revision.
     public: Vec<Backend>,
+    insiders: Arc<Insiders>,
 }
 
 /// The tasks that share one weight: those of a revision, or all of them while there is neither a traffic split nor a
@@ -138,6 +141,7 @@ impl Routes {
         };
         let mut routes =
             Self { epoch: view.epoch, proxies: Arc::clone(&view.proxies), ..Self::default() };
+        routes.insiders = Arc::new(Insiders::new(view, own));
         routes.transparent = me.filter(|me| !me.hides_clients).and_then(|me| me.subnet);
         for (name, service) in &view.services {
             if service.published.is_empty() && service.routes.is_empty() {
@@ -145,7 +149,8 @@ impl Routes {
             }
             let usable = service.endpoints.iter().filter(|one| is_usable(one)).collect();
             let rules = Rules::new(name, service).map(Arc::new);
-            routes.add(&Origin { name, service, usable, own, rules });
+            let insiders = Arc::clone(&routes.insiders);
+            routes.add(&Origin { name, service, usable, own, rules, insiders });
         }
         // A port bound to a specific address takes precedence over one bound to all addresses, and a longer path over a
         // shorter one.
@@ -319,6 +324,7 @@ struct Origin<'v> {
     usable: Vec<&'v Endpoint>,
     own: NodeId,
     rules: Option<Arc<Rules>>,
+    insiders: Arc<Insiders>,
 }
 
 impl Route {
@@ -330,7 +336,7 @@ impl Route {
         targets: &[(RevisionNumber, u16)],
         step: u16,
     ) -> Self {
-        let Origin { name, service, usable, own, rules } = origin;
+        let Origin { name, service, usable, own, rules, insiders } = origin;
         let targets: BTreeMap<_, _> = targets.iter().copied().collect();
         let mut by_revision: BTreeMap<RevisionNumber, Vec<Backend>> = BTreeMap::new();
         for endpoint in usable {
@@ -373,6 +379,7 @@ impl Route {
             owner: service.app.clone(),
             port,
             ingress: None,
+            insiders: Arc::clone(insiders),
             app,
             split_epoch: service.split_epoch,
             stable: service.stable,

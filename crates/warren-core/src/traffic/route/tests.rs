@@ -532,3 +532,30 @@ fn wildcard_gets_no_path_of_another_apps_hostname() {
     assert!(routes.find_host("pr-1.shop.test", "/").is_some());
     assert!(routes.find_host("pay.shop.test", "/").is_none());
 }
+
+#[test]
+fn wide_networks_leave_out_the_clusters_own_containers() {
+    for (network, client, is_listed) in [
+        ("10.0.0.0/8", "10.1.2.3", true),
+        ("10.0.0.0/8", "10.210.0.7", false),
+        ("10.0.0.0/8", "::ffff:10.210.0.7", false),
+        ("10.210.0.0/16", "10.210.0.7", true),
+        ("0.0.0.0/0", "10.210.0.7", true),
+        ("192.0.2.0/24", "192.0.2.1", true),
+        ("192.0.2.0/24", "192.0.2.2", false),
+        ("192.0.2.2", "192.0.2.2", true),
+    ] {
+        let mut view =
+            view_with_routes(&[&format!("x.test,allow={network},trusted-proxy={network}")]);
+        view.pool = "10.210.0.0/16".parse().ok();
+        let routes = Routes::new(&view, NodeId(1), &BTreeSet::new());
+        let route = routes.find_host("x.test", "/").unwrap();
+
+        let client = client.parse().unwrap();
+        assert_eq!(
+            [route.allows(client), route.trusts(client)],
+            [is_listed; 2],
+            "{client} in {network}"
+        );
+    }
+}

@@ -166,9 +166,10 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
 
 /// Finds out who the client is, and whether it may use the route. Returns whether the peer is a trusted proxy.
 fn admit(exchange: &mut Exchange, route: &Route, headers: &HeaderMap) -> Result<bool, Reason> {
-    let is_trusted = route.port.options.trusts(exchange.client.address.ip());
+    let is_trusted = route.trusts(exchange.client.address.ip());
     if is_trusted {
-        exchange.address = headers::client_behind(&route.port, exchange.address, headers);
+        exchange.address =
+            headers::client_behind(|hop| route.trusts(hop), exchange.address, headers);
         if let Some(id) = headers::known_id(headers) {
             exchange.id = id;
         }
@@ -176,11 +177,7 @@ fn admit(exchange: &mut Exchange, route: &Route, headers: &HeaderMap) -> Result<
     let is_tls = exchange.client.socket_use == SocketUse::IngressHttps;
     exchange.shape =
         Shape::of(route, headers, || is_tls || (is_trusted && headers::says_https(headers)));
-    if route.port.options.allows(exchange.address) {
-        Ok(is_trusted)
-    } else {
-        Err(Reason::Forbidden)
-    }
+    if route.allows(exchange.address) { Ok(is_trusted) } else { Err(Reason::Forbidden) }
 }
 
 /// Sets the headers that tell the task about the client and the request. `is_internal` means that the peer is a task.

@@ -43,8 +43,7 @@ pub(super) fn find_route<B>(
     };
     exchange.port = client.worker.port_of_route(client.port.address, ingress);
     let is_https = client.socket_use == SocketUse::IngressHttps
-        || (route.port.options.trusts(client.address.ip())
-            && headers::says_https(request.headers()));
+        || (route.trusts(client.address.ip()) && headers::says_https(request.headers()));
     let needs_https = !is_https && routes.tls(&host, ingress).is_some();
     let (scheme, target, text) = match &ingress.rules.redirect {
         None if !needs_https => return None,

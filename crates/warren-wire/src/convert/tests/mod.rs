@@ -129,6 +129,21 @@ fn merge_into(view: &TrafficView, message: internal::Traffic) -> TrafficView {
     traffic::merge(view, message).unwrap()
 }
 
+fn any_host() -> impl Strategy<Value = Host> {
+    let address = any::<std::net::IpAddr>();
+    let subnet =
+        prop::option::of((0..255_u8).prop_map(|c| Ipv4Net::new_assert([10, 210, c, 0].into(), 24)));
+    let at = (0..9_u64, address, subnet, encryption());
+    at.prop_map(|(node, address, subnet, encryption)| Host {
+        node: NodeId(node),
+        address,
+        subnet,
+        encryption,
+        virtual_share: subnet,
+        hides_clients: subnet.is_some(),
+    })
+}
+
 fn view() -> impl Strategy<Value = TrafficView> {
     use proptest::collection::{btree_map, vec};
     let name = prop_oneof![Just("api"), Just("web"), Just("db")].prop_map(|n| n.parse().unwrap());
@@ -184,21 +199,16 @@ fn view() -> impl Strategy<Value = TrafficView> {
         },
     );
     let services = btree_map(name, service, 0..4);
-    let address = any::<std::net::IpAddr>();
-    let subnet =
-        prop::option::of((0..255_u8).prop_map(|c| Ipv4Net::new_assert([10, 210, c, 0].into(), 24)));
-    let at = (0..9_u64, address, subnet, encryption());
-    let at = at.prop_map(|(node, address, subnet, encryption)| Host {
-        node: NodeId(node),
-        address,
-        subnet,
-        encryption,
-        virtual_share: subnet,
-        hides_clients: subnet.is_some(),
-    });
-    let hosts = btree_map(host, at, 0..3);
+    let hosts = btree_map(host, any_host(), 0..3);
     (0..9_u64, "[a-z]{1,5}", services, hosts).prop_map(|(epoch, zone, services, hosts)| {
-        TrafficView { proxies: Arc::default(), epoch, zone, services, hosts }
+        TrafficView {
+            pool: "10.210.0.0/16".parse().ok(),
+            proxies: Arc::default(),
+            epoch,
+            zone,
+            services,
+            hosts,
+        }
     })
 }
 

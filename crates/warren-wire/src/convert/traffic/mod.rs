@@ -73,8 +73,12 @@ pub fn decode(bytes: &[u8]) -> Result<internal::Traffic, FieldError> {
 fn split(mut traffic: internal::Traffic) -> Vec<internal::Traffic> {
     let services = std::mem::take(&mut traffic.services);
     let hosts = std::mem::take(&mut traffic.hosts);
-    let next =
-        internal::Traffic { epoch: traffic.epoch, zone: traffic.zone.clone(), ..<_>::default() };
+    let next = internal::Traffic {
+        epoch: traffic.epoch,
+        zone: traffic.zone.clone(),
+        pool: traffic.pool.clone(),
+        ..<_>::default()
+    };
     let (mut parts, mut part, mut room) = (Vec::new(), traffic, ITEMS_PER_MESSAGE);
     for piece in services.into_iter().flat_map(pieces) {
         let ports = (piece.published.len() + piece.routes.len()) * ITEMS_PER_PORT;
@@ -124,6 +128,7 @@ fn diff(old: &TrafficView, new: &TrafficView, full: bool) -> internal::Traffic {
     internal::Traffic {
         epoch: new.epoch,
         zone: new.zone.clone(),
+        pool: new.pool.map(|pool| pool.to_string()),
         proxies: (old.proxies != new.proxies).then(|| super::encode(&new.proxies)),
         full,
         services: changed.collect(),
@@ -196,6 +201,7 @@ pub fn merge_into(next: &mut TrafficView, message: internal::Traffic) -> Result<
     }
     next.epoch = message.epoch;
     next.zone = message.zone;
+    next.pool = message.pool.map(|pool| text("pool", &pool)).transpose()?;
     if let Some(proxies) = &message.proxies {
         next.proxies = super::decode("proxies", proxies)?;
     }

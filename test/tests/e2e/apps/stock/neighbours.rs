@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 use warren_drivers::network::{Owner, TUNNEL_PORT};
 use warren_test::fleet::Fleet;
+use warren_test::http::Site;
 use warren_test::testbed;
 
 /// Whether `victim` gets the datagram that `send` sends to its port 4000.
@@ -113,6 +114,11 @@ async fn reach_nodes() -> anyhow::Result<()> {
             .says(0, &format!("warren service exec shop-web -- timeout 20 {fetch}"), "open for")
             .await?;
         project.expect(143, &format!("warren service exec shop-db -- timeout 2 {fetch}")).await?;
+
+        let staff = Site::http((machine.address, 80).into(), "staff.test");
+        ensure!(staff.get("/").await?.0 == 200);
+        let _inside = container(&fleet, "shop-web", 0).await?.network.enter()?;
+        ensure!(staff.get("/").await?.0 == 403, "a container passes `allow` on {}", machine.name);
     }
     Ok(())
 }

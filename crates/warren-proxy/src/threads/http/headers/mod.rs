@@ -5,7 +5,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::uri::{Authority, InvalidUri, PathAndQuery, Scheme};
 use hyper::{Method, Request, Uri, Version};
 use std::net::{IpAddr, SocketAddr};
-use warren_core::spec::{PublishedPort, STICKY_COOKIE};
+use warren_core::spec::STICKY_COOKIE;
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -337,13 +337,17 @@ pub(super) fn says_https(headers: &HeaderMap) -> bool {
 
 /// The real client address: the rightmost forwarded address that isn't a trusted proxy. Anything further left can be
 /// spoofed.
-pub(super) fn client_behind(port: &PublishedPort, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+pub(super) fn client_behind(
+    is_trusted: impl Fn(IpAddr) -> bool,
+    peer: IpAddr,
+    headers: &HeaderMap,
+) -> IpAddr {
     let mut hops: Vec<&str> = list(headers, &FORWARDED_FOR).collect();
     if hops.is_empty() {
         hops = list(headers, &header::FORWARDED).filter_map(forwarded_for).collect();
     }
     let mut client = peer;
-    while port.options.trusts(client)
+    while is_trusted(client)
         && let Some(next) = hops.pop().and_then(address)
     {
         client = next;

@@ -2,7 +2,6 @@
 
 use super::*;
 use hyper::http::request::Builder;
-use warren_core::spec::TargetPort;
 
 fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
     let header = |&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value));
@@ -17,11 +16,8 @@ fn text(headers: &HeaderMap) -> Vec<String> {
     lines
 }
 
-fn port(trusted: &[&str]) -> PublishedPort {
-    let trusted_proxies = trusted.iter().map(|network| network.parse().unwrap()).collect();
-    let mut port = PublishedPort::new(80, TargetPort::Number(80));
-    port.options.trusted_proxies = trusted_proxies;
-    port
+fn trusting(proxies: &[&str]) -> impl Fn(IpAddr) -> bool + Copy {
+    move |address| proxies.contains(&&*address.to_canonical().to_string())
 }
 
 #[test]
@@ -215,18 +211,18 @@ fn trailers_cannot_override_headers() {
 
 #[test]
 fn client_is_the_rightmost_untrusted_address() {
-    let port = port(&["10.0.0.0/8", "2001:db8::/32"]);
+    let trusted = trusting(&["10.0.0.7", "10.0.0.8", "2001:db8::7"]);
     let lists = [
         ("x-forwarded-for", "1.1.1.1, 203.0.113.9, 10.0.0.7"),
         ("forwarded", "for=1.1.1.1, for=203.0.113.9;proto=https, For=\"[2001:db8::7]:4711\""),
     ];
     for list in lists {
-        let behind = |peer: &str| client_behind(&port, peer.parse().unwrap(), &headers(&[list]));
+        let behind = |peer: &str| client_behind(trusted, peer.parse().unwrap(), &headers(&[list]));
         assert_eq!(behind("10.0.0.8").to_string(), "203.0.113.9", "{list:?}");
         assert_eq!(behind("::ffff:10.0.0.8").to_string(), "203.0.113.9");
         assert_eq!(behind("192.0.2.1").to_string(), "192.0.2.1", "an untrusted peer");
     }
-    let nobody = client_behind(&port, [10, 0, 0, 8].into(), &HeaderMap::new());
+    let nobody = client_behind(trusted, [10, 0, 0, 8].into(), &HeaderMap::new());
     assert_eq!(nobody.to_string(), "10.0.0.8");
 }
 
@@ -251,15 +247,16 @@ fn fuzzed_request(input: &[u8]) -> Option<Request<()>> {
 
 #[test]
 fn fuzz_request_head() {
-    let (port, peer) = (port(&["10.0.0.0/8"]), HeaderValue::from_static("192.0.2.1"));
+    let trusted = trusting(&["10.0.0.1", "10.0.0.7"]);
+    let peer = HeaderValue::from_static("192.0.2.1");
     warren_fuzz::check("request_head", |input| {
         let Some(mut request) = fuzzed_request(input) else { return false };
         // The hostname ends up in redirects, so it must not be able to carry a path or credentials.
         let routed = host(&request);
         assert!(!routed.contains(['/', '\\', '@', ':', '?', '#']), "{routed}");
         let untrusted = "192.0.2.1".parse().unwrap();
-        assert_eq!(client_behind(&port, untrusted, request.headers()), untrusted);
-        client_behind(&port, "10.0.0.1".parse().unwrap(), request.headers());
+        assert_eq!(client_behind(trusted, untrusted, request.headers()), untrusted);
+        client_behind(trusted, "10.0.0.1".parse().unwrap(), request.headers());
         known_id(request.headers());
         is_publicly_cacheable(request.headers());
 
