@@ -4,7 +4,7 @@ use crate::block_on::block_on;
 use crate::client::ClientArgs;
 use crate::commands::{
     Run, analysis, app, apply, audit, certificate, cluster, completion, config, context, dashboard,
-    data_plane, deploy, down, events, freeze, image, install, job, login, node, rebalance,
+    data_plane, deploy, doctor, down, events, freeze, image, install, job, login, node, rebalance,
     reference, registry, rollout, route, run, secret, service, source, status, supervise, token,
     top, traffic, up, version, volume, why,
 };
@@ -31,6 +31,7 @@ struct Cli {
 enum Command {
     Up(Box<up::Up>),
     Down(down::Down),
+    Doctor(Box<doctor::Doctor>),
     Install(Box<install::Install>),
     Uninstall(install::Uninstall),
     Status(status::Status),
@@ -127,7 +128,17 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Traffic", &["route", "certificate", "traffic"]),
     (
         "Operate",
-        &["cluster", "node", "rebalance", "events", "audit", "install", "uninstall", "down"],
+        &[
+            "cluster",
+            "node",
+            "rebalance",
+            "events",
+            "audit",
+            "doctor",
+            "install",
+            "uninstall",
+            "down",
+        ],
     ),
     ("Connect", &["login", "context", "token"]),
     ("Other", &["completion", "version", "help"]),
@@ -208,6 +219,7 @@ pub fn run() -> Result {
         Command::DataPlane(command) => command.run(),
         Command::Install(command) => command.run(&client, tree()),
         Command::Reference(command) => command.run(tree()),
+        Command::Doctor(command) => block_on(command.run(&client)),
         Command::Down(command) => block_on(command.run(&client)),
         Command::Uninstall(command) => block_on(command.run(&client, tree())),
         Command::Status(command) => block_on(command.run(&client)),

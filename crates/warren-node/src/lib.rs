@@ -23,6 +23,7 @@
 pub mod config;
 mod dashboard;
 mod data_plane;
+pub mod doctor;
 pub mod error;
 mod facts;
 mod identity;

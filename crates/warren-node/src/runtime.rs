@@ -4,7 +4,7 @@ use crate::SUPERVISE;
 use crate::config::{NodeConfig, RuntimeChoice};
 use crate::error::{Error, Kind, Result};
 use crate::network::subnet;
-use crate::storage::data_dir::{DataDir, StoredRuntime};
+use crate::storage::data_dir::{DataDir, StoredRuntime, runtime_in};
 use ipnet::Ipv4Net;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -62,6 +62,17 @@ impl Recipe {
         }
     }
 
+    /// Adds what to do about an engine that doesn't respond.
+    fn advise(&self, failure: Error) -> Error {
+        match self {
+            Self::Docker { .. } if failure.kind != Kind::Usage => failure.hint(
+                "start Docker, set its socket with --docker-socket, or run tasks as processes with \
+                 --runtime process",
+            ),
+            Self::Docker { .. } | Self::Process { .. } => failure,
+        }
+    }
+
     async fn info(&self) -> Result<RuntimeInfo> {
         // An empty scope is enough: nothing is listed or created before the node knows its cluster.
         let scope = Scope { cluster: String::new(), node: NodeId(0) };
@@ -105,14 +116,8 @@ impl NodeRuntime {
         has_joined: bool,
     ) -> Result<Self> {
         let kept = dir.stored_runtime()?;
-        let recipe = Self::recipe(config, dir, kept.as_ref().filter(|_| has_joined)).await?;
-        let info = recipe.info().await.map_err(|failure| match &recipe {
-            Recipe::Docker { .. } if failure.kind != Kind::Usage => failure.hint(
-                "start Docker, set its socket with --docker-socket, or run tasks as processes with \
-                 --runtime process",
-            ),
-            Recipe::Docker { .. } | Recipe::Process { .. } => failure,
-        })?;
+        let recipe = Self::recipe(config, dir.path(), kept.as_ref().filter(|_| has_joined)).await?;
+        let info = recipe.info().await.map_err(|failure| recipe.advise(failure))?;
         let subnet = match info.kind {
             RuntimeKind::Docker => None,
             RuntimeKind::Process => Some(subnet::loopback(kept.as_ref(), config.process_subnet)?),
@@ -124,14 +129,31 @@ impl NodeRuntime {
         Ok(Self { info, subnet, recipe })
     }
 
+    /// The engine that [`Self::choose`] would use, without storing anything. `None` if tasks would be processes.
+    ///
+    /// # Errors
+    /// As for [`Self::choose`].
+    pub(crate) async fn find_engine(
+        config: &NodeConfig,
+        has_joined: bool,
+    ) -> Result<Option<RuntimeInfo>> {
+        let kept = if has_joined { runtime_in(&config.data_dir) } else { None };
+        match Self::recipe(config, &config.data_dir, kept.as_ref()).await? {
+            Recipe::Process { .. } => Ok(None),
+            docker @ Recipe::Docker { .. } => {
+                docker.info().await.map(Some).map_err(|failure| docker.advise(failure))
+            }
+        }
+    }
+
     async fn recipe(
         config: &NodeConfig,
-        dir: &DataDir,
+        data_dir: &Path,
         kept: Option<&StoredRuntime>,
     ) -> Result<Recipe> {
         let docker =
             Recipe::Docker { endpoint: format!("unix://{}", config.docker_socket.display()) };
-        let process = Recipe::Process { directory: tasks_dir(dir.path()) };
+        let process = Recipe::Process { directory: tasks_dir(data_dir) };
         let before = kept.map(|kept| kept.runtime.as_str());
         match (config.runtime, before) {
             (RuntimeChoice::Docker, Some("process")) | (RuntimeChoice::Process, Some("docker")) => {

@@ -33,6 +33,7 @@ pub mod context;
 pub mod dashboard;
 pub mod data_plane;
 pub mod deploy;
+pub mod doctor;
 pub mod down;
 pub mod events;
 pub mod files;

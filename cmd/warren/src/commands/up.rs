@@ -83,6 +83,7 @@ impl Up {
         hide_token(&settings)?;
         if !self.own_session {
             setting_changes(&settings)?.iter().for_each(output::say);
+            block_on(super::doctor::preflight(&config))?;
         }
         if self.detach {
             return block_on(detach(&config.data_dir, &settings));

@@ -16,7 +16,7 @@ use warren_wire::channel::{ConnectError, connect_by_ca};
 use warren_wire::convert::managers::parse;
 use warren_wire::internal;
 use warren_wire::internal::membership_client::MembershipClient;
-use warren_wire::pki::{SealKeys, TokenSecret, hex, pin_authority};
+use warren_wire::pki::{JoinToken, SealKeys, TokenSecret, hex, pin_authority};
 
 /// The timeout for a join. The cluster commits it within milliseconds, unless it is electing a leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,10 +38,7 @@ pub(crate) async fn join(
         Error::usage("--join needs --token")
             .hint("`warren cluster token` on a manager of the cluster prints both")
     })?;
-    let authority = pin_authority(&join.manager, token.authority).await.map_err(|error| {
-        failed(error)
-            .hint("--join names a manager of the cluster, as `warren cluster token` printed it")
-    })?;
+    let authority = authority_of(&join.manager, token).await?;
     let refused =
         |error: ConnectError| Error::new(Kind::Unreachable, format!("{}: {error}", join.manager));
     let channel = connect_by_ca(&join.manager, &authority).await.map_err(refused)?;
@@ -51,13 +48,7 @@ pub(crate) async fn join(
         let known =
             awaited(&join.manager, client.get_managers(internal::GetManagersRequest {})).await?;
         let pool: Ipv4Net = known.pool.parse().map_err(|_| invalid_response("pool"))?;
-        network::check_free(pool).await.map_err(|failure| {
-            // Its second line suggests `--pool`, which only the first node can choose.
-            Error::new(Kind::Failed, failure.message.lines().next().unwrap_or_default()).hint(
-                "this is the pool of the cluster: remove the overlapping network from this machine, and join again; \
-                 if it was a node before, look for warren-* in `docker network ls`",
-            )
-        })?;
+        network::check_free(pool).await.map_err(|failure| pool_taken(&failure.message))?;
     }
     let request = internal::JoinRequest {
         secret: token.secret.to_text().to_string(),
@@ -93,10 +84,7 @@ pub(crate) async fn confirm(
     if member.token == used {
         return Ok(());
     }
-    let authority = pin_authority(&join.manager, token.authority).await.map_err(|error| {
-        failed(error)
-            .hint("--join names a manager of the cluster, as `warren cluster token` printed it")
-    })?;
+    let authority = authority_of(&join.manager, token).await?;
     let failure = |why: &dyn std::fmt::Display| {
         Error::new(Kind::Unreachable, format!("{}: {why}", join.manager))
             .hint("`warren status` there says whether the cluster has a leader")
@@ -114,6 +102,28 @@ pub(crate) async fn confirm(
     identity.trust_ca(dir, &authority)?;
     tracing::info!(manager = join.manager, "an operator confirmed the managers of the cluster");
     Ok(())
+}
+
+/// Fetches the CA's certificate from a manager, and checks it against the token.
+///
+/// # Errors
+/// The manager is unreachable, or has another CA.
+pub(crate) async fn authority_of(manager: &str, token: &JoinToken) -> Result<String> {
+    pin_authority(manager, token.authority).await.map_err(|error| {
+        failed(error).hint(
+            "--join names a manager of the cluster, as `warren cluster token` printed it; if a firewall \
+             may be in the way, run `warren doctor` there",
+        )
+    })
+}
+
+/// The error for a network that overlaps the pool of an existing cluster.
+pub(crate) fn pool_taken(overlap: &str) -> Error {
+    // Its second line suggests `--pool`, which only the first node can choose.
+    Error::new(Kind::Failed, overlap.lines().next().unwrap_or_default()).hint(
+        "this is the pool of the cluster: remove the overlapping network from this machine; if it was a \
+         node before, look for warren-* in `docker network ls`",
+    )
 }
 
 /// Refuses to join this process itself, which listens at `taken`.

@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 
 const KEY: &str = "pki/node.key";
 const CERTIFICATE: &str = "pki/node.crt";
-const AUTHORITY: &str = "pki/authority.crt";
+pub(crate) const AUTHORITY: &str = "pki/authority.crt";
 const SEAL: &str = "pki/seal.key";
 const MEMBER: &str = "member.json";
 

@@ -148,9 +148,7 @@ impl Components {
     ) -> Result<RunningNode> {
         self.serve_dashboard(config, tasks)?;
         let handle = self.manager.as_ref().map(ManagerPart::handle);
-        let (problems, acked) = (self.problems.subscribe(), self.data_plane.acked());
-        let ready =
-            Ready::new(handle.clone(), self.published.clone(), acked, problems, config.ingress);
+        let ready = self.readiness(config);
         let dns = self.data_plane.dns();
         let page = metrics::Page {
             recorder: self.recorder.clone(),
@@ -208,6 +206,17 @@ impl Components {
             containers,
             runtime: self.runtime.info.kind.to_string(),
         })
+    }
+
+    fn readiness(&self, config: &NodeConfig) -> Ready {
+        Ready::new(
+            self.manager.as_ref().map(ManagerPart::handle),
+            self.published.clone(),
+            self.data_plane.acked(),
+            self.problems.subscribe(),
+            self.paths.subscribe(),
+            config.ingress,
+        )
     }
 
     /// Serves the dashboard, if the settings ask for it.

@@ -193,7 +193,7 @@ pub(crate) async fn mtu(backend: Backend, address: IpAddr) -> Option<u16> {
 }
 
 /// An owner that has nothing on this machine.
-fn nobody(pool: Ipv4Net) -> Owner {
+pub(crate) fn nobody(pool: Ipv4Net) -> Owner {
     Owner { tag: "none".into(), pool }
 }
 

@@ -1,9 +1,10 @@
 //! Whether the node is ready, and which problems prevent this.
 
 use crate::status::conditions::Problems;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use warren_agent::{Acked, Published};
+use warren_core::paths::Paths;
 use warren_manager::ManagerHandle;
 
 /// The reason given to load balancers while the node is drained.
@@ -23,12 +24,13 @@ pub(crate) struct Ready {
     agent: Published,
     data_plane: watch::Receiver<Acked>,
     warnings: watch::Receiver<Problems>,
+    paths: watch::Receiver<Option<Paths>>,
     /// Whether the node is an entry point.
     ingress: bool,
 }
 
 /// The response of `/readyz`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Report {
     /// Whether the node is ready.
     pub(crate) ready: bool,
@@ -36,6 +38,9 @@ pub(crate) struct Report {
     pub(crate) problems: Vec<String>,
     /// Problems that do not prevent the node from working.
     pub(crate) warnings: Vec<String>,
+    /// Why network probes fail, including those to nodes that are down. Absent without results.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) broken_paths: Option<Vec<String>>,
 }
 
 impl Ready {
@@ -46,9 +51,10 @@ impl Ready {
         agent: Published,
         data_plane: watch::Receiver<Acked>,
         warnings: watch::Receiver<Problems>,
+        paths: watch::Receiver<Option<Paths>>,
         ingress: bool,
     ) -> Self {
-        Self { manager, agent, data_plane, warnings, ingress }
+        Self { manager, agent, data_plane, warnings, paths, ingress }
     }
 
     /// The current state of the node.
@@ -63,7 +69,10 @@ impl Ready {
             problems.push(DRAINED.into());
         }
         let warnings = self.warnings.borrow().iter().cloned().collect();
-        Report { ready: problems.is_empty(), problems, warnings }
+        let paths = self.paths.borrow().clone();
+        let broken_paths =
+            paths.map(|paths| paths.local.into_iter().chain(paths.broken.into_values()).collect());
+        Report { ready: problems.is_empty(), problems, warnings, broken_paths }
     }
 
     /// Why load balancers should not send clients to this node. `None` if they should. Losing the leader is no reason,
@@ -153,7 +162,14 @@ mod tests {
         };
         let problem = |draining, epoch, ingress| {
             let acked = last(Acked { epoch, ..Acked::default() });
-            let ready = Ready::new(None, agent(draining), acked, last(Problems::new()), ingress);
+            let ready = Ready::new(
+                None,
+                agent(draining),
+                acked,
+                last(Problems::new()),
+                last(None),
+                ingress,
+            );
             ready.traffic_problem().unwrap_or_default()
         };
         assert_eq!(problem(false, 1, true), "", "losing the leader does not matter");

@@ -299,8 +299,12 @@ pub async fn assigned_tasks(path: &Path) -> usize {
 
 /// Whether the tasks of the node in `path` are containers. `false` if its files do not say so.
 pub(crate) fn has_containers(path: &Path) -> bool {
-    let stored = read::<StoredRuntime>(&path.join(NODE)).ok().flatten();
-    stored.is_some_and(|stored| stored.runtime == RuntimeKind::Docker.to_string())
+    runtime_in(path).is_some_and(|stored| stored.runtime == RuntimeKind::Docker.to_string())
+}
+
+/// The runtime of the node in `path`, if its files name one.
+pub(crate) fn runtime_in(path: &Path) -> Option<StoredRuntime> {
+    read(&path.join(NODE)).ok().flatten()
 }
 
 fn read_pid(lock: &mut File) -> Option<u32> {

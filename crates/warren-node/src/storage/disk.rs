@@ -34,19 +34,25 @@ pub(crate) async fn watch(
     }
 }
 
-/// Checks the free space on a blocking thread, since a network disk may hang.
-async fn look(path: &Path) -> Problems {
-    let asked = path.to_owned();
-    let room = tokio::task::spawn_blocking(move || {
-        let disk = statvfs(&asked).ok()?;
-        let size = disk.fragment_size();
-        Some((disk.blocks_available() * size, disk.blocks() * size))
-    });
-    let room = room.await.ok().flatten();
-    room.and_then(|(left, all)| problem(path, left, all)).into_iter().collect()
+/// A filesystem's space, in bytes.
+pub(crate) struct Space {
+    pub(crate) free: u64,
+    pub(crate) total: u64,
 }
 
-fn problem(path: &Path, left: u64, all: u64) -> Option<String> {
+/// Measures on a blocking thread, since a network disk may hang.
+pub(crate) async fn space(path: &Path) -> Option<Space> {
+    let path = path.to_owned();
+    let disk = tokio::task::spawn_blocking(move || statvfs(&path)).await.ok()?.ok()?;
+    let size = disk.fragment_size();
+    Some(Space { free: disk.blocks_available() * size, total: disk.blocks() * size })
+}
+
+async fn look(path: &Path) -> Problems {
+    space(path).await.and_then(|space| problem(path, space.free, space.total)).into_iter().collect()
+}
+
+pub(crate) fn problem(path: &Path, left: u64, all: u64) -> Option<String> {
     let little = left < FREE_BYTES_MIN && left < all / FREE_PART_MIN;
     little.then(|| {
         format!(

@@ -58,6 +58,8 @@ impl Session<'_> {
     /// Records a command with its output, up to the parts that depend on the machine and its load.
     async fn show(&mut self, command: &str) -> anyhow::Result<()> {
         let said = self.run(command).await?;
+        let said: String =
+            said.split_inclusive('\n').skip_while(|line| line.starts_with("warning:")).collect();
         let parts = ["\nnote:", "\nnodes with problems:", "\nrecent events:"];
         let end = parts.iter().filter_map(|part| said.find(part)).min();
         self.record(command, &said[..end.unwrap_or(said.len())]);

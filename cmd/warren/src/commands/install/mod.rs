@@ -7,7 +7,9 @@ mod uninstall;
 
 pub use uninstall::Uninstall;
 
+use crate::block_on::block_on;
 use crate::client::ClientArgs;
+use crate::commands::doctor;
 use crate::commands::reference::manual;
 use crate::config::{NodeFlags, node_config, settings};
 use crate::error::{Error, Exit, Result};
@@ -81,7 +83,11 @@ impl Install {
         }
         // Do not install settings that the node would refuse.
         let given = settings(&self.node, client, |name| std::env::var(name).ok())?;
-        node_config(&given)?;
+        let node = node_config(&given)?;
+        if start {
+            block_on(doctor::preflight(&node))?;
+        }
+
         let config = paths.config();
         let text = config::with(&config, &given)?;
         let mut changed = Vec::new();

@@ -48,6 +48,12 @@ impl HostFirewall {
         self.rules.iter().any(|rule| !rule.ports.is_empty() && rule.covers(port, protocol))
     }
 
+    /// Whether a rule lets at least one machine connect to this port.
+    #[must_use]
+    pub fn admits_some(&self, port: u16, protocol: Protocol) -> bool {
+        self.rules.iter().any(|rule| !rule.denies && rule.covers(port, protocol))
+    }
+
     /// Whether a rule lets `peer` connect to this port.
     #[must_use]
     pub fn admits(&self, peer: Ipv4Addr, port: u16, protocol: Protocol) -> bool {

@@ -1,6 +1,7 @@
 //! Reads and changes the running kernel's network configuration.
 
 pub mod conntrack;
+pub mod features;
 mod firewall;
 mod hairpin;
 mod host_firewall;

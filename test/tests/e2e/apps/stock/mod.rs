@@ -1,6 +1,7 @@
 //! An ordinary app on servers as people rent them: behind firewalls and NAT, in networks that filter packets.
 
 mod clouds;
+mod doctor;
 mod firewalls;
 mod neighbours;
 

@@ -1,0 +1,64 @@
+//! `warren doctor`
+
+use crate::client::ClientArgs;
+use crate::commands::Run;
+use crate::config::{NodeFlags, node_config, settings};
+use crate::error::{Error, Exit, Result};
+use crate::output::{self, OutputArgs};
+use clap::Args;
+use warren_core::units::counted;
+use warren_node::config::NodeConfig;
+use warren_node::doctor::{self, Check, Status};
+
+/// Check whether this machine can be a node
+///
+/// This checks Docker, the kernel, the firewall, ports, subnets, the disk, the clock and the paths to other nodes, and
+/// changes nothing. Before the machine joins, pass the flags that you'd give to `warren up`.
+///
+/// It exits with 1 if a check fails, and with 0 if there are only warnings.
+#[derive(Args, Debug)]
+#[command(after_help = examples!(
+    "warren doctor",
+    "warren doctor --join 10.0.0.1:7400 --token - < join-token"
+))]
+pub struct Doctor {
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    node: NodeFlags,
+}
+
+impl Run for Doctor {
+    async fn run(self, client: &ClientArgs) -> Result {
+        let settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
+        let checks = Box::pin(doctor::examine(&node_config(&settings)?)).await?;
+        output::print(self.output.output, &checks, |checks| checks.iter().map(line).collect())?;
+
+        match checks.iter().filter(|check| check.status == Status::Failed).count() {
+            0 => Ok(()),
+            failed => Err(Error::new(Exit::Failed, format!("{} failed", counted(failed, "check")))),
+        }
+    }
+}
+
+/// Runs the same checks on a machine that's about to become a node, and prints their warnings.
+///
+/// # Errors
+/// A check failed.
+pub async fn preflight(config: &NodeConfig) -> Result {
+    for warning in Box::pin(doctor::preflight(config)).await? {
+        output::say(format_args!("warning: {warning}"));
+    }
+    Ok(())
+}
+
+fn line(check: &Check) -> String {
+    let mark = match check.status {
+        Status::Ok => '✓',
+        Status::Skipped => '-',
+        Status::Warning => '!',
+        Status::Failed => '✗',
+    };
+    let message = check.message.replace('\n', &format!("\n{:12}", ""));
+    format!("{mark} {:9} {message}\n", check.name)
+}

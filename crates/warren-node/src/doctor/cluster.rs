@@ -1,0 +1,182 @@
+//! The checks that ask the cluster's managers, or this machine's running node.
+
+use super::Check;
+use super::Status::{self, Failed, Skipped, Warning};
+use crate::config::NodeConfig;
+use crate::error::{Error, Kind, Result, failed};
+use crate::identity::{AUTHORITY, Member, join};
+use crate::status::ready::Report;
+use crate::storage::data_dir::RunInfo;
+use futures::future::join_all;
+use ipnet::Ipv4Net;
+use jiff::Timestamp;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use warren_core::objects::credentials::clocks_apart;
+use warren_core::time::WallTime;
+use warren_wire::channel::connect_by_ca;
+use warren_wire::internal::GetManagersRequest;
+use warren_wire::internal::membership_client::MembershipClient;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// A smaller difference between two clocks could be the response's delay.
+const SKEW_NOTICED: Duration = Duration::from_secs(10);
+/// How much of the node's report is read.
+const REPORT_BYTES_MAX: u64 = 1 << 20;
+
+/// What the managers have said.
+pub(super) struct Managers {
+    pub(super) checks: Vec<Check>,
+    /// The pool of the cluster that this machine has, joins or would create.
+    pub(super) pool: Option<Ipv4Net>,
+}
+
+struct Response {
+    pool: Option<Ipv4Net>,
+    clock: Check,
+}
+
+pub(super) async fn ask_managers(config: &NodeConfig, member: Option<&Member>) -> Managers {
+    let mut found = Managers { checks: Vec::new(), pool: member.map(|member| member.pool) };
+    let mut addresses: Vec<&str> = Vec::new();
+    let mut authority = String::new();
+    match (member, &config.join) {
+        (Some(member), _) => {
+            authority =
+                std::fs::read_to_string(config.data_dir.join(AUTHORITY)).unwrap_or_default();
+            let others = member.managers.iter().filter(|manager| manager.node != member.node);
+            addresses.extend(others.map(|manager| manager.address.as_str()));
+        }
+        (None, Some(join)) => match &join.token {
+            Some(token) => match join::authority_of(&join.manager, token).await {
+                Ok(pinned) => {
+                    authority = pinned;
+                    addresses.push(&join.manager);
+                }
+                Err(error) => found.checks.push(Check::new("managers", Failed, error)),
+            },
+            None => found.checks.push(Check::new("managers", Skipped, "--join needs --token")),
+        },
+        (None, None) => found.pool = Some(config.pool),
+    }
+
+    let responses = join_all(addresses.iter().map(|address| ask(address, &authority))).await;
+    for (address, response) in addresses.iter().zip(responses) {
+        match response {
+            Ok(Response { pool, clock }) => {
+                found.pool = found.pool.or(pool);
+                found.checks.push(Check::new(
+                    "managers",
+                    Status::Ok,
+                    format!("{address} responds"),
+                ));
+                found.checks.push(clock);
+            }
+            Err(error) => {
+                // A join is more patient, and may yet succeed.
+                let status = if member.is_some() { Failed } else { Warning };
+                let message = format!("{address}: {error}. Run `warren doctor` there");
+                found.checks.push(Check::new("managers", status, message));
+            }
+        }
+    }
+
+    if !found.checks.iter().any(|check| check.name == "clock") {
+        found.checks.push(Check::new("clock", Skipped, "there's no other manager to compare with"));
+    }
+    found
+}
+
+async fn ask(address: &str, authority: &str) -> Result<Response> {
+    let call = async {
+        let channel = connect_by_ca(address, authority).await.map_err(failed)?;
+        Result::<_>::Ok(MembershipClient::new(channel).get_managers(GetManagersRequest {}).await?)
+    };
+    let response = timeout(TIMEOUT, call)
+        .await
+        .map_err(|_| Error::new(Kind::Unreachable, "no response"))??;
+
+    let date = response.metadata().get("date").and_then(|date| date.to_str().ok());
+    let clock = match date.and_then(|date| jiff::fmt::rfc2822::parse(date).ok()) {
+        Some(theirs) => compare_clocks(Timestamp::now(), theirs.timestamp(), address),
+        None => Check::new("clock", Skipped, format!("{address} doesn't tell its time")),
+    };
+    Ok(Response { pool: response.get_ref().pool.parse().ok(), clock })
+}
+
+fn compare_clocks(ours: Timestamp, theirs: Timestamp, manager: &str) -> Check {
+    let wall = |time: Timestamp| WallTime(time.as_millisecond().unsigned_abs());
+    if let Some(why) = clocks_apart(wall(ours), wall(theirs), |time| time.to_string()) {
+        return Check::new("clock", Failed, why);
+    }
+
+    let skew = ours.duration_since(theirs).unsigned_abs();
+    if skew < SKEW_NOTICED {
+        return Check::new(
+            "clock",
+            Status::Ok,
+            format!("within {}s of {manager}", SKEW_NOTICED.as_secs()),
+        );
+    }
+    let message = format!(
+        "the clock differs from that of {manager} by {}s. Run `sudo timedatectl set-ntp true` on both",
+        skew.as_secs()
+    );
+    Check::new("clock", Warning, message)
+}
+
+/// The problems that the running node has found, including those of its network probes.
+pub(super) async fn ask_node(run: Option<RunInfo>, has_containers: bool) -> Vec<Check> {
+    let Some(run) = run else {
+        return vec![Check::new("paths", Skipped, "they're probed once the node is running")];
+    };
+    let Some(address) = run.http else {
+        return vec![Check::new("paths", Skipped, "the node has --http off: see `warren status`")];
+    };
+    let Ok(Some(report)) = timeout(TIMEOUT, read_report(address)).await else {
+        return vec![Check::new("node", Failed, format!("it doesn't respond at {address}"))];
+    };
+
+    let mut checks = Vec::new();
+    for problem in report.problems.iter().chain(&report.warnings) {
+        checks.push(Check::new("node", Warning, problem));
+    }
+    match report.broken_paths {
+        _ if !has_containers => {}
+        None => checks.push(Check::new("paths", Skipped, "the node's probes have no results yet")),
+        Some(broken) if broken.is_empty() => {
+            checks.push(Check::new(
+                "paths",
+                Status::Ok,
+                "probes from the container network get through",
+            ));
+        }
+        Some(broken) => checks.extend(broken.iter().map(|why| Check::new("paths", Failed, why))),
+    }
+    checks
+}
+
+async fn read_report(address: SocketAddr) -> Option<Report> {
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    stream.write_all(b"GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
+
+    let mut response = String::new();
+    stream.take(REPORT_BYTES_MAX).read_to_string(&mut response).await.ok()?;
+    let (_, body) = response.split_once("\r\n\r\n")?;
+    serde_json::from_str(body).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skew_is_a_warning_before_it_prevents_a_join() {
+        let at = |second: i64| Timestamp::from_second(1_800_000_000 + second).unwrap();
+        let found = [2, -60, 600].map(|skew| compare_clocks(at(skew), at(0), "m1").status);
+        assert_eq!(found, [Status::Ok, Warning, Failed]);
+    }
+}
