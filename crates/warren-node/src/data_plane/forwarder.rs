@@ -21,8 +21,8 @@ use warren_core::spec::Protocol;
 use warren_core::traffic::{
     Endpoint, Isolation, ServiceTraffic, TRAFFIC_LEASE, TrafficView, forwarded,
 };
-use warren_drivers::network::kernel::conntrack;
 use warren_drivers::network::kernel::nat::{Nat, VirtualService, VirtualServices};
+use warren_drivers::network::kernel::{SourceFilter, conntrack};
 use warren_drivers::network::{Backend, NetworkError, Owner};
 use warren_proxy::control::SocketName;
 
@@ -61,6 +61,7 @@ pub(super) struct Forwarder {
 /// What the loop remembers.
 struct Memory {
     nat: Nat,
+    filter: SourceFilter,
     /// The view that the rules were last written from.
     view: Arc<TrafficView>,
     /// Tasks that have left the view but may have open connections, with their address and when to stop watching.
@@ -77,8 +78,14 @@ impl Forwarder {
         let Some(me) = self.started().await else { return std::future::pending().await };
         let nat = Nat::new(&self.owner, me.node);
         let leaving = BTreeMap::new();
-        let mut memory =
-            Memory { nat, view: Arc::default(), leaving, has_stale_flows: true, unfiltered: None };
+        let mut memory = Memory {
+            nat,
+            filter: SourceFilter::new(&self.owner, me.node),
+            view: Arc::default(),
+            leaving,
+            has_stale_flows: true,
+            unfiltered: None,
+        };
         // The previous node process had a lease, so don't reset a split while this one fetches its first.
         let grace = if self.adopted_epoch > 0 { TRAFFIC_LEASE } else { Duration::ZERO };
         let (first_lease, mut verify_at) = (Instant::now() + grace, Instant::now() + VERIFY_EVERY);
@@ -86,6 +93,7 @@ impl Forwarder {
         loop {
             if Instant::now() >= verify_at {
                 memory.nat.verify().await;
+                memory.filter.verify().await;
                 verify_at = Instant::now() + VERIFY_EVERY;
             }
             let is_current = self.lease_end(first_lease) > Instant::now();
@@ -163,6 +171,9 @@ impl Forwarder {
         let view = Arc::clone(&self.traffic.borrow_and_update());
         let readiness = Arc::clone(&self.agent.readiness.borrow_and_update());
         let open = Arc::clone(&self.sockets.borrow_and_update());
+        self.filter_sources(me, &view, &mut memory.filter)
+            .await
+            .map_err(|error| error.to_string())?;
         if !is_here(VIRTUAL_POOL.network().into()) {
             // Another network has these addresses, so containers may need to reach it.
             return Err(format!("this machine has no local route to {VIRTUAL_POOL}"));
@@ -171,16 +182,6 @@ impl Forwarder {
             true => services(&view, &readiness, &open),
             false => services(&view.cut_off(), &readiness, &open),
         };
-        let has_peers =
-            view.hosts.values().any(|host| host.node != me.node && host.subnet.is_some());
-        memory.nat.set_peers(peer_addresses(&view, me.node));
-        memory.nat.admit(match has_peers {
-            // The operator routes the pool.
-            _ if self.backend == Backend::None => Ipv4Net::default(),
-            true => self.owner.pool.trunc(),
-            // A single node has no route that keeps replies to a forged address of the pool from reaching the link.
-            false => me.subnet,
-        });
         let isolation = Isolation::new(&view, me.subnet, &self.agent.scoped.borrow_and_update());
         let has_members = !isolation.networks.is_empty() || !isolation.internal.is_empty();
         let filtered = if has_members { Nat::filter_bridges().await } else { Ok(()) };
@@ -195,6 +196,25 @@ impl Forwarder {
             tracing::warn!(%error, "tasks may not reach themselves through a virtual address");
         }
         Ok(())
+    }
+
+    async fn filter_sources(
+        &self,
+        me: &Membership,
+        view: &TrafficView,
+        filter: &mut SourceFilter,
+    ) -> Result<(), NetworkError> {
+        let peers = peer_addresses(view, me.node);
+        let sources = if self.backend == Backend::None {
+            // The operator routes the pool.
+            Ipv4Net::default()
+        } else if peers.is_empty() {
+            // A single node has no route that keeps replies to a forged address of the pool from reaching the link.
+            me.subnet
+        } else {
+            self.owner.pool.trunc()
+        };
+        filter.write(me.subnet, sources, &peers).await
     }
 
     /// Tells the rest of the node what the kernel does now.

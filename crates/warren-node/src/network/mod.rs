@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use warren_agent::{Membership, Published};
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::traffic::{Host, TrafficView};
-use warren_drivers::network::kernel::Kernel;
 use warren_drivers::network::kernel::nat::Nat;
+use warren_drivers::network::kernel::{Kernel, SourceFilter};
 use warren_drivers::network::{
     Backend, DesiredNetwork, NodeNetwork as _, Owner, Peer, check_pool, container_mtu, reconcile,
 };
@@ -150,6 +150,7 @@ pub(crate) async fn clear(data_dir: &Path, member: &Member, wireguard_sockets: &
     let access = encryption::left_by(data_dir, wireguard_sockets);
     let kernel = Kernel::new(member.owner()).with_wireguard(access);
     let removed = Nat::new(&member.owner(), member.node).remove().await;
+    let removed = removed.and(SourceFilter::new(&member.owner(), member.node).remove().await);
     let cleared = reconcile(&kernel, None).await;
     removed.map_err(|error| Error::new(Kind::Failed, error))?;
     let problems = cleared.map_err(|error| Error::new(Kind::Failed, error))?.problems;

@@ -15,6 +15,7 @@ mod transparent;
 mod wireguard;
 
 pub use host_firewall::HostFirewall;
+pub use spoofing::SourceFilter;
 pub use wireguard::WireGuardAccess;
 
 use super::NodeNetwork;

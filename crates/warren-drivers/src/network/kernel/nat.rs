@@ -8,7 +8,7 @@ use super::super::error::NetworkError;
 use super::firewall::run;
 use super::probe_namespace::probe_address;
 use super::transparent::{self, MARK};
-use super::{hairpin, limited, spoofing};
+use super::{hairpin, limited};
 use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -34,14 +34,7 @@ pub type VirtualServices = BTreeMap<Ipv4Addr, VirtualService>;
 pub struct Nat {
     /// The family and name of the table.
     table: String,
-    /// The name alone, which the node's bridge table has too.
-    name: String,
     pool: Ipv4Net,
-    /// The VXLAN network identifier, and the machines that may use it.
-    tunnel_id: u32,
-    peers: BTreeSet<Ipv4Addr>,
-    /// Who may connect to containers, other than through a host port.
-    sources: Ipv4Net,
     /// What the kernel has. Absent if that's unknown.
     written: Option<VirtualServices>,
     /// The policy in the kernel, if `written` is known.
@@ -53,33 +46,12 @@ impl Nat {
     /// Names the table of `node`, without reading or changing anything.
     #[must_use]
     pub fn new(owner: &Owner, node: NodeId) -> Self {
-        let name = format!("warren-{:.8}-{node}", owner.tag);
-        let pool = owner.pool.trunc();
         Self {
-            table: format!("ip {name}"),
-            name,
-            pool,
-            tunnel_id: owner.network_number(),
-            peers: BTreeSet::new(),
-            sources: pool,
+            table: format!("ip warren-{:.8}-{node}", owner.tag),
+            pool: owner.pool.trunc(),
             written: None,
             isolation: Isolation::default(),
             wanted: Isolation::default(),
-        }
-    }
-
-    /// Sets which machines may send into the VXLAN tunnel from the next write on. By default, none may.
-    pub fn set_peers(&mut self, peers: BTreeSet<Ipv4Addr>) {
-        if self.peers != peers {
-            self.peers = peers;
-            self.written = None;
-        }
-    }
-
-    /// Sets who may connect to containers from the next write on. By default, that's the pool.
-    pub fn admit(&mut self, sources: Ipv4Net) {
-        if std::mem::replace(&mut self.sources, sources) != sources {
-            self.written = None;
         }
     }
 
@@ -131,9 +103,7 @@ impl Nat {
             Some(before) => self.changes(&before, &services),
             None => {
                 self.route_replies().await?;
-                self.base(subnet, gateway)
-                    + &self.anti_spoofing(subnet)
-                    + &self.changes(&VirtualServices::new(), &services)
+                self.base(subnet, gateway) + &self.changes(&VirtualServices::new(), &services)
             }
         };
         if !has_policy {
@@ -190,20 +160,7 @@ impl Nat {
 
     /// Deleting a table that doesn't exist is an error, but adding one that does isn't.
     fn deleted(&self) -> String {
-        let name = &self.name;
-        ["ip", "bridge"]
-            .map(|family| format!("add table {family} {name}\ndelete table {family} {name}\n"))
-            .concat()
-    }
-
-    /// Adds the rules against forged addresses to a new table.
-    fn anti_spoofing(&self, subnet: Ipv4Net) -> String {
-        let mut rules = vec![spoofing::tunnel_rule(self.tunnel_id, &self.peers)];
-        // An operator's own routes may be asymmetric.
-        if self.pool.contains(&self.sources) {
-            rules.push(spoofing::reverse_path_rule(self.pool));
-        }
-        self.chain("sources", &rules) + &spoofing::bridge_table(&self.name, subnet)
+        format!("add table {0}\ndelete table {0}\n", self.table)
     }
 
     /// Replaces the rules of a chain.
@@ -225,12 +182,10 @@ impl Nat {
     ///   way to another node, whatever the order of the iptables rules.
     /// - The node's probe of a virtual address comes back to its sender.
     /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged packets.
-    /// - Docker leaves it to this table to keep neighbours from unpublished ports.
     /// - A connection that starts here from a foreign address is the proxy's, for a client. See [`transparent`].
     fn base(&self, subnet: Ipv4Net, gateway: Ipv4Addr) -> String {
         let (deleted, table, pool, refusing) = (self.deleted(), &self.table, self.pool, refusing());
         let was_virtual = format!("ct original ip daddr {VIRTUAL_POOL}");
-        let sources = self.sources;
         let probe = probe_address(subnet);
         format!(
             "{deleted}table {table} {{
@@ -262,13 +217,11 @@ impl Nat {
                     type filter hook prerouting priority -140
                     ct mark {MARK} ct direction reply meta mark set {MARK}
                 }}
-                chain sources {{ type filter hook prerouting priority -300; }}
                 chain isolate {{ }}
                 chain to_node {{ }}
                 chain forward {{
                     type filter hook forward priority -10
                     ct state != {{ established, related }} jump isolate
-                    ip daddr {subnet} ip saddr != {sources} ct state new ct status & dnat == 0 drop
                 }}
                 chain input {{
                     type filter hook input priority -10

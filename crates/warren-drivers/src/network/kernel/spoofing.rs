@@ -1,16 +1,105 @@
 //! The nftables rules against forged source addresses, on which the isolation of apps rests (ADR-045).
 
-use super::super::desired::TUNNEL_PORT;
+use super::super::desired::{Owner, TUNNEL_PORT};
+use super::super::error::NetworkError;
 use super::super::state::Mac;
+use super::firewall::run;
 use ipnet::Ipv4Net;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use warren_core::id::NodeId;
+
+/// A node's two tables. They're apart from that of the virtual addresses, because they must stay if those don't work.
+#[derive(Debug)]
+pub struct SourceFilter {
+    name: String,
+    owner: Owner,
+    /// The script that the kernel has. Empty if that's unknown.
+    written: String,
+}
+
+impl SourceFilter {
+    /// Names the tables of `node`, without reading or changing anything.
+    #[must_use]
+    pub fn new(owner: &Owner, node: NodeId) -> Self {
+        Self {
+            name: format!("warren-{:.8}-{node}", owner.tag),
+            owner: owner.clone(),
+            written: String::new(),
+        }
+    }
+
+    /// Atomically replaces the tables, unless they're up to date. Only `sources` may connect to the containers in
+    /// `subnet`, other than through a host port, and only the machines in `peers` may send into the VXLAN tunnel.
+    ///
+    /// # Errors
+    /// `nft` is missing or fails. The old rules then stay.
+    pub async fn write(
+        &mut self,
+        subnet: Ipv4Net,
+        sources: Ipv4Net,
+        peers: &BTreeSet<Ipv4Addr>,
+    ) -> Result<(), NetworkError> {
+        let name = &self.name;
+        let pool = self.owner.pool.trunc();
+        let tunnel = tunnel_rule(self.owner.network_number(), peers);
+        // An operator's own routes may be asymmetric.
+        let reverse_path =
+            if pool.contains(&sources) { reverse_path_rule(pool) } else { String::new() };
+
+        let mut script = self.deleted() + &bridge_table(name, subnet);
+        script += &format!(
+            "table inet {name} {{
+                chain prerouting {{
+                    type filter hook prerouting priority -300
+                    {tunnel}
+                    {reverse_path}
+                }}
+                chain forward {{
+                    type filter hook forward priority -10
+                    ip daddr {subnet} ip saddr != {sources} ct state new ct status & dnat == 0 drop
+                }}
+            }}\n"
+        );
+
+        if script != self.written {
+            run("nft", &["-f", "-"], &script).await?;
+            self.written = script;
+        }
+        Ok(())
+    }
+
+    /// Checks that the tables still exist. If they don't, the next write restores them.
+    pub async fn verify(&mut self) {
+        let script = format!("flush table inet {0}\nflush table bridge {0}\n", self.name);
+        if run("nft", &["--check", "-f", "-"], &script).await.is_err() {
+            self.written.clear();
+        }
+    }
+
+    /// Deletes the tables, if they exist.
+    ///
+    /// # Errors
+    /// `nft` fails.
+    pub async fn remove(self) -> Result<(), NetworkError> {
+        match run("nft", &["-f", "-"], &self.deleted()).await {
+            Ok(_) | Err(NetworkError::Unsupported { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn deleted(&self) -> String {
+        let delete =
+            |family| format!("add table {family} {0}\ndelete table {family} {0}\n", self.name);
+        delete("inet") + &delete("bridge")
+    }
+}
 
 /// A bridge table that only lets each container of `subnet` use its own address, in IP packets and in ARP.
 ///
 /// It goes by MAC addresses, which are known before a container starts, unlike its bridge port. Forging one takes
 /// `CAP_NET_RAW` or `CAP_NET_ADMIN`. IPv6 is dropped, because link-local addresses would bypass all other rules.
-pub(super) fn bridge_table(name: &str, subnet: Ipv4Net) -> String {
+fn bridge_table(name: &str, subnet: Ipv4Net) -> String {
     let mut macs = Vec::new();
     let mut pairs = Vec::new();
     for address in subnet.hosts() {
@@ -37,7 +126,7 @@ pub(super) fn bridge_table(name: &str, subnet: Ipv4Net) -> String {
 
 /// A rule that drops VXLAN packets with this network identifier unless they come from one of the `peers`. In the
 /// `prerouting` hook, it also stops a container's packets before they're masqueraded as those of its node.
-pub(super) fn tunnel_rule(identifier: u32, peers: &BTreeSet<Ipv4Addr>) -> String {
+fn tunnel_rule(identifier: u32, peers: &BTreeSet<Ipv4Addr>) -> String {
     // The identifier is in bytes 4 to 6 after the UDP header (RFC 7348, section 5).
     let tunnelled = format!("udp dport {TUNNEL_PORT} @th,96,24 {identifier}");
     if peers.is_empty() {
@@ -49,6 +138,6 @@ pub(super) fn tunnel_rule(identifier: u32, peers: &BTreeSet<Ipv4Addr>) -> String
 }
 
 /// A strict reverse path filter (RFC 3704) for the pool, so that a neighbour can't go around the tunnel.
-pub(super) fn reverse_path_rule(pool: Ipv4Net) -> String {
+fn reverse_path_rule(pool: Ipv4Net) -> String {
     format!("ip saddr {pool} iif != lo fib saddr . iif oif missing drop")
 }
