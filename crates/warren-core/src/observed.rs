@@ -73,8 +73,10 @@ pub struct NodeObserved {
     pub drained: OrdSet<TaskId>,
     /// The problems that it reports, for display only.
     pub problems: Vec<String>,
-    /// Whether it can't use its container runtime. It gets no new tasks, but keeps its own, which may still be running.
+    /// Whether it can't use its container runtime. It gets no new tasks, and its own may still be running.
     pub runtime_down: bool,
+    /// When this leader heard `runtime_down` change.
+    pub runtime_since: ClusterTime,
     /// The results of its network probes. Absent if it sends none, or has only just begun.
     pub paths: Option<Paths>,
     /// What the whole machine uses.

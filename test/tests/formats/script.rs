@@ -196,7 +196,7 @@ impl Log {
         let (availability, within) = (Availability::Drain, Some(Duration::from_secs(90)));
         self.ok(SetAvailability { node, availability, within, by: ann() });
         self.ok(SetNodeUp { node, up: false });
-        self.ok(LoseTasks { node, tasks: vec![task] });
+        self.ok(LoseTasks { node, runtime_down: false, tasks: vec![task] });
         self.ok(register_manager(FeatureLevel(2)));
         self.ok(RaiseLevel { to: FeatureLevel(2), forced_by: Some(ann()) });
         self.ok(RemoveNode { node, force: true, by: ann() });

@@ -182,10 +182,12 @@ pub enum Command {
         /// The reason, for tasks that were not drained before.
         reason: StopReason,
     },
-    /// Marks tasks as lost because their node is down.
+    /// Marks tasks as lost because their node or its runtime is down.
     LoseTasks {
-        /// The node, which must still be down.
+        /// The node, which must still be down unless `runtime_down` is set.
         node: NodeId,
+        /// Whether the node is up, but can't stop them.
+        runtime_down: bool,
         /// The tasks.
         tasks: Vec<TaskId>,
     },

@@ -283,6 +283,9 @@ impl Observer {
         let problems: Vec<String> = problems.map(cut).collect();
         let node = self.observed.nodes.entry(node).or_default();
         self.changed |= node.problems != problems || node.runtime_down != runtime_down;
+        if node.runtime_down != runtime_down {
+            node.runtime_since = node.heard;
+        }
         (node.problems, node.runtime_down) = (problems, runtime_down);
     }
 

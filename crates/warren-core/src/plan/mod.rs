@@ -13,6 +13,7 @@ mod release;
 mod replace;
 mod rollout;
 mod runs;
+mod runtime_outage;
 mod service;
 mod slots;
 mod smoke;
@@ -60,7 +61,8 @@ pub struct Plan {
 /// Plans all services.
 #[must_use]
 pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
-    let commands = node_commands(state, now);
+    let mut commands = node_commands(state, now);
+    commands.extend(runtime_outage::lose_stopping(LeaderView { state, observed, now }));
     let after = state.foresee(&commands, now);
     let mut planner = Planner::new(after.as_ref().unwrap_or(state), observed, now);
     planner.plan.commands = commands;
@@ -84,7 +86,7 @@ fn node_commands(state: &State, now: ClusterTime) -> Vec<Command> {
             let gone = live.filter(|task| ends_at(state, node, task) <= now);
             let tasks: Vec<_> = gone.map(|task| task.id).collect();
             if !tasks.is_empty() {
-                commands.push(Command::LoseTasks { node: node.id, tasks });
+                commands.push(Command::LoseTasks { node: node.id, runtime_down: false, tasks });
             }
         } else if node.availability == Availability::Drain {
             evict(state, node, now, &mut commands);
@@ -171,6 +173,11 @@ impl<'a> Planner<'a> {
         for node in state.nodes().filter(|node| !node.up) {
             for task in state.tasks_on(node.id).filter(|task| task.is_live()) {
                 self.wake(ends_at(state, node, task));
+            }
+        }
+        for node in state.nodes() {
+            if let Some(at) = runtime_outage::given_up_at(self.view(), node.id) {
+                self.wake(at);
             }
         }
         for (node, until) in state.nodes().filter_map(|node| Some((node.id, node.drain_until?))) {

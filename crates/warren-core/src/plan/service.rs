@@ -133,6 +133,7 @@ fn rest<'a>(
     slots.accept();
     let mut report = slots.report;
     report.desired = wanted.count();
+    super::runtime_outage::move_tasks(planner, service, tasks);
     planner.stop_drained(tasks, &mut report);
     report
 }

@@ -291,17 +291,24 @@ mod tests {
     use crate::spec::Strategy;
 
     #[test]
-    fn node_without_a_runtime_keeps_its_tasks_and_gets_no_new_ones() {
+    fn node_without_a_runtime_gets_no_new_tasks_and_loses_its_own_later() {
         let mut world = World::with_nodes(&["a", "b"]);
         let (a, b) = (world.nodes[0], world.nodes[1]);
-        let counts = |world: &World| [a, b].map(|node| world.feed.state.tasks_on(node).count());
+        let counts = |world: &World| {
+            [a, b].map(|node| world.feed.state.tasks_on(node).filter(|task| task.is_live()).count())
+        };
         world.feed.create("web", 2);
         world.settle();
 
         world.observed.nodes[&a].runtime_down = true;
+        world.observed.nodes[&a].runtime_since = world.now;
         world.feed.create("api", 4);
-        world.settle();
+        for _ in 0..50 {
+            world.round();
+        }
         assert_eq!(counts(&world), [1, 5]);
+        world.settle();
+        assert_eq!(counts(&world), [0, 6]);
         world.rebalance();
         assert!(world.feed.state.services().all(|service| service.moves.is_empty()));
 
@@ -313,7 +320,7 @@ mod tests {
 
         world.observed.nodes[&a].runtime_down = false;
         world.settle();
-        assert_eq!(counts(&world), [2, 5]);
+        assert_eq!(counts(&world), [7, 0]);
     }
 
     #[test]
@@ -335,7 +342,7 @@ mod tests {
         world.observed.nodes[&a].runtime_down = true;
         world.feed.create("db", 1);
         world.settle();
-        assert_eq!(counts(&world), [4, 1]);
+        assert_eq!(counts(&world)[1], 5);
     }
 
     #[test]

@@ -134,7 +134,9 @@ impl State {
                 self.drain_tasks(now, service, expect, &tasks, reason)
             }
             StopTasks { tasks, reason } => Ok(self.stop_tasks(now, &tasks, reason)),
-            LoseTasks { node, tasks } => self.lose_tasks(now, node, &tasks),
+            LoseTasks { node, runtime_down, tasks } => {
+                self.lose_tasks(now, node, runtime_down, &tasks)
+            }
             ForgetTasks { tasks } => Ok(self.forget_tasks(&tasks)),
             NoteIncidents { incidents } => Ok(self.note_incidents(now, incidents)),
             ReportTasks { node, edges } => Ok(self.report_tasks(now, node, edges)),

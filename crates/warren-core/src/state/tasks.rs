@@ -189,13 +189,16 @@ impl State {
         &mut self,
         now: Now,
         node: NodeId,
+        runtime_down: bool,
         tasks: &[TaskId],
     ) -> Result<Applied, Rejection> {
         let known = self.node(node).ok_or(Rejection::NoNode(node))?;
-        if known.up {
+        if known.up && !runtime_down {
             return Err(Rejection::Stale(format!("{node} is up again")));
         }
-        let message = format!("node {} is down", self.host(node));
+
+        let what = if runtime_down { "the container runtime of" } else { "node" };
+        let message = format!("{what} {} is down", self.host(node));
         for id in tasks {
             let end = TaskEnd { message: message.clone(), ..TaskEnd::default() };
             self.advance(now, node, TaskEdge { task: *id, phase: TaskPhase::Lost, end: Some(end) });

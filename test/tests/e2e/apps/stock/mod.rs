@@ -2,6 +2,7 @@
 
 mod clouds;
 mod doctor;
+mod engines;
 mod firewalls;
 mod neighbours;
 

@@ -1,0 +1,40 @@
+//! A Docker that stays down.
+
+use super::{IMAGE, project};
+use crate::apps::fleet_with;
+use crate::node::SOON;
+use anyhow::ensure;
+use warren_test::{testbed, wait};
+
+#[tokio::test]
+async fn stateless_tasks_leave_a_dead_engine() {
+    let test = concat!(module_path!(), "::stateless_tasks_leave_a_dead_engine");
+    testbed::or_skip(test, Box::pin(leave()).await);
+}
+
+async fn leave() -> anyhow::Result<()> {
+    let mut fleet = fleet_with(2, &[IMAGE]).await?;
+    let project = project(&fleet)?;
+    for service in
+        ["web --replicas 2", "db --mount source=db,target=/data --constraint node.hostname==m2"]
+    {
+        project
+            .expect(
+                0,
+                &format!("warren service create {service} --image musl:v1 --init -- sleep 600"),
+            )
+            .await?;
+    }
+
+    fleet.bed_mut().engine(1).stop().await?;
+    wait::until("both tasks of web run on m1", 3 * SOON, async || {
+        ensure!(fleet.runs(0).await?.len() == 2);
+        Ok(())
+    })
+    .await?;
+    project.expect(0, "warren node drain m2 --wait --wait-timeout 3m").await?;
+
+    fleet.bed_mut().engine(1).resume().await?;
+    project.expect(0, "warren node activate m2").await?;
+    fleet.settled(&[0, 1]).await
+}
