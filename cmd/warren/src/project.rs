@@ -143,12 +143,18 @@ async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Resul
         "linux/{}",
         std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64")
     );
-    let foreign = platforms.first().filter(|_| !platforms.contains(&own));
     let mut docker = tokio::process::Command::new("docker");
-    // The file's own platform comes later, and wins.
-    docker
-        .args(["build", "--tag", image])
-        .args(foreign.map(|platform| format!("--platform={platform}")));
+    docker.args(["build", "--tag", image]);
+
+    // With two of these flags, buildx would build for both platforms.
+    let has_platform = build.arguments.iter().any(|argument| argument.starts_with("--platform="));
+    if let Some(platform) = platforms.first()
+        && !platforms.contains(&own)
+        && !has_platform
+    {
+        docker.arg(format!("--platform={platform}"));
+    }
+
     docker
         .args((!output::live()).then_some("--quiet"))
         .args(&build.arguments)

@@ -233,7 +233,7 @@ impl Converter<'_> {
         if let Some(pids) = pids.filter(|pids| *pids > 0) {
             set(manifest, "resources.pids", pids);
         }
-        if let Some(platform) = service.str_at("platform") {
+        if let Some(platform) = service.str_at("platform").map(node_platform) {
             push(manifest, "placement.constraints", format!("node.platform=={platform}").into());
         }
         for label in service
@@ -425,4 +425,31 @@ fn with_named_protocols(service: &Node, mut spec: ServiceSpec) -> ServiceSpec {
         }
     }
     spec
+}
+
+/// A platform as nodes report theirs: with an OS, Go's name for the architecture, and no variant.
+fn node_platform(platform: &str) -> String {
+    let platform = platform.to_ascii_lowercase();
+    let (os, rest) = platform.split_once('/').unwrap_or(("linux", &platform));
+    let architecture = match rest.split('/').next().unwrap_or_default() {
+        "x86_64" | "x86-64" => "amd64",
+        "aarch64" => "arm64",
+        "armhf" | "armel" => "arm",
+        other => other,
+    };
+    format!("{os}/{architecture}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::node_platform;
+
+    #[test]
+    fn platforms_have_many_spellings() {
+        assert_eq!(
+            ["linux/x86_64", "amd64", "Linux/amd64/v2"].map(node_platform),
+            ["linux/amd64"; 3]
+        );
+        assert_eq!(["linux/arm64/v8", "aarch64"].map(node_platform), ["linux/arm64"; 2]);
+    }
 }
