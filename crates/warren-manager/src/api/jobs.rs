@@ -1,8 +1,9 @@
 //! Calls that start, stop and show runs.
 
 use super::actor::actor;
+use super::admission::Origin;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup, scoped};
+use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
 use crate::wall_clock::wall_now;
 use tonic::Request;
 use v1::jobs_server::Jobs;
@@ -137,16 +138,15 @@ impl Api {
         spec.check(&base.template).map_err(|error| error.within("spec"))?;
         let attach = attach.map(|v1::Attach { tty, stdin }| Attach { tty, stdin });
         let template = spec.attached_template(&base.template, attach);
-        self.may_run(&author.principal, &service, revision, &template)?;
         let whole = ServiceSpec { template, ..service.spec.clone() };
+
+        let origin = Origin::Run { service: &service, revision, image: spec.image.as_ref() };
+        self.admit(&author.principal, &state, origin, None, &whole)?;
         check_capabilities(&whole, state.nodes().map(AsRef::as_ref))?;
         if let Some(image) = spec.image.clone() {
-            let other = Template::new(image);
-            if let Some(scope) = author.principal.scope() {
-                scoped::check_images(&scope, &state, &other)?;
-            }
-            self.admit(Some(&service), &other).await?;
+            self.check_policy(Some(&service), &Template::new(image)).await?;
         }
+
         let change = RunChange::Command { revision, spec: Box::new(spec), attach, by };
         self.commit(&author, Command::ChangeRuns { service: service.id, change }).await
     }

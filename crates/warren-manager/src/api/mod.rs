@@ -5,6 +5,7 @@
 //! it into routes, and [`server`] creates a server with the limits that a public port needs.
 
 mod actor;
+mod admission;
 mod analysis_templates;
 mod apps;
 mod backup;

@@ -73,7 +73,7 @@ impl ImagePolicies for Api {
 impl Api {
     /// Checks the images of a template that `service` is about to get, and records the results. Returns the commands
     /// that did so, for callers with a copy of the state.
-    pub(super) async fn admit(
+    pub(super) async fn check_policy(
         &self,
         service: Option<&Service>,
         template: &Template,

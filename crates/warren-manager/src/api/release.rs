@@ -1,9 +1,10 @@
 //! Turns a request for a release into commands, after trying them on a copy of the state.
 
+use super::admission::Origin;
 use super::services::check_capabilities;
 use super::update::safety_checks;
-use super::{Api, dashboard, files, lookup, scoped, source_scope, update};
-use crate::access::{Permission, Principal};
+use super::{Api, dashboard, files, lookup, scoped, update};
+use crate::access::Principal;
 use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,21 +74,19 @@ impl Api {
             uploads.extend(self.upload(principal, &mut state, &app, &upload, &mut versions)?);
         }
         let mut members = all(request.members.iter().map(|member| parse(member, &versions)))?;
-        if commit.is_some() && !principal.may(Permission::Host) {
-            check_source_scope(&state, &app, &members)?;
-        }
         if commit.is_some() {
             members.iter_mut().for_each(|member| keep_pins(&state, &mut member.spec));
         }
         let node = pin_to_node(&state, &app, &request.node_id, &mut members)?;
+        let origin = if commit.is_some() { Origin::Commit(&app) } else { Origin::Release(&app) };
         all(members.iter_mut().map(|member| {
-            let checked = self.check_member(principal, &state, &app, &mut member.spec);
+            let checked = self.check_member(principal, &state, origin, &app, &mut member.spec);
             checked.map_err(|error| of_member(member.spec.name.as_str(), error))
         }))?;
         state.services_of(&app).try_for_each(|service| self.may_change(principal, service))?;
         self.resolve_all(&mut members).await?;
         for Member { spec, .. } in &members {
-            self.admit_on(&mut state, spec)
+            self.check_policy_on(&mut state, spec)
                 .await
                 .map_err(|error| of_member(spec.name.as_str(), error))?;
         }
@@ -139,13 +138,13 @@ impl Api {
     }
 
     /// Checks the images of a spec, and also records the results in a copy of the state.
-    pub(super) async fn admit_on(
+    pub(super) async fn check_policy_on(
         &self,
         state: &mut State,
         spec: &ServiceSpec,
     ) -> Result<(), ApiError> {
         let service = state.service_named(&spec.name).cloned();
-        let records = self.admit(service.as_deref(), &spec.template).await?;
+        let records = self.check_policy(service.as_deref(), &spec.template).await?;
         Ok(records.into_iter().try_for_each(|record| try_on(state, record).map(drop))?)
     }
 
@@ -166,10 +165,8 @@ impl Api {
         };
         for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
             let spec = &step.member.spec;
-            if let Some(scope) = principal.scope() {
-                scoped::check_hostnames(&scope, &before, spec)?;
-            }
-            let allowed = self.may_write(principal, &before, current(&spec.name), spec);
+            let allowed =
+                self.admit(principal, &before, Origin::Rollback, current(&spec.name), spec);
             allowed.map_err(|error| of_member(spec.name.as_str(), error))?;
         }
         release
@@ -225,15 +222,15 @@ impl Api {
         &self,
         principal: &Principal,
         state: &State,
+        origin: Origin<'_>,
         app: &AppName,
         spec: &mut ServiceSpec,
     ) -> Result<(), ApiError> {
         if spec.name.is_dashboard() {
             dashboard::refuse(principal, "changing it")?;
         }
-        principal.scope().iter().try_for_each(|scope| scoped::check(scope, state, app, spec))?;
         let current = state.service_named(&spec.name).filter(|it| it.app.as_ref() == Some(app));
-        self.may_write(principal, state, current.map(AsRef::as_ref), spec)?;
+        self.admit(principal, state, origin, current.map(AsRef::as_ref), spec)?;
         check_capabilities(state, spec)?;
         check_constraints(spec, &state.nodes().map(AsRef::as_ref).collect::<Vec<_>>())?;
         state.check_mounts(spec)?;
@@ -313,14 +310,6 @@ impl Api {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
         }
     }
-}
-
-fn check_source_scope(state: &State, app: &AppName, members: &[Member]) -> Result<(), ApiError> {
-    for Member { spec, .. } in members {
-        source_scope::check(state, app, spec)
-            .map_err(|error| of_member(spec.name.as_str(), error))?;
-    }
-    Ok(())
 }
 
 /// A source only changes its own app, so it can't replace a secret or a config that came from elsewhere.

@@ -1,6 +1,7 @@
 //! Calls that create, update, delete and show services.
 
 use super::actor::{actor, principal};
+use super::admission::Origin;
 use super::rollouts::bounded;
 use super::update::Resolved;
 use super::write::{Author, Written};
@@ -244,7 +245,7 @@ impl Api {
     ) -> Result<Written, ApiError> {
         let state = self.look().await?.state;
         let spec = self.new_spec(&author.principal, &state, request).await?;
-        self.admit(None, &spec.template).await?;
+        self.check_policy(None, &spec.template).await?;
         self.send_new_secrets(&author.principal, &state, None, &spec).await?;
         let by = author.by.clone();
         self.commit(&author, Command::CreateService { spec: Box::new(spec), by }).await
@@ -263,7 +264,7 @@ impl Api {
         if let Some(service) = state.service_named(&spec.name) {
             return Err(taken(service));
         }
-        self.may_write(principal, state, None, &spec)?;
+        self.admit(principal, state, Origin::Service, None, &spec)?;
         check_capabilities(state, &spec)?;
         state.check_mounts(&spec).map_err(|error| error.within("spec"))?;
         state.check_ports(&spec)?;
@@ -294,7 +295,7 @@ impl Api {
             let service = state.service(id).ok_or(Rejection::NoService(id))?;
             let spec =
                 self.intent(&author.principal, &state, service, &request, &mut resolved).await?;
-            self.admit(Some(service), &spec.template).await?;
+            self.check_policy(Some(service), &spec.template).await?;
             if !std::mem::replace(&mut is_tried, true) {
                 self.send_new_secrets(&author.principal, &state, Some(&service.spec), &spec)
                     .await?;
@@ -377,7 +378,7 @@ impl Api {
         if let Some(seen) = request.seen.as_ref().filter(|_| is_fresh) {
             update::check_seen(&service.spec, seen, &spec)?;
         }
-        self.may_write(principal, state, Some(service), &spec)?;
+        self.admit(principal, state, Origin::Service, Some(service), &spec)?;
         check_capabilities(state, &spec)?;
         check_constraints(state, service, &spec)?;
         state.check_mounts(&spec).map_err(|error| error.within("spec"))?;

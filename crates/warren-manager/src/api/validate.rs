@@ -62,7 +62,7 @@ impl Api {
                 &command
                 && !skip_resolve
             {
-                self.admit_on(&mut state, spec).await?;
+                self.check_policy_on(&mut state, spec).await?;
             }
             state.apply(Entry { index, at: look.now, wall: wall_now(), command })?;
             // A large file must not starve other tasks on this thread.
