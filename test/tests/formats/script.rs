@@ -229,6 +229,10 @@ impl Log {
                 at: START,
             })));
         }
+        self.ok(RecordPlatforms {
+            image: warren_core::spec::PinnedImage("pg@sha256:17".to_owned()),
+            platforms: ["linux/amd64".to_owned()].into(),
+        });
         self.ok(RemoveImage { name: parse("warren.internal/web:v1"), by: ann() });
     }
 

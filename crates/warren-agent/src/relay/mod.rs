@@ -108,6 +108,7 @@ impl Relays {
             Request::Resolve(_)
             | Request::CheckLogin(_)
             | Request::InspectImage(_)
+            | Request::FindPlatforms(_)
             | Request::FindData(_)
             | Request::RemoveVolume(_)
             | Request::MeasureVolume(_)
@@ -193,6 +194,7 @@ impl Accepted {
             Request::Resolve(ask) => resolve(ask, &runtime, replies).await,
             Request::CheckLogin(ask) => runtime.check_login(&login(ask)).await.map_err(failed),
             Request::InspectImage(ask) => inspect(ask, &runtime, replies).await,
+            Request::FindPlatforms(ask) => find_platforms(ask, &runtime, replies).await,
             Request::FindData(ask) => {
                 let volumes: Result<Vec<_>, _> = ask.volumes.iter().map(|it| volume(it)).collect();
                 for found in runtime.find_data(&volumes?, &ask.project).await.map_err(failed)? {
@@ -264,12 +266,43 @@ async fn inspect(
     runtime: &Arc<dyn ContainerRuntime>,
     replies: &Replies,
 ) -> Result<(), Status> {
-    let internal::ResolveImage { image, login, .. } = ask.image.unwrap_or_default();
-    let runtime = logged_in(runtime, login).await.map_err(failed)?;
-    let names = Image::parse(&image).ok().zip(PinnedImage::parse(&ask.pinned));
-    let (image, pinned) = names.ok_or_else(|| Status::invalid_argument("that's not an image"))?;
+    let ImageLookup { runtime, image, pinned } = ImageLookup::new(ask, runtime).await?;
     runtime.pull(&pinned, &image, &watch::Sender::default()).await.map_err(failed)?;
     replies.send(Reply::Text(runtime.image_config(&pinned, &image).await.map_err(failed)?)).await
+}
+
+async fn find_platforms(
+    ask: internal::InspectImage,
+    runtime: &Arc<dyn ContainerRuntime>,
+    replies: &Replies,
+) -> Result<(), Status> {
+    let ImageLookup { runtime, image, pinned } = ImageLookup::new(ask, runtime).await?;
+    for platform in runtime.platforms(&pinned, &image).await.map_err(failed)? {
+        replies.send(Reply::Text(platform)).await?;
+    }
+    Ok(())
+}
+
+/// An image that the leader asks about, and a runtime that's logged in to its registry.
+struct ImageLookup {
+    runtime: Arc<dyn ContainerRuntime>,
+    image: Image,
+    pinned: PinnedImage,
+}
+
+impl ImageLookup {
+    async fn new(
+        ask: internal::InspectImage,
+        runtime: &Arc<dyn ContainerRuntime>,
+    ) -> Result<Self, Status> {
+        let internal::ResolveImage { image, login, .. } = ask.image.unwrap_or_default();
+        let invalid = || Status::invalid_argument("that's not an image");
+        Ok(Self {
+            runtime: logged_in(runtime, login).await.map_err(failed)?,
+            image: Image::parse(&image).map_err(|_| invalid())?,
+            pinned: PinnedImage::parse(&ask.pinned).ok_or_else(invalid)?,
+        })
+    }
 }
 
 /// Converts a runtime error to the status that the API caller gets.

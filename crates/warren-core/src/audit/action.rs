@@ -245,6 +245,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         | Command::LoseTasks { .. }
         | Command::ForgetTasks { .. }
         | Command::ReportTasks { .. }
+        | Command::RecordPlatforms { .. }
         | Command::NoteIncidents { .. }
         | Command::RegisterNode { .. }
         | Command::SetNodeUp { .. }

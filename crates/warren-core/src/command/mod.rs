@@ -33,7 +33,7 @@ use crate::objects::volume::VolumeChange;
 use crate::rollout::{Back, Transition};
 use crate::spec::{
     AnalysisTemplate, AppName, FileKind, FileName, FileVersion, Image, LabelKey, MetricName,
-    RoleName, ServiceSpec, VolumeName,
+    PinnedImage, RoleName, ServiceSpec, VolumeName,
 };
 use crate::state::ClusterId;
 use crate::time::ClusterTime;
@@ -494,6 +494,13 @@ pub enum Command {
     ChangePolicy(Box<crate::objects::policy::PolicyChange>),
     /// Records an image whose layers a majority of the managers has.
     PushImage(Box<PushedImage>),
+    /// Records the platforms of an image that wasn't pushed to the cluster.
+    RecordPlatforms {
+        /// The image.
+        image: PinnedImage,
+        /// Its platforms, such as `linux/amd64`.
+        platforms: BTreeSet<String>,
+    },
     /// Forgets a pushed image that nothing uses.
     RemoveImage {
         /// Its name.

@@ -1,9 +1,11 @@
-//! Images that were pushed to the cluster. Managers keep their layers in files, outside of the log (ADR-035).
+//! What the cluster knows of images. Managers keep the layers of pushed ones in files, outside of the log (ADR-035).
 
+use crate::id::NodeId;
 use crate::objects::actor::Actor;
 use crate::spec::{Image, PinnedImage};
 use crate::time::WallTime;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -44,6 +46,18 @@ pub struct PushedImage {
     pub by: Actor,
     /// When it was last pushed.
     pub at: WallTime,
+}
+
+/// What the scheduler knows about an image, wherever that comes from.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImageFacts {
+    /// The platforms that it's built for, such as `linux/amd64`. Empty if nobody has looked them up.
+    pub platforms: BTreeSet<String>,
+    /// The nodes that have started it, and so probably still have it.
+    pub nodes: BTreeSet<NodeId>,
+    /// When the record last changed.
+    pub changed: WallTime,
 }
 
 impl PushedImage {

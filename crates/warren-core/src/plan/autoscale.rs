@@ -79,7 +79,8 @@ fn room(
 ) -> (u32, Explain) {
     let revision = service.revisions.get(&service.revision_for_runs());
     let Some(revision) = revision else { return (0, Explain::default()) };
-    let (state, group) = (planner.state, group(service, revision));
+    let state = planner.state;
+    let group = group(state, service, revision);
     let node = |id| state.node(id).map(Arc::as_ref);
     let mut presence = Presence::of(&group, tasks.iter().map(|seen| seen.task), node);
     // Slots that have no task yet come first.

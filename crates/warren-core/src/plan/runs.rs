@@ -8,7 +8,7 @@ use crate::objects::service::{Actor, Service};
 use crate::objects::task::{StopReason, Task, TaskPhase};
 use crate::report::{ServiceReport, Wait, WaitReason};
 use crate::rollout::{PreStart, Rollout};
-use crate::scheduler::{self, Group, Obstacle, Presence};
+use crate::scheduler::{self, Group, ImageFit, Obstacle, Presence};
 use crate::spec::{Placement, RUN_TIMEOUT};
 use std::collections::BTreeSet;
 
@@ -75,7 +75,9 @@ fn choose_node<'a>(
     // A run works beside the service's tasks, so their limit per node doesn't apply.
     let constraints = service.spec.placement.constraints.clone();
     let placement = &Placement { constraints, ..Placement::default() };
-    let group = Group { service: service.id, revision, template, placement, near: BTreeSet::new() };
+    let image = ImageFit::of_service(state, service, template);
+    let group =
+        Group { service: service.id, revision, template, placement, image, near: BTreeSet::new() };
     let volumes = template.volumes(Slot::RUN).filter_map(|name| state.volume(&name));
     let volumes: Vec<_> = volumes.filter_map(|volume| Some((volume, volume.node?))).collect();
     let presence = &mut Presence::default();

@@ -36,7 +36,7 @@ pub(super) fn move_tasks(planner: &mut Planner<'_>, service: &Service, tasks: &[
     }
     let Some(revision) = service.revisions.get(&service.current) else { return };
 
-    let group = group(service, revision);
+    let group = group(view.state, service, revision);
     let node = |id| view.state.node(id).map(AsRef::as_ref);
     let mut presence = Presence::of(&group, tasks.iter().map(|seen| seen.task), node);
     let (targets, _) =

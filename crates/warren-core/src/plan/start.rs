@@ -7,8 +7,9 @@ use crate::command::{Command, Placing};
 use crate::id::{NodeId, Slot};
 use crate::objects::service::{Revision, Service};
 use crate::report::WaitReason;
-use crate::scheduler::{self, Explain, Group, Obstacle, Presence};
+use crate::scheduler::{self, Explain, Group, ImageFit, Obstacle, Presence};
 use crate::spec::{Mode, MountKind, Order, Template, VolumeName};
+use crate::state::State;
 use crate::time::ClusterTime;
 use std::collections::BTreeSet;
 
@@ -63,7 +64,7 @@ impl SlotPlanner<'_, '_> {
     /// Explains why no node runs a task of a global service.
     fn explain_no_node(&mut self) {
         let Some(revision) = self.service.revisions.get(&self.goal.revision) else { return };
-        let group = group(self.service, revision);
+        let group = group(self.planner.state, self.service, revision);
         let mut presence = Presence::default();
         let (_, explain) = scheduler::place(&group, 0, self.planner.nodes(), &mut presence);
         self.wait(None, WaitReason::NoNode { missing: 1, explain }, None, None);
@@ -94,7 +95,10 @@ impl SlotPlanner<'_, '_> {
         let Some(revision) = self.service.revisions.get(&self.goal.revision) else {
             return Vec::new();
         };
-        let group = Group { near: self.nodes_to_compare(), ..group(self.service, revision) };
+        let group = Group {
+            near: self.nodes_to_compare(),
+            ..group(self.planner.state, self.service, revision)
+        };
         let state = self.planner.state;
         let node = |id| state.node(id).map(AsRef::as_ref);
         let tasks = self.tasks.iter().map(|seen| seen.task);
@@ -268,12 +272,13 @@ impl<'a> SlotPlanner<'_, 'a> {
     }
 }
 
-pub(super) fn group<'s>(service: &'s Service, revision: &'s Revision) -> Group<'s> {
+pub(super) fn group<'s>(state: &State, service: &'s Service, revision: &'s Revision) -> Group<'s> {
     Group {
         service: service.id,
         revision: revision.number,
         template: &revision.template,
         placement: &service.spec.placement,
+        image: ImageFit::of_service(state, service, &revision.template),
         near: BTreeSet::new(),
     }
 }

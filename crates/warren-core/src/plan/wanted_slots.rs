@@ -44,10 +44,9 @@ impl Planner<'_> {
         match service.spec.mode.replicas() {
             Some(replicas) => WantedSlots::Numbered(replicas),
             None => {
-                let nodes = self.state.nodes();
-                let fit = nodes.filter(|node| scheduler::wants(&service.spec.placement, node));
+                let nodes = scheduler::eligible_nodes(self.state, &service.spec).into_iter();
                 WantedSlots::PerNode(
-                    fit.filter_map(|node| u32::try_from(node.id.0).ok().map(Slot)).collect(),
+                    nodes.filter_map(|node| u32::try_from(node.0).ok().map(Slot)).collect(),
                 )
             }
         }

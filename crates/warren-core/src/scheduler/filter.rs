@@ -18,6 +18,8 @@ pub enum Obstacle {
     Draining,
     /// The node does not meet a constraint, given as text.
     Constraint(String),
+    /// The image isn't built for the node's platform, which is given.
+    Platform(String),
     /// The node's runtime does not support what the template needs.
     Runtime(Capability),
     /// The node does not have enough free memory.
@@ -56,6 +58,9 @@ impl fmt::Display for Obstacle {
             Self::Down => f.write_str("down"),
             Self::Draining => f.write_str("draining"),
             Self::Constraint(text) => write!(f, "excluded by {text}"),
+            Self::Platform(platform) => {
+                write!(f, "on the wrong platform for the image ({platform})")
+            }
             Self::Runtime(capability) => write!(f, "with a runtime that has no {capability}s"),
             Self::Memory { asked, free } => {
                 let free = free.whole_mib();
@@ -160,6 +165,9 @@ pub(super) fn obstacle(
     }
     if let Some(broken) = group.placement.constraints.iter().find(|c| !is_met(c, node)) {
         return Some(Obstacle::Constraint(describe_unmet(broken, node)));
+    }
+    if !group.image.allows(node) {
+        return Some(Obstacle::Platform(node.facts.platform.clone()));
     }
     if !node.facts.has_containers()
         && let Some(capability) = capabilities::required(group.template).next()

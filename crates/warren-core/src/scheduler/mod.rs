@@ -6,6 +6,7 @@
 mod capabilities;
 mod constraint;
 mod filter;
+mod image_fit;
 mod node_info;
 mod rebalance;
 mod score;
@@ -13,6 +14,7 @@ mod score;
 pub use capabilities::{Capability, check_capabilities};
 pub use constraint::check_constraints;
 pub use filter::{Explain, Obstacle};
+pub(crate) use image_fit::ImageFit;
 pub(crate) use node_info::NodeSet;
 pub use rebalance::{Improvement, MOVES_MAX, Rebalance, Relocation, SkipReason, rebalance};
 
@@ -29,6 +31,7 @@ pub(crate) struct Group<'a> {
     pub(crate) revision: RevisionNumber,
     pub(crate) template: &'a Template,
     pub(crate) placement: &'a Placement,
+    pub(crate) image: ImageFit,
     /// Nodes to prefer. If empty, none is preferred.
     pub(crate) near: BTreeSet<NodeId>,
 }
@@ -194,19 +197,32 @@ pub(crate) fn room_per_limit(
     room.fold(0, u32::saturating_add)
 }
 
-/// Whether a global service with `placement` needs a task on `node`.
-pub(crate) fn wants(placement: &Placement, node: &Node) -> bool {
-    node.is_open() && placement.constraints.iter().all(|c| constraint::is_met(c, node))
+/// The open nodes that suit a service's constraints and image. A global service needs a task on each.
+pub(crate) fn eligible_nodes(state: &State, spec: &ServiceSpec) -> BTreeSet<NodeId> {
+    let image = ImageFit::new(state, &spec.template, &spec.placement);
+    let constraints = &spec.placement.constraints;
+
+    // An image that lacks a platform must hold up its rollout, rather than take the service off those nodes.
+    let service = state.service_named(&spec.name);
+    let tasks = service.into_iter().flat_map(|service| state.tasks_of(service.id));
+    let serving: BTreeSet<NodeId> =
+        tasks.filter(|task| task.serves()).map(|task| task.node).collect();
+
+    let mut eligible = BTreeSet::new();
+    for node in state.nodes().filter(|node| node.is_open()) {
+        let suits_image = image.allows(node) || serving.contains(&node.id);
+        if suits_image && constraints.iter().all(|rule| constraint::is_met(rule, node)) {
+            eligible.insert(node.id);
+        }
+    }
+    eligible
 }
 
 /// The number of tasks that a service with `spec` needs.
 pub(crate) fn wanted_tasks(state: &State, spec: &ServiceSpec) -> u32 {
     match spec.mode.replicas() {
         Some(replicas) => replicas,
-        None => {
-            let fit = state.nodes().filter(|node| wants(&spec.placement, node));
-            u32::try_from(fit.count()).unwrap_or(u32::MAX)
-        }
+        None => u32::try_from(eligible_nodes(state, spec).len()).unwrap_or(u32::MAX),
     }
 }
 

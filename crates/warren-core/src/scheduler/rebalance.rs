@@ -15,7 +15,7 @@
 use super::filter;
 use super::node_info::NodeSet;
 use super::score::Candidate;
-use super::{Group, Presence};
+use super::{Group, ImageFit, Presence};
 use crate::id::{NodeId, RolloutId, ServiceId, Slot, TaskId};
 use crate::objects::node::Node;
 use crate::objects::service::Service;
@@ -206,6 +206,7 @@ impl<'a> Movable<'a> {
             revision: revision.number,
             template: &revision.template,
             placement: &service.spec.placement,
+            image: ImageFit::new(state, &revision.template, &service.spec.placement),
             near: BTreeSet::new(),
         };
         let node = |id| state.node(id).map(AsRef::as_ref);

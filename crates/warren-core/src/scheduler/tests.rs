@@ -30,6 +30,7 @@ fn run_on(nodes: &[Node], spec: &ServiceSpec, wanted: u32) -> (Map<NodeId, u32>,
         revision: RevisionNumber(1),
         template: &spec.template,
         placement: &spec.placement,
+        image: ImageFit::default(),
         near: BTreeSet::new(),
     };
     let mut set = NodeSet::empty(nodes.iter());

@@ -137,6 +137,9 @@ impl State {
             LoseTasks { node, runtime_down, tasks } => {
                 self.lose_tasks(now, node, runtime_down, &tasks)
             }
+            RecordPlatforms { image, platforms } => {
+                Ok(self.record_platforms(now, image, platforms))
+            }
             ForgetTasks { tasks } => Ok(self.forget_tasks(&tasks)),
             NoteIncidents { incidents } => Ok(self.note_incidents(now, incidents)),
             ReportTasks { node, edges } => Ok(self.report_tasks(now, node, edges)),

@@ -37,9 +37,8 @@ impl State {
         }
     }
 
-    /// The images that a rollout or a rollback may still need, each with a service that uses it.
-    #[must_use]
-    pub fn used_images(&self) -> BTreeSet<(PinnedImage, &ServiceName)> {
+    /// The templates that a rollout or a rollback may still need, each with its service.
+    pub(super) fn kept_templates(&self) -> impl Iterator<Item = (&Template, &ServiceName)> {
         let of_services = self.services().flat_map(|service| {
             let kept = service.revisions.values().map(|revision| &revision.template);
             let queued = service.queued.iter().map(|queued| &queued.spec.template);
@@ -47,7 +46,13 @@ impl State {
         });
         let steps = self.apps().flat_map(|app| &app.releases).flat_map(|release| &release.steps);
         let of_apps = steps.map(|step| (&step.member.spec.template, &step.member.spec.name));
-        let pushed = of_services.chain(of_apps).filter(|(template, _)| template.image.is_pushed());
+        of_services.chain(of_apps)
+    }
+
+    /// The images that a rollout or a rollback may still need, each with a service that uses it.
+    #[must_use]
+    pub fn used_images(&self) -> BTreeSet<(PinnedImage, &ServiceName)> {
+        let pushed = self.kept_templates().filter(|(template, _)| template.image.is_pushed());
         let pinned = |template: &Template| {
             template.pinned.clone().or_else(|| Some(self.image_of(template)?.pinned()))
         };

@@ -15,6 +15,7 @@ mod cluster;
 mod data;
 mod epoch;
 mod freezes;
+mod image_facts;
 mod images;
 mod levels;
 mod logins;
@@ -52,14 +53,14 @@ use crate::objects::app::App;
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
 use crate::objects::event::{Event, EventKind};
 use crate::objects::hook_call::HookCall;
-use crate::objects::image::PushedImage;
+use crate::objects::image::{ImageFacts, PushedImage};
 use crate::objects::node::Node;
 use crate::objects::registry::{RegistryLogin, RegistryPrefix};
 use crate::objects::secret::StoredFile;
 use crate::objects::service::{Freeze, Service};
 use crate::objects::task::Task;
 use crate::spec::{
-    AnalysisTemplate, AppName, FileKind, FileName, MetricName, RoleName, ServiceName,
+    AnalysisTemplate, AppName, FileKind, FileName, MetricName, PinnedImage, RoleName, ServiceName,
 };
 use crate::time::ClusterTime;
 use crate::timings::{Leases, Timings};
@@ -135,6 +136,7 @@ struct Stored {
     /// The pushed images, oldest first.
     #[serde(default, skip_serializing_if = "Vector::is_empty")]
     images: Vector<Arc<PushedImage>>,
+    image_facts: OrdMap<PinnedImage, Arc<ImageFacts>>,
 }
 
 impl From<Stored> for State {

@@ -28,6 +28,8 @@ impl State {
             cluster: all.cluster.clone(),
             trust: all.trust.clone(),
             nodes: all.nodes.clone(),
+            // These can only be looked up by a digest, and decide where global services belong.
+            image_facts: all.image_facts.clone(),
             freeze: all.freeze.clone(),
             apps: filtered(&all.apps, |name, _| owns(Some(name))),
             files: filtered(&all.files, |(_, name), _| scope.has_object(name.as_str())),

@@ -255,6 +255,9 @@ impl State {
         if matches!(edge.phase, TaskPhase::Running | TaskPhase::Completed | TaskPhase::Failed) {
             self.use_volumes(now, &task);
         }
+        if matches!(edge.phase, TaskPhase::Running | TaskPhase::Completed) {
+            self.record_image_use(now, &task);
+        }
         self.stored.traffic_epoch += u64::from(edge.phase >= TaskPhase::Running && !is_run);
         if task.phase.is_final() {
             self.settle_moves(task.service);

@@ -62,6 +62,7 @@ measured! {
         source: std::sync::Arc<dyn crate::runtime::BlobSource>, image: &PinnedImage, name: &Image,
         progress: &watch::Sender<PullProgress>
     ) -> ();
+    platforms(image: &PinnedImage, name: &Image) -> Vec<String>;
     image_config(image: &PinnedImage, name: &Image) -> String;
     find_data(volumes: &[VolumeName], project: &str) -> Vec<String>;
     start_attached(container: &ContainerKey, tty: Option<TtySize>, stdin: bool) -> ExecSession;

@@ -125,6 +125,14 @@ pub trait ContainerRuntime: Send + Sync {
         Ok("{}".to_owned())
     }
 
+    /// The platforms of an image, such as `linux/amd64`, without pulling it. Empty if the runtime can't tell.
+    ///
+    /// # Errors
+    /// Neither this machine nor the image's registry has it.
+    async fn platforms(&self, _: &PinnedImage, _name: &Image) -> Result<Vec<String>, RuntimeError> {
+        Ok(Vec::new())
+    }
+
     /// Lists which of `volumes` exist as `volume NAME`, and the containers of a compose project that write to a mount
     /// as `container NAME`.
     ///

@@ -13,7 +13,7 @@ use v1::images_server::Images;
 use warren_core::State;
 use warren_core::command::{Command, Rejection};
 use warren_core::objects::image::{Digest, LAYERS_MAX, PUSHED, PushedImage};
-use warren_core::spec::{Image, PinnedImage};
+use warren_core::spec::{Image, PinnedImage, Template};
 use warren_core::time::WallTime;
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
@@ -137,6 +137,23 @@ impl Api {
         let config = &self.manager.blobs.read_json(&text("image", &pinned.0)?).await?["config"];
         Ok(json!({ "Volumes": config["Volumes"], "Healthcheck": config["Healthcheck"] })
             .to_string())
+    }
+
+    /// Records the platforms of a template's image for the scheduler. Registries rate-limit requests, so this only
+    /// asks if the nodes differ.
+    pub(super) async fn record_platforms(&self, template: &Template) -> Result<(), ApiError> {
+        let Some(pinned) = &template.pinned else { return Ok(()) };
+        let state = self.state();
+        if platforms(&state).len() < 2 || !state.platforms_of(template).is_empty() {
+            return Ok(());
+        }
+
+        let relay = self.manager.relay();
+        let Some(platforms) = Box::pin(relay.find_platforms(&template.image, pinned)).await else {
+            tracing::warn!(image = %template.image, "cannot find out the platforms of an image");
+            return Ok(());
+        };
+        self.agree(Command::RecordPlatforms { image: pinned.clone(), platforms }).await
     }
 
     /// Parses the name of a pushed image that the caller may change, and gives it its tag.

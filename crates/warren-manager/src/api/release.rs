@@ -131,10 +131,30 @@ impl Api {
             let current = prepared.before.service_named(&spec.name).map(|service| &service.spec);
             self.send_new_secrets(principal, &prepared.state, current, spec).await?;
         }
+        self.record_release_platforms(&prepared).await?;
         for upload in prepared.uploads {
             self.agree(upload).await?;
         }
         Ok(prepared.release)
+    }
+
+    /// This includes unchanged services, because a node of another platform may have joined since their release.
+    async fn record_release_platforms(&self, prepared: &Prepared) -> Result<(), ApiError> {
+        let Some(latest) = prepared.state.app(&prepared.app)?.releases.iter().next_back() else {
+            return Ok(());
+        };
+
+        let mut seen = BTreeSet::new();
+        let mut lookups = Vec::new();
+        for step in &latest.steps {
+            let template = &step.member.spec.template;
+            if seen.insert(&template.pinned) {
+                lookups.push(self.record_platforms(template));
+            }
+        }
+
+        let recorded: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
+        all(recorded.into_iter()).map(drop)
     }
 
     /// Checks the images of a spec, and also records the results in a copy of the state.

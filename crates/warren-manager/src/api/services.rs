@@ -246,6 +246,7 @@ impl Api {
         let state = self.look().await?.state;
         let spec = self.new_spec(&author.principal, &state, request).await?;
         self.check_policy(None, &spec.template).await?;
+        self.record_platforms(&spec.template).await?;
         self.send_new_secrets(&author.principal, &state, None, &spec).await?;
         let by = author.by.clone();
         self.commit(&author, Command::CreateService { spec: Box::new(spec), by }).await
@@ -299,6 +300,7 @@ impl Api {
             if !std::mem::replace(&mut is_tried, true) {
                 self.send_new_secrets(&author.principal, &state, Some(&service.spec), &spec)
                     .await?;
+                self.record_platforms(&spec.template).await?;
                 self.try_new_metrics(&state, service, &spec).await?;
             }
             let any = request.expect_generation == 0;

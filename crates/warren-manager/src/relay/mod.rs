@@ -4,9 +4,10 @@
 //! input in another. HTTP/2 flow control provides backpressure on both, so nothing piles up here. A node can only
 //! respond to a request that it was sent, and only once, because each request has a random, secret ID.
 
+mod images;
 mod requests;
 
-use crate::api::images::{candidates, is_valid_resolution};
+use crate::api::images::is_valid_resolution;
 use crate::dispatcher::{RequestSender, SessionEvent};
 use crate::leader::term::Term;
 use async_trait::async_trait;
@@ -114,11 +115,7 @@ pub struct Relay {
 impl NodeAccess for Relay {
     /// Tries nodes in turn until one succeeds: first a manager, then nodes that already run the image, then others.
     async fn resolve(&self, image: &Image, pull: PullPolicy) -> Result<PinnedImage, ApiError> {
-        let nodes = {
-            let term = self.term.borrow();
-            let observed = term.as_ref().ok_or_else(not_leading)?.observed.borrow();
-            candidates(&self.raft.state().borrow(), &observed, image)
-        };
+        let nodes = self.resolvers(image)?;
         let none = "no node is up, active and connected: look at `warren node ls`";
         let mut last = ApiError::new(Code::Unavailable, none);
         for node in nodes {
@@ -233,11 +230,7 @@ impl Relay {
                     .tasks_of(service.id)
                     .find(|task| task.revision == service.current && task.serves())
             });
-        let mut nodes = {
-            let term = self.term.borrow();
-            let observed = term.as_ref().ok_or_else(not_leading)?.observed.borrow();
-            candidates(&state, &observed, image)
-        };
+        let mut nodes = self.resolvers(image)?;
         nodes.splice(..0, user.map(|task| task.node));
         let mut last =
             ApiError::unavailable("no node is up, active and connected: look at `warren node ls`");

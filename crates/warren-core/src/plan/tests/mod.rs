@@ -2,6 +2,7 @@
 //! wanted runs and nothing is left to plan.
 
 mod disconnect;
+mod images;
 mod moves;
 mod volumes;
 

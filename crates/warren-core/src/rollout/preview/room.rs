@@ -4,7 +4,7 @@ use super::Preview;
 use crate::objects::node::Node;
 use crate::objects::service::Service;
 use crate::objects::task::Task;
-use crate::scheduler::{self, Group, NodeSet, Presence};
+use crate::scheduler::{self, Group, ImageFit, NodeSet, Presence};
 use crate::spec::{ServiceSpec, Strategy};
 use crate::state::State;
 use crate::units::counted;
@@ -35,6 +35,7 @@ pub(super) fn note(
         revision: stable,
         template: &spec.template,
         placement: &spec.placement,
+        image: ImageFit::new(state, &spec.template, &spec.placement),
         near: BTreeSet::new(),
     };
     let node = |id| state.node(id).map(Arc::as_ref);

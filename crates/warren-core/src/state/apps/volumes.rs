@@ -4,7 +4,7 @@ use crate::command::Rejection;
 use crate::id::Slot;
 use crate::objects::app::Release;
 use crate::objects::service::Actor;
-use crate::scheduler::wants;
+use crate::scheduler::eligible_nodes;
 use crate::spec::{AppName, Mode, Mount, MountKind, ServiceName, ServiceSpec, VolumeName};
 use crate::state::{Now, State};
 use std::collections::BTreeSet;
@@ -89,10 +89,10 @@ impl State {
         let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
         for (volumes, users) in linked(&specs).into_iter().filter(|(_, users)| users.len() > 1) {
             let home = volumes.iter().find_map(|name| self.volume(name)?.node).or_else(|| {
-                let nodes =
-                    self.nodes().filter(|node| node.is_open() && node.facts.has_containers());
-                let fit =
-                    nodes.filter(|node| users.iter().all(|user| wants(&user.placement, node)));
+                let eligible: Vec<_> =
+                    users.iter().map(|user| eligible_nodes(self, user)).collect();
+                let nodes = self.nodes().filter(|node| node.facts.has_containers());
+                let fit = nodes.filter(|node| eligible.iter().all(|ids| ids.contains(&node.id)));
                 fit.map(|node| node.id).min_by_key(|node| self.tasks_on(*node).count())
             });
             if home.is_none() {

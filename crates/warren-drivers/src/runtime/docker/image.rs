@@ -13,7 +13,7 @@ use crate::runtime::docker::progress::{count, sum};
 use crate::runtime::docker::{auth, store};
 use crate::runtime::{PullProgress, RuntimeError, Scope};
 use bollard::errors::Error;
-use bollard::models::ImageInspect;
+use bollard::models::{DistributionInspect, ImageInspect};
 use bollard::query_parameters::{
     CreateImageOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder,
     RemoveImageOptions, TagImageOptionsBuilder,
@@ -185,20 +185,57 @@ pub(super) async fn locate(
     Ok(None)
 }
 
+pub(super) async fn platforms(
+    client: &Client,
+    options: &DockerOptions,
+    image: &PinnedImage,
+    name: &Image,
+) -> Result<Vec<String>, RuntimeError> {
+    if image.0.starts_with(SHA256) {
+        let found = locate(client, &options.scope, image, name).await?;
+        let found = found.ok_or_else(|| not_here(image))?;
+        return Ok(Vec::from_iter(platform(found.os, found.architecture)));
+    }
+
+    // A local copy only has one of the platforms behind a registry's digest.
+    let listed = inspect_in_registry(client, options, &image.0).await?.platforms;
+    if !listed.is_empty() {
+        let listed = listed.into_iter();
+        return Ok(listed.filter_map(|entry| platform(entry.os, entry.architecture)).collect());
+    }
+
+    // Docker lists nothing for a single OCI manifest.
+    let found = find(client, &image.0).await?;
+    Ok(Vec::from_iter(found.and_then(|found| platform(found.os, found.architecture))))
+}
+
+fn platform(os: Option<String>, architecture: Option<String>) -> Option<String> {
+    Some(format!("{}/{}", os?, architecture?))
+}
+
+async fn inspect_in_registry(
+    client: &Client,
+    options: &DockerOptions,
+    name: &str,
+) -> Result<DistributionInspect, RuntimeError> {
+    let credentials = auth::credentials(name, options).await?;
+    let user = credentials.as_ref().map(|login| login.username.clone().unwrap_or_default());
+
+    let call = client.docker.inspect_registry_image(name, credentials);
+    match tokio::time::timeout(REGISTRY, call).await {
+        Ok(response) => {
+            response.map_err(|error| registry_error(client, name, user.as_deref(), &error))
+        }
+        Err(_) => Err(timeout(&format!("asking the registry for {name}"), REGISTRY)),
+    }
+}
+
 async fn ask_registry(
     client: &Client,
     options: &DockerOptions,
     name: &str,
 ) -> Result<PinnedImage, RuntimeError> {
-    let credentials = auth::credentials(name, options).await?;
-    let user = credentials.as_ref().map(|it| it.username.clone().unwrap_or_default());
-    let call = client.docker.inspect_registry_image(name, credentials);
-    let response = match tokio::time::timeout(REGISTRY, call).await {
-        Ok(response) => {
-            response.map_err(|error| registry_error(client, name, user.as_deref(), &error))?
-        }
-        Err(_) => return Err(timeout(&format!("asking the registry for {name}"), REGISTRY)),
-    };
+    let response = inspect_in_registry(client, options, name).await?;
     let digest = response.descriptor.digest.ok_or_else(|| {
         client.unavailable(format!("the registry of {name} did not return a digest"))
     })?;

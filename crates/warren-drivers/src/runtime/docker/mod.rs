@@ -139,6 +139,14 @@ impl ContainerRuntime for Docker {
         Ok(serde_json::json!({ "Volumes": config["Volumes"], "Healthcheck": config["Healthcheck"] }).to_string())
     }
 
+    async fn platforms(
+        &self,
+        image: &PinnedImage,
+        name: &Image,
+    ) -> Result<Vec<String>, RuntimeError> {
+        image::platforms(&self.client, &self.options, image, name).await
+    }
+
     async fn find_data(
         &self,
         volumes: &[VolumeName],

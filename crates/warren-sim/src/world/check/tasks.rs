@@ -62,6 +62,7 @@ impl World {
             | Command::ChangeRuns { .. }
             | Command::ChangeApp { .. }
             | Command::PushImage(_)
+            | Command::RecordPlatforms { .. }
             | Command::RemoveImage { .. }
             | Command::ChangeLogin { .. }
             | Command::ChangePolicy(_)
