@@ -14,4 +14,5 @@ pub mod https;
 pub mod metric_server;
 pub mod metrics;
 pub mod own_addresses;
+mod registry;
 pub mod signature;

@@ -1,13 +1,11 @@
 //! Verifies cosign's signatures and attestations, in the format of its version 2 and in Sigstore bundles (ADR-037).
 //! A payload is only parsed after its signature has been verified.
 
-mod registry;
-
 use crate::hook::first_words;
+use crate::registry::Registry;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use registry::Registry;
 use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;

@@ -24,7 +24,10 @@ const REDIRECTS_MAX: usize = 5;
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
     application/vnd.docker.distribution.manifest.v2+json";
 
-pub(super) struct Registry {
+/// Parsed JSON takes many times its size in memory.
+const TOKEN_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) struct Registry {
     /// For the registry's own host, which an administrator's rule covers.
     own: Poster,
     /// For hosts that the registry names, which must not be the manager's machine.
@@ -41,7 +44,7 @@ pub(super) struct Registry {
 
 impl Registry {
     /// `name` is an image's full name, and `login` a username and a password.
-    pub(super) fn new(name: &str, rule: &PolicyRule, login: Option<(&str, &str)>) -> Self {
+    pub(crate) fn new(name: &str, rule: &PolicyRule, login: Option<(&str, &str)>) -> Self {
         let (host, repository) = name.split_once('/').unwrap_or_default();
         let host = if host == DOCKER_HUB { &format!("registry-1.{host}") } else { host };
         let own = match rule.ca.as_str() {
@@ -71,7 +74,7 @@ impl Registry {
     }
 
     /// Gets `path` within the repository, as in `manifests/latest`. `None` if it doesn't exist.
-    pub(super) async fn get(&mut self, path: &str) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) async fn get(&mut self, path: &str) -> Result<Option<Vec<u8>>, String> {
         let url = format!("{}/v2/{}/{path}", self.origin, self.repository);
         let mut reply = self.send(&url, self.authorization.clone()).await?;
         if reply.status == StatusCode::UNAUTHORIZED {
@@ -98,7 +101,7 @@ impl Registry {
     }
 
     /// Gets one of the `manifests` or `blobs` by its descriptor. `None` if it's missing, or has another digest.
-    pub(super) async fn get_exact(
+    pub(crate) async fn get_exact(
         &mut self,
         kind: &str,
         descriptor: &Value,
@@ -125,7 +128,8 @@ impl Registry {
             .finish();
         let url = format!("{realm}{}{query}", if realm.contains('?') { '&' } else { '?' });
         let reply = self.send(&url, self.login.clone()).await?;
-        let body = super::json(&reply.body);
+        let body = reply.body.get(..TOKEN_BYTES_MAX).unwrap_or(&reply.body);
+        let body: Value = serde_json::from_slice(body).unwrap_or_default();
         let token = body["token"].as_str().or_else(|| body["access_token"].as_str());
         Ok(token.map(|token| format!("Bearer {token}")))
     }
