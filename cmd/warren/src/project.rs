@@ -185,7 +185,8 @@ pub async fn inspect(client: &Client, plan: &Plan) -> Result<BTreeMap<String, se
     let images: BTreeMap<_, _> =
         templates.map(|it| (it.image.to_string(), it.pull.to_string())).collect();
     let lookups = images.into_iter().map(|(image, pull)| async move {
-        let mut request = patient(v1::InspectImageRequest { image: image.clone(), pull });
+        let mut request =
+            patient(v1::InspectImageRequest { image: image.clone(), pull, app: plan.app.clone() });
         request.set_timeout(INSPECT_TIMEOUT);
         let mut images = client.images();
         let mut call = std::pin::pin!(images.inspect_image(request));

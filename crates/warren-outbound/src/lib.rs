@@ -11,6 +11,7 @@ pub mod causes;
 pub mod git;
 pub mod hook;
 pub mod https;
+pub mod image_config;
 pub mod metric_server;
 pub mod metrics;
 pub mod own_addresses;

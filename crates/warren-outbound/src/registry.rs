@@ -22,18 +22,20 @@ const BYTES_MAX: usize = 64 << 20;
 const BODY_BYTES_MAX: usize = 16 << 20;
 const REDIRECTS_MAX: usize = 5;
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
-    application/vnd.docker.distribution.manifest.v2+json";
+    application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
 
 /// Parsed JSON takes many times its size in memory.
 const TOKEN_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Registry {
-    /// For the registry's own host, which an administrator's rule covers.
+    /// For the registry's own host, which an administrator's rule may vouch for.
     own: Poster,
     /// For hosts that the registry names, which must not be the manager's machine.
     others: Poster,
     /// As in `https://registry.example`.
     origin: String,
+    /// Whether the registry may refer to other hosts without TLS. That would let it reach internal servers (SSRF).
+    follows_plain_http: bool,
     repository: String,
     login: Option<String>,
     authorization: Option<String>,
@@ -45,23 +47,34 @@ pub(crate) struct Registry {
 impl Registry {
     /// `name` is an image's full name, and `login` a username and a password.
     pub(crate) fn new(name: &str, rule: &PolicyRule, login: Option<(&str, &str)>) -> Self {
-        let (host, repository) = name.split_once('/').unwrap_or_default();
-        let host = if host == DOCKER_HUB { &format!("registry-1.{host}") } else { host };
-        let own = match rule.ca.as_str() {
+        let tls = match rule.ca.as_str() {
             "" => https::trusting_machine(),
             pem => {
                 https::trusting(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect())
             }
         };
+
         // With a wildcard in the rule's host, it's the deployer who chooses it.
         let is_named = !rule.pattern.split('/').next().unwrap_or_default().contains('*');
+        let targets = if is_named { Targets::everything() } else { Targets::default() };
+
+        let scheme = if rule.plain_http { "http" } else { "https" };
         Self {
-            own: Poster::new(
-                own,
-                if is_named { Targets::everything() } else { Targets::default() },
-            ),
+            own: Poster::new(tls, targets),
+            follows_plain_http: rule.plain_http,
+            ..Self::without_rule(scheme, name, login)
+        }
+    }
+
+    /// For a registry that no administrator has vouched for. `scheme` is `http` or `https`.
+    pub(crate) fn without_rule(scheme: &str, name: &str, login: Option<(&str, &str)>) -> Self {
+        let (host, repository) = name.split_once('/').unwrap_or_default();
+        let host = if host == DOCKER_HUB { &format!("registry-1.{host}") } else { host };
+        Self {
+            own: Poster::new(https::trusting_machine(), Targets::default()),
             others: Poster::new(https::trusting_machine(), Targets::default()),
-            origin: format!("http{}://{host}", if rule.plain_http { "" } else { "s" }),
+            origin: format!("{scheme}://{host}"),
+            follows_plain_http: false,
             repository: repository.to_owned(),
             login: login.map(|(user, password)| {
                 format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
@@ -136,7 +149,8 @@ impl Registry {
 
     async fn send(&mut self, url: &str, authorization: Option<String>) -> Result<Reply, String> {
         let host = |url: &str| Some(url.parse::<Uri>().ok()?.host()?.to_owned());
-        if !url.starts_with("https://") && self.origin.starts_with("https://") {
+        let is_own = url.starts_with(&format!("{}/", self.origin));
+        if !url.starts_with("https://") && !is_own && !self.follows_plain_http {
             return Err(format!(
                 "the registry refers to {}, without TLS",
                 first_words(host(url).unwrap_or_default().as_bytes())

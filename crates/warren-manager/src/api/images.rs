@@ -1,11 +1,14 @@
 //! Image resolution: which nodes to ask, and which results to accept.
 
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use warren_core::State;
 use warren_core::id::NodeId;
 use warren_core::objects::node::Role;
+use warren_core::objects::registry::full_name;
+use warren_core::objects::service::Service;
 use warren_core::observed::Observed;
-use warren_core::spec::Image;
+use warren_core::spec::{Image, PinnedImage};
 
 /// Maximum nodes asked to resolve an image, in sequence. If three can't find it, it's missing.
 const RESOLVE_NODES_MAX: usize = 3;
@@ -45,6 +48,50 @@ pub(crate) fn candidates(state: &State, observed: &Observed, image: &Image) -> V
         nodes[..=first].rotate_right(1);
     }
     nodes.into_iter().map(|(_, node)| node).take(RESOLVE_NODES_MAX).collect()
+}
+
+/// The nodes that serve some version of an image.
+pub(crate) fn nodes_with_repository(state: &State, image: &Image) -> BTreeSet<NodeId> {
+    nodes_serving(state, |service| has_repository(service, image))
+}
+
+/// The nodes that serve an app's current version of an image, and so are likely to run the next one.
+pub(crate) fn nodes_to_update(state: &State, app: &str, image: &Image) -> BTreeSet<NodeId> {
+    let is_in_app = |service: &Service| service.app.as_ref().is_some_and(|own| own.as_str() == app);
+    nodes_serving(state, |service| is_in_app(service) && has_repository(service, image))
+}
+
+/// The nodes that serve exactly this image.
+pub(crate) fn nodes_with_image(state: &State, pinned: &PinnedImage) -> BTreeSet<NodeId> {
+    nodes_serving(state, |service| service.spec.template.pinned.as_ref() == Some(pinned))
+}
+
+fn has_repository(service: &Service, image: &Image) -> bool {
+    full_name(&service.spec.template.image) == full_name(image)
+}
+
+fn nodes_serving(state: &State, matches: impl Fn(&Service) -> bool) -> BTreeSet<NodeId> {
+    let mut nodes = BTreeSet::new();
+    for service in state.services().filter(|service| matches(service)) {
+        for task in state.tasks_of(service.id) {
+            if task.revision == service.current && task.serves() {
+                nodes.insert(task.node);
+            }
+        }
+    }
+    nodes
+}
+
+/// The platforms of the nodes that run containers.
+pub(crate) fn platforms(state: &State) -> BTreeSet<String> {
+    let nodes = state.nodes().filter(|node| node.facts.has_containers());
+    nodes.map(|node| node.facts.platform.clone()).collect()
+}
+
+/// The `Volumes` and the `Healthcheck` of an OCI image config, as a JSON object.
+pub(crate) fn config_summary(image: &Value) -> String {
+    let config = &image["config"];
+    json!({ "Volumes": config["Volumes"], "Healthcheck": config["Healthcheck"] }).to_string()
 }
 
 #[cfg(test)]

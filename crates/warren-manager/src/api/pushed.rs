@@ -1,16 +1,14 @@
 //! Calls that push, show, inspect and delete images.
 
 use super::actor::principal;
+use super::images::{config_summary, platforms};
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, scoped};
 use crate::blobs::missing;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::json;
-use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use tonic::{Request, Streaming};
 use v1::images_server::Images;
-use warren_core::State;
 use warren_core::command::{Command, Rejection};
 use warren_core::objects::image::{Digest, LAYERS_MAX, PUSHED, PushedImage};
 use warren_core::spec::{Image, PinnedImage, Template};
@@ -118,7 +116,9 @@ impl Images for Api {
             scope.iter().try_for_each(|scope| scoped::check_image(scope, &image))?;
             self.look().await?;
             let pinned = self.resolve("", &image, asked.pull.parse().unwrap_or_default()).await?;
-            Ok(v1::InspectImageResponse { config: self.image_config(&image, &pinned).await? })
+            Ok(v1::InspectImageResponse {
+                config: self.image_config(&asked.app, &image, &pinned).await?,
+            })
         });
         self.call("InspectImage", super::UPLOAD_TIMEOUT, work).await
     }
@@ -128,15 +128,15 @@ impl Api {
     /// The `Volumes` and the `Healthcheck` of an image, as a JSON object.
     pub(super) async fn image_config(
         &self,
+        app: &str,
         image: &Image,
         pinned: &PinnedImage,
     ) -> Result<String, ApiError> {
         if !image.is_pushed() {
-            return self.manager.relay().inspect_image(image, pinned).await;
+            return self.manager.relay().inspect_image(app, image, pinned).await;
         }
-        let config = &self.manager.blobs.read_json(&text("image", &pinned.0)?).await?["config"];
-        Ok(json!({ "Volumes": config["Volumes"], "Healthcheck": config["Healthcheck"] })
-            .to_string())
+        let config = self.manager.blobs.read_json(&text("image", &pinned.0)?).await?;
+        Ok(config_summary(&config))
     }
 
     /// Records the platforms of a template's image for the scheduler. Registries rate-limit requests, so this only
@@ -211,9 +211,4 @@ impl Api {
         let config = blobs.find(id).await.ok_or_else(|| missing(id))?;
         Ok(PushedImage { name, config, layers, platform, by: author.by.clone(), at: WallTime(0) })
     }
-}
-
-fn platforms(state: &State) -> BTreeSet<String> {
-    let nodes = state.nodes().filter(|node| node.facts.has_containers());
-    nodes.map(|node| node.facts.platform.clone()).collect()
 }

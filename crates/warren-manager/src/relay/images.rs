@@ -1,12 +1,17 @@
 //! Finds out about an image that has been resolved.
 
-use super::{Relay, not_leading};
-use crate::api::images::candidates;
+use super::{Relay, lost, not_leading};
+use crate::api::images::{
+    candidates, config_summary, nodes_to_update, nodes_with_image, platforms,
+};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use warren_core::id::NodeId;
+use warren_core::objects::registry::full_name;
 use warren_core::spec::{Image, PinnedImage, PullPolicy};
+use warren_outbound::image_config::{self, RemoteImage};
 use warren_wire::internal;
 use warren_wire::internal::relay::Request;
 use warren_wire::status::ApiError;
@@ -18,24 +23,62 @@ const PLATFORMS_MAX: usize = 32;
 const PLATFORM_BYTES_MAX: usize = 32;
 
 impl Relay {
-    /// The platforms of an image, such as `linux/amd64`. `None` if no node can tell.
+    /// The `Volumes` and `Healthcheck` of an image that `app` is about to use, as a JSON object.
+    ///
+    /// An engine has to pull an image to tell. That's welcome on a node that will run it, and a last resort elsewhere.
+    pub(crate) async fn inspect_image(
+        &self,
+        app: &str,
+        image: &Image,
+        pinned: &PinnedImage,
+    ) -> Result<String, ApiError> {
+        let state = Arc::clone(&self.raft.state().borrow());
+        let is_in_registry = pinned.0.contains('@');
+
+        let mut users = nodes_with_image(&state, pinned);
+        if users.is_empty() && is_in_registry {
+            users = nodes_to_update(&state, app, image);
+        }
+        if let Some(node) = users.first()
+            && let Ok(config) = self.pull_config(*node, image, pinned).await
+        {
+            return Ok(config);
+        }
+
+        // A single node has to pull it anyway.
+        if state.nodes().count() > 1
+            && let Some(remote) = self.ask_registry(image, pinned).await
+        {
+            return Ok(config_summary(&remote.config));
+        }
+
+        let mut last =
+            ApiError::unavailable("no node is up, active and connected: look at `warren node ls`");
+        for node in self.resolvers(image)? {
+            match self.pull_config(node, image, pinned).await {
+                Ok(config) => return Ok(config),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// The platforms of an image, such as `linux/amd64`. `None` if neither its registry nor a node can tell.
     pub(crate) async fn find_platforms(
         &self,
         image: &Image,
         pinned: &PinnedImage,
     ) -> Option<BTreeSet<String>> {
-        for node in self.resolvers(image).ok()? {
-            let ask = Request::FindPlatforms(self.inspect_request(node, image, pinned).ok()?);
-            let Ok(mut found) = timeout(OPTIONAL_TIMEOUT, self.texts(node, ask)).await.ok()? else {
-                continue;
-            };
+        let mut found = match self.ask_registry(image, pinned).await {
+            Some(remote) => remote.platforms,
+            None => timeout(OPTIONAL_TIMEOUT, self.ask_engines(image, pinned)).await.ok()??,
+        };
 
-            found.retain(|name| name.starts_with("linux/") && name.len() <= PLATFORM_BYTES_MAX);
-            if !found.is_empty() {
-                return Some(found.into_iter().take(PLATFORMS_MAX).collect());
-            }
+        found.retain(|name| name.starts_with("linux/") && name.len() <= PLATFORM_BYTES_MAX);
+        if found.is_empty() {
+            return None;
         }
-        None
+        Some(found.into_iter().take(PLATFORMS_MAX).collect())
     }
 
     /// The nodes to ask about an image, best first.
@@ -43,6 +86,41 @@ impl Relay {
         let term = self.term.borrow();
         let observed = term.as_ref().ok_or_else(not_leading)?.observed.borrow();
         Ok(candidates(&self.raft.state().borrow(), &observed, image))
+    }
+
+    async fn pull_config(
+        &self,
+        node: NodeId,
+        image: &Image,
+        pinned: &PinnedImage,
+    ) -> Result<String, ApiError> {
+        let ask = Request::InspectImage(self.inspect_request(node, image, pinned)?);
+        self.texts(node, ask).await?.pop().ok_or_else(|| lost(node))
+    }
+
+    async fn ask_registry(&self, image: &Image, pinned: &PinnedImage) -> Option<RemoteImage> {
+        let (_, digest) = pinned.0.split_once('@')?;
+        let state = Arc::clone(&self.raft.state().borrow());
+        let login = state.login_for(image).and_then(|login| self.secrets.credentials(login).ok());
+        let login = login.as_ref().map(|login| (login.username.as_str(), login.password.as_str()));
+
+        let name = full_name(image);
+        let platforms = platforms(&state);
+        let read = Box::pin(image_config::read(&name, digest, &platforms, login));
+        timeout(OPTIONAL_TIMEOUT, read).await.ok()?
+    }
+
+    /// An image's platforms according to the first engine that knows them.
+    async fn ask_engines(&self, image: &Image, pinned: &PinnedImage) -> Option<Vec<String>> {
+        for node in self.resolvers(image).ok()? {
+            let ask = Request::FindPlatforms(self.inspect_request(node, image, pinned).ok()?);
+            if let Ok(platforms) = self.texts(node, ask).await
+                && !platforms.is_empty()
+            {
+                return Some(platforms);
+            }
+        }
+        None
     }
 
     fn inspect_request(

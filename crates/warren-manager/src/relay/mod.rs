@@ -7,7 +7,7 @@
 mod images;
 mod requests;
 
-use crate::api::images::is_valid_resolution;
+use crate::api::images::{is_valid_resolution, nodes_with_repository};
 use crate::dispatcher::{RequestSender, SessionEvent};
 use crate::leader::term::Term;
 use async_trait::async_trait;
@@ -215,37 +215,6 @@ impl Relay {
         reply.map_err(|_| late(node.id, RESPONSE_TIMEOUT))?.transpose().map(drop)
     }
 
-    /// Has a node pull an image, and returns its `Volumes` and `Healthcheck` as JSON. It prefers a node that runs it.
-    pub(crate) async fn inspect_image(
-        &self,
-        image: &Image,
-        pinned: &PinnedImage,
-    ) -> Result<String, ApiError> {
-        let state = std::sync::Arc::clone(&self.raft.state().borrow());
-        let user = state
-            .services()
-            .filter(|one| one.spec.template.pinned.as_ref() == Some(pinned))
-            .find_map(|service| {
-                state
-                    .tasks_of(service.id)
-                    .find(|task| task.revision == service.current && task.serves())
-            });
-        let mut nodes = self.resolvers(image)?;
-        nodes.splice(..0, user.map(|task| task.node));
-        let mut last =
-            ApiError::unavailable("no node is up, active and connected: look at `warren node ls`");
-        for node in nodes {
-            let image = Some(self.image_request(node, image, PullPolicy::Missing)?);
-            let ask =
-                Request::InspectImage(internal::InspectImage { image, pinned: pinned.0.clone() });
-            match self.texts(node, ask).await.map(|mut texts| texts.pop()) {
-                Ok(text) => return text.ok_or_else(|| lost(node)),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
-
     /// Sends a request whose replies are text. Only the timeout of the call limits it.
     pub(crate) async fn texts(&self, node: NodeId, ask: Request) -> Result<Vec<String>, ApiError> {
         let replies = self.open(node, RequestKind::Lookup, "", ask, None).await?.take(TEXTS_MAX);
@@ -264,7 +233,8 @@ impl Relay {
         let state = std::sync::Arc::clone(&self.raft.state().borrow());
         let is_manager = state.node(node).is_some_and(|node| node.role == Role::Manager);
         // A worker only gets the logins that its own tasks need.
-        let login = state.login_for(image).filter(|_| is_manager);
+        let may_log_in = is_manager || nodes_with_repository(&state, image).contains(&node);
+        let login = if may_log_in { state.login_for(image) } else { None };
         let login = login.map(|login| self.secrets.credentials(login)).transpose()?;
         Ok(internal::ResolveImage { image: image.to_string(), pull: pull.to_string(), login })
     }

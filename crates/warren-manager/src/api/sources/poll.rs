@@ -171,7 +171,7 @@ impl Api {
             Some(pinned) => pinned,
             None => self.resolve("", image, template.pull).await?,
         };
-        self.image_config(image, &pinned).await
+        self.image_config(app.as_str(), image, &pinned).await
     }
 
     fn open(&self, source: &Source) -> Result<Repository, ApiError> {
