@@ -1,4 +1,4 @@
-//! A password-protected `docker-registry` for the engines of a testbed.
+//! A `docker-registry` for the engines of a testbed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -30,28 +30,51 @@ pub struct Registry {
     directory: TempDir,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Access {
+    Public,
+    Password,
+}
+
 impl Registry {
     /// Starts a registry in the hub of a testbed, which the calling thread must have entered.
     ///
     /// # Errors
     /// [`NotHere`](crate::testbed::NotHere) if `docker-registry` isn't installed, or another error if it doesn't start.
     pub async fn start() -> anyhow::Result<Self> {
+        Self::start_with(Access::Password).await
+    }
+
+    /// Like [`Self::start`], for a registry that anybody may use.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub async fn start_public() -> anyhow::Result<Self> {
+        Self::start_with(Access::Public).await
+    }
+
+    async fn start_with(access: Access) -> anyhow::Result<Self> {
         ["docker-registry", "curl"].into_iter().try_for_each(tool::find)?;
         let directory = tempfile::tempdir()?;
         let path = |name: &str| directory.path().join(name);
-        let config = json!({
+        let mut config = json!({
             "version": "0.1",
             "http": { "addr": ADDRESS },
             "storage": { "filesystem": { "rootdirectory": path("data") } },
-            "auth": { "htpasswd": { "realm": "test", "path": path("htpasswd") } },
         });
+        let mut expected = 200;
+        if access == Access::Password {
+            config["auth"] = json!({ "htpasswd": { "realm": "test", "path": path("htpasswd") } });
+            expected = 401;
+        }
+
         std::fs::write(path("htpasswd"), HTPASSWD)?;
         std::fs::write(path("config.yml"), config.to_string())?;
         let mut serve = Command::new("docker-registry");
         let server = Program::start(serve.arg("serve").arg(path("config.yml")), &path("log"))?;
-        wait::until("the registry asks for a password", START_TIMEOUT, async || {
+        wait::until("the registry responds", START_TIMEOUT, async || {
             let (status, body) = http::get(ADDRESS, "/v2/").await?;
-            ensure!(status == 401, "{status}: {body}");
+            ensure!(status == expected, "{status}: {body}");
             Ok(())
         })
         .await?;
@@ -89,6 +112,35 @@ impl Registry {
         let kind = if manifest.contains(r#""manifests""#) { INDEX } else { MANIFEST };
         let kind = format!("Content-Type: {kind}");
         curl(&["-XPUT", "--header", &kind, "--data-binary", &manifest, &url(to)]).map(drop)
+    }
+
+    /// Points the tag `to` at an index that lists the manifest `from` for each of these Linux architectures.
+    ///
+    /// # Errors
+    /// There is no such manifest.
+    pub fn index(
+        &self,
+        repository: &str,
+        from: &str,
+        to: &str,
+        architectures: &[&str],
+    ) -> anyhow::Result<()> {
+        let url = |tag| format!("http://{ADDRESS}/v2/{repository}/manifests/{tag}");
+        let manifest = curl(&["--header", &format!("Accept: {MANIFEST}"), &url(from)])?;
+
+        let mut entries = Vec::new();
+        for architecture in architectures {
+            entries.push(json!({
+                "mediaType": MANIFEST,
+                "digest": format!("sha256:{}", image::sha256(manifest.as_bytes())),
+                "size": manifest.len(),
+                "platform": { "os": "linux", "architecture": architecture },
+            }));
+        }
+
+        let index = json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries });
+        let kind = format!("Content-Type: {INDEX}");
+        curl(&["-XPUT", "--header", &kind, "--data-binary", &index.to_string(), &url(to)]).map(drop)
     }
 
     /// The digest that a tag points to, without `sha256:`.

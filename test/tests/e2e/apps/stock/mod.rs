@@ -4,6 +4,7 @@ mod clouds;
 mod doctor;
 mod engines;
 mod firewalls;
+mod images;
 mod neighbours;
 
 use super::project::Project;
