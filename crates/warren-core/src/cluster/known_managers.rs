@@ -11,6 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The maximum number of managers that a node remembers: seven voters and some spares.
 pub const KNOWN_MANAGERS_MAX: usize = 64;
 
+/// How an operator makes a node trust managers, or a CA, that it can't verify by itself.
+pub const RECONNECT_ADVICE: &str = "keep the node's data directory, run `warren down --keep-tasks` on it, and then the \
+    command that `warren cluster token worker` prints on a manager";
+
 /// With at least this many voting managers, the others outvote a compromised one.
 const OUTVOTED_FROM: usize = 3;
 

@@ -8,7 +8,7 @@ use crate::units::{Bytes, MilliCpu};
 use crate::variants::unknown_variant;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use strum::{Display, EnumString, VariantNames};
@@ -157,6 +157,8 @@ pub struct Node {
     pub up: bool,
     /// When `up` last changed.
     pub since: ClusterTime,
+    /// The managers when it last went down. It trusts no others until a majority of these vouches for them.
+    pub known_managers: BTreeSet<NodeId>,
     /// The addresses of its tasks. The first host address belongs to the node itself, as gateway and DNS server.
     pub subnet: Ipv4Net,
     /// The last assigned address. The next task gets the next free one, so that an address is not reused immediately.

@@ -39,6 +39,7 @@ mod secret;
 mod service_edit;
 mod services;
 mod sources;
+mod stranded;
 mod tasks;
 mod virtual_addresses;
 mod volumes;

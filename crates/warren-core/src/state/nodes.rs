@@ -123,6 +123,7 @@ impl State {
             drain_until: None,
             up: true,
             since: now.at,
+            known_managers: BTreeSet::new(),
             subnet,
             cursor: 1,
         };
@@ -219,6 +220,7 @@ impl State {
         self.settle_all_moves();
         self.record_node(now, id, if up { NodeChange::Up } else { NodeChange::Down });
         if !up {
+            self.node_mut(id)?.known_managers = self.manager_ids();
             self.note_lost_runs(now, id);
         }
         Ok(Applied::Done)

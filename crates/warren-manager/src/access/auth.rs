@@ -123,7 +123,7 @@ impl AuthLayer {
         }
         if !principal.may(need) {
             metrics::warren_calls_refused_total(need.word()).increment(1);
-            let mut status = refusal(&principal, need);
+            let mut status = refusal(&principal, need, &self.raft);
             if let (Principal::Removed { .. }, Permission::Manager) = (&principal, need) {
                 // The epoch lets a manager find out that the cluster was restored without it.
                 let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
@@ -283,7 +283,7 @@ fn bearer(shown: &HeaderValue) -> Option<TokenSecret> {
     whole.or_else(|| TokenSecret::parse(text))
 }
 
-fn refusal(principal: &Principal, need: Permission) -> Status {
+fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
     let wanted = match need {
         Permission::Nothing => "nothing",
         Permission::View => "the role viewer",
@@ -300,6 +300,10 @@ fn refusal(principal: &Principal, need: Permission) -> Status {
         Principal::Anonymous { .. } => {
             Status::unauthenticated(format!("unknown caller from {who}: this call needs {wanted}"))
         }
+        // The caller may have joined while this manager was down, and may even be the leader.
+        Principal::Removed { node } if raft.is_stale() => Status::permission_denied(format!(
+            "this manager is out of date, and doesn't know {node}: if that lasts, run `warren doctor` on the manager"
+        )),
         Principal::Removed { node } => Status::permission_denied(format!(
             "{node} is not a node of the cluster, or was removed: join it again with an empty data directory"
         )),

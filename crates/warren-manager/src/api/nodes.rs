@@ -26,6 +26,12 @@ const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum drain deadline. To remove a machine more than a month from now, drain it then.
 const DRAIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 86_400);
 
+/// A node that is being demoted or removed.
+struct Departure {
+    node: NodeId,
+    was_voter: bool,
+}
+
 impl Nodes for Api {
     async fn list_nodes(
         &self,
@@ -91,7 +97,7 @@ impl Nodes for Api {
         &self,
         request: Request<v1::SetNodeRoleRequest>,
     ) -> RpcResult<v1::SetNodeRoleResponse> {
-        let voted = &OnceLock::new();
+        let departure = &OnceLock::new();
         let make = |asked: v1::SetNodeRoleRequest, author: Author| async move {
             let role: Role = text("role", &asked.role)?;
             let state = self.look().await?.state;
@@ -99,13 +105,13 @@ impl Nodes for Api {
             if role == Role::Worker {
                 check_leave(&self.manager.raft, &state, node)?;
                 raft_membership::transfer_leadership_first(&self.manager.raft, node).await?;
+                let _ = departure.set(Departure { node, was_voter: self.votes(node) });
             }
-            let _ = voted.set(role == Role::Worker && self.votes(node));
             let by = author.by.clone();
             self.commit(&author, Command::SetRole { node, role, by }).await
         };
         let show = |written: &Written| {
-            let (node, warning) = (Some(written.node()?), self.warning(voted.get()));
+            let (node, warning) = (Some(written.node()?), self.warning(departure.get()));
             Ok(v1::SetNodeRoleResponse { node, warning })
         };
         self.write("SetNodeRole", CALL_TIMEOUT, request, make, show).await
@@ -115,17 +121,18 @@ impl Nodes for Api {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> RpcResult<v1::RemoveNodeResponse> {
-        let voted = &OnceLock::new();
+        let departure = &OnceLock::new();
         let make = |asked: v1::RemoveNodeRequest, author: Author| async move {
             let node = lookup::node(&self.look().await?.state, &asked.node_id)?.id;
-            let _ = voted.set(self.votes(node));
+            let _ = departure.set(Departure { node, was_voter: self.votes(node) });
             let by = author.by.clone();
             let command = Command::RemoveNode { node, force: asked.force, by };
             let written = self.commit(&author, command).await?;
             self.await_departure(node).await;
             Ok(written)
         };
-        let show = |_: &Written| Ok(v1::RemoveNodeResponse { warning: self.warning(voted.get()) });
+        let show =
+            |_: &Written| Ok(v1::RemoveNodeResponse { warning: self.warning(departure.get()) });
         self.write("RemoveNode", CALL_TIMEOUT, request, make, show).await
     }
 }
@@ -146,10 +153,13 @@ impl Api {
         let _ = tokio::time::timeout(DEPARTURE_TIMEOUT, departed).await;
     }
 
-    /// Returns a warning about the managers that remain. It is empty if the command removed no manager.
-    fn warning(&self, takes_out: Option<&bool>) -> String {
-        let takes_out = takes_out.is_some_and(|takes_out| *takes_out);
-        if takes_out { raft_membership::warning(&self.manager.raft) } else { String::new() }
+    /// What a node's demotion or removal means for the others, one warning per line.
+    fn warning(&self, departure: Option<&Departure>) -> String {
+        let Some(&Departure { node, was_voter }) = departure else { return String::new() };
+        if was_voter {
+            return raft_membership::warning(&self.manager.raft, node);
+        }
+        self.state().stranding_warnings(node).join("\n")
     }
 }
 

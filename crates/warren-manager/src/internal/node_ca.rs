@@ -366,7 +366,7 @@ impl NodeCa {
                 raft_membership::transfer_leadership_first(&self.raft, node.id).await?;
                 let role = Role::Worker;
                 self.agree(Command::SetRole { node: node.id, role, by }).await?;
-                warning = raft_membership::warning(&self.raft);
+                warning = raft_membership::warning(&self.raft, node.id);
             }
         }
         let managers = managers::known_managers(&state, &status);

@@ -102,10 +102,13 @@ pub(crate) async fn transfer_leadership_first(
     }
 }
 
-/// The warning for a user who has just removed or demoted a manager. Empty if the cluster can still tolerate a failure.
-pub(crate) fn warning(raft: &Raft) -> String {
-    let (state, status) = (raft.state().borrow().clone(), raft.status());
-    quorum_ahead(&state, &status).warning().unwrap_or_default()
+/// The warnings for a user who has just demoted the manager `former`, one per line: that the cluster can no longer
+/// tolerate a failure, and which nodes are stranded.
+pub(crate) fn warning(raft: &Raft, former: NodeId) -> String {
+    let state = raft.state().borrow().clone();
+    let mut warnings = Vec::from_iter(quorum_ahead(&state, &raft.status()).warning());
+    warnings.extend(state.stranding_warnings(former));
+    warnings.join("\n")
 }
 
 /// The quorum once all pending membership changes are done, counting only responsive managers.

@@ -2,8 +2,9 @@
 
 use super::Check;
 use super::Status::{self, Failed, Skipped, Warning};
-use crate::config::NodeConfig;
+use crate::config::{Join, NodeConfig};
 use crate::error::{Error, Kind, Result, failed};
+use crate::identity::known_managers::stranded_advice;
 use crate::identity::{AUTHORITY, Member, join};
 use crate::status::ready::Report;
 use crate::storage::data_dir::RunInfo;
@@ -40,54 +41,66 @@ struct Response {
 }
 
 pub(super) async fn ask_managers(config: &NodeConfig, member: Option<&Member>) -> Managers {
-    let mut found = Managers { checks: Vec::new(), pool: member.map(|member| member.pool) };
-    let mut addresses: Vec<&str> = Vec::new();
-    let mut authority = String::new();
-    match (member, &config.join) {
-        (Some(member), _) => {
-            authority =
-                std::fs::read_to_string(config.data_dir.join(AUTHORITY)).unwrap_or_default();
-            let others = member.managers.iter().filter(|manager| manager.node != member.node);
-            addresses.extend(others.map(|manager| manager.address.as_str()));
-        }
-        (None, Some(join)) => match &join.token {
-            Some(token) => match join::authority_of(&join.manager, token).await {
-                Ok(pinned) => {
-                    authority = pinned;
-                    addresses.push(&join.manager);
-                }
-                Err(error) => found.checks.push(Check::new("managers", Failed, error)),
-            },
-            None => found.checks.push(Check::new("managers", Skipped, "--join needs --token")),
-        },
-        (None, None) => found.pool = Some(config.pool),
-    }
-
-    let responses = join_all(addresses.iter().map(|address| ask(address, &authority))).await;
-    for (address, response) in addresses.iter().zip(responses) {
-        match response {
-            Ok(Response { pool, clock }) => {
-                found.pool = found.pool.or(pool);
-                found.checks.push(Check::new(
-                    "managers",
-                    Status::Ok,
-                    format!("{address} responds"),
-                ));
-                found.checks.push(clock);
-            }
-            Err(error) => {
-                // A join is more patient, and may yet succeed.
-                let status = if member.is_some() { Failed } else { Warning };
-                let message = format!("{address}: {error}. Run `warren doctor` there");
-                found.checks.push(Check::new("managers", status, message));
-            }
-        }
-    }
+    let mut found = match (member, &config.join) {
+        (Some(member), _) => ask_as_member(config, member).await,
+        (None, Some(join)) => ask_before_joining(join).await,
+        (None, None) => Managers { checks: Vec::new(), pool: Some(config.pool) },
+    };
 
     if !found.checks.iter().any(|check| check.name == "clock") {
         found.checks.push(Check::new("clock", Skipped, "there's no other manager to compare with"));
     }
     found
+}
+
+async fn ask_as_member(config: &NodeConfig, member: &Member) -> Managers {
+    let authority = std::fs::read_to_string(config.data_dir.join(AUTHORITY)).unwrap_or_default();
+    let others: Vec<_> =
+        member.managers.iter().filter(|manager| manager.node != member.node).collect();
+    let responses = join_all(others.iter().map(|manager| ask(&manager.address, &authority))).await;
+
+    let mut checks = Vec::new();
+    let mut silent = 0;
+    for (manager, response) in others.iter().zip(responses) {
+        match response {
+            Ok(response) => checks.extend([responds(&manager.address), response.clock]),
+            Err(error) => {
+                checks.push(no_response(&manager.address, Failed, &error));
+                silent += 1;
+            }
+        }
+    }
+
+    if silent > others.len() / 2 {
+        checks.push(Check::new("managers", Warning, stranded_advice()));
+    }
+    Managers { checks, pool: Some(member.pool) }
+}
+
+async fn ask_before_joining(Join { manager, token }: &Join) -> Managers {
+    let only = |check| Managers { checks: vec![check], pool: None };
+
+    let Some(token) = token else {
+        return only(Check::new("managers", Skipped, "--join needs --token"));
+    };
+    let authority = match join::authority_of(manager, token).await {
+        Ok(authority) => authority,
+        Err(error) => return only(Check::new("managers", Failed, error)),
+    };
+
+    match ask(manager, &authority).await {
+        Ok(Response { pool, clock }) => Managers { checks: vec![responds(manager), clock], pool },
+        // A join is more patient, and may yet succeed.
+        Err(error) => only(no_response(manager, Warning, &error)),
+    }
+}
+
+fn responds(address: &str) -> Check {
+    Check::new("managers", Status::Ok, format!("{address} responds"))
+}
+
+fn no_response(address: &str, status: Status, error: &Error) -> Check {
+    Check::new("managers", status, format!("{address}: {error}. Run `warren doctor` there"))
 }
 
 async fn ask(address: &str, authority: &str) -> Result<Response> {

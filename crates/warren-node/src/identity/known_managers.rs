@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use warren_agent::Published;
 use warren_core::State;
-use warren_core::cluster::known_managers::{Conclusion, KnownManager};
+use warren_core::cluster::known_managers::{Conclusion, KnownManager, RECONNECT_ADVICE};
 use warren_manager::{NodeCa, raft_peers};
 use warren_raft::Raft;
 use warren_wire::convert::managers::parse;
@@ -29,6 +29,16 @@ const TRUSTED_ALONE: Duration = Duration::from_secs(60);
 /// The wait before a node asks the managers again.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// How often a manager without a leader logs what may help.
+const ADVICE_INTERVAL: Duration = Duration::from_secs(20);
+
+/// What to do about a node that finds no leader. It can't tell managers that are down from ones that are gone.
+pub(crate) fn stranded_advice() -> String {
+    format!(
+        "if the cluster works, and its managers were replaced while this node was down, {RECONNECT_ADVICE}"
+    )
+}
+
 /// Follows the state of this manager until `stop`: the managers, the CA and the seal key.
 pub(crate) async fn follow_state(
     raft: Raft,
@@ -38,12 +48,19 @@ pub(crate) async fn follow_state(
 ) {
     let CertificateHolder { identity, dir, .. } = &holder;
     let (mut states, mut ask_at) = (raft.state(), Instant::now() + RETRY);
+    let mut advise_at = Instant::now() + ADVICE_INTERVAL;
     loop {
         // A replay passes through every former list of managers and every former CA. Adopting one would lock out
         // the leader that is sending the rest of the log.
         let is_stale = raft.is_stale();
         let state = Arc::clone(&states.borrow_and_update());
+        if is_stale && advise_at <= Instant::now() {
+            tracing::warn!(hint = stranded_advice(), "this manager finds no leader");
+            advise_at = Instant::now() + ADVICE_INTERVAL;
+        }
+
         if !is_stale {
+            advise_at = Instant::now() + ADVICE_INTERVAL;
             let peers = raft_peers(&state, &raft.status());
             if !peers.is_empty() {
                 log_failure(identity.trust(dir, peers));
@@ -170,6 +187,7 @@ impl TrustedManagers {
                 if !failures.is_empty() {
                     tracing::warn!(
                         ?failures,
+                        hint = stranded_advice(),
                         "too few managers respond, continuing to trust the known ones"
                     );
                 }
@@ -183,13 +201,13 @@ impl TrustedManagers {
             }
             Conclusion::Unconfirmed { named_by, needed: Some(needed) } => {
                 return Ok(Some(format!(
-                    "the cluster's CA was replaced, but only {named_by} of {needed} needed managers confirm it: {CONFIRM}"
+                    "the cluster's CA was replaced, but only {named_by} of {needed} needed managers confirm it: {RECONNECT_ADVICE}"
                 )));
             }
             Conclusion::Unconfirmed { needed: None, .. } => {
                 return Ok(Some(format!(
                     "the cluster's CA was replaced while this node was away. With fewer than three managers, an operator \
-                     has to confirm it: {CONFIRM}"
+                     has to confirm it: {RECONNECT_ADVICE}"
                 )));
             }
         }
@@ -229,10 +247,6 @@ impl TrustedManagers {
         }
     }
 }
-
-/// How an operator confirms a new CA.
-const CONFIRM: &str = "run `warren down --keep-tasks` here, then the command that `warren cluster token worker` \
-    prints on a manager";
 
 /// Logs a failed write. A disk that is full for a moment does not stop a node.
 fn log_failure(kept: Result) {

@@ -21,6 +21,7 @@ mod roles;
 mod rotation;
 mod secrets;
 mod stale;
+mod stranded;
 mod timings;
 mod upgrade;
 mod watching;

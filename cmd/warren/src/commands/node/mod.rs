@@ -126,9 +126,9 @@ async fn set_role(client: &ClientArgs, node_id: String, role: &str, becomes: &st
     Ok(())
 }
 
-/// Prints what a change means for the remaining managers, if there is a warning.
-pub(super) fn warn(warning: &str) {
-    if !warning.is_empty() {
+/// Prints what a change means for the remaining nodes, given one warning per line.
+pub(super) fn warn(warnings: &str) {
+    for warning in warnings.lines() {
         output::say(format_args!("warning: {warning}"));
     }
 }
