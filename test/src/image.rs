@@ -139,7 +139,9 @@ async fn remove_made_of(docker: &Docker, hash: &str) -> anyhow::Result<()> {
 /// # Errors
 /// The engine does not list its images.
 pub async fn untag(docker: &Docker, prefix: &str) -> anyhow::Result<()> {
-    for image in docker.list_images(None::<ListImagesOptions>).await? {
+    // The containerd store fails to list its images while another test deletes one.
+    let list = async || Ok(docker.list_images(None::<ListImagesOptions>).await?);
+    for image in crate::wait::until("the engine lists its images", RESPONSE_TIME_MAX, list).await? {
         for tag in image.repo_tags.iter().filter(|tag| tag.starts_with(prefix)) {
             // An image that is still in use stays until the next time.
             let _ = docker.remove_image(tag, None::<RemoveImageOptions>, None).await;

@@ -75,7 +75,7 @@ impl Machine {
             "--volume",
             "/usr:/usr:ro",
             "--volume",
-            "/sys/fs/cgroup:/sys/fs/cgroup:ro",
+            cgroup_volume(),
             "--volume",
             &mount(warren, "/opt/warren")?,
             "--volume",
@@ -134,6 +134,14 @@ impl Said {
         ensure!(self.code == Some(0), "{what} failed: {self:#?}");
         Ok(())
     }
+}
+
+/// systemd writes to the hierarchies of cgroup v1. They're submounts, which `ro` includes since Docker 25.
+fn cgroup_volume() -> &'static str {
+    if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
+        return "/sys/fs/cgroup:/sys/fs/cgroup:ro";
+    }
+    "/sys/fs/cgroup:/sys/fs/cgroup"
 }
 
 /// Creates what a machine needs besides binaries: directories, links to the binaries, and the root user.

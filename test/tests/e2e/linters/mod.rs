@@ -2,15 +2,23 @@
 
 mod schema;
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::process::{Command, Output};
 
+use nix::sched::{CloneFlags, setns};
 use warren_test::{skip, tree};
 
 const DENY_CONFIG: &str = "--config=.config/deny.toml";
 
 /// Runs a linter in the root of the repository, or skips the test if it isn't installed.
 fn run(test: &str, linter: &str, arguments: &[&str]) -> Option<Output> {
+    // The advisory database is online, and test/with-docker isn't. This only moves the test's own thread.
+    if let Some(network) = std::env::var_os("WARREN_OUTER_NETWORK") {
+        let network = File::open(network).expect("with-docker is still running");
+        setns(network, CloneFlags::CLONE_NEWNET).expect("with-docker runs as root");
+    }
+
     match Command::new(linter).args(arguments).current_dir(tree::root()).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             skip(test, &format!("`{linter}` is not installed"));

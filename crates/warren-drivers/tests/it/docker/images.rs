@@ -6,8 +6,7 @@ use crate::support::registry::{PASSWORD, Registry, USER};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bollard::query_parameters::{
-    ListImagesOptionsBuilder, ListNetworksOptionsBuilder, RemoveImageOptions,
-    TagImageOptionsBuilder,
+    ListNetworksOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
 };
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -24,8 +23,7 @@ async fn registry() -> (Registry, Image) {
 }
 
 async fn tags(engine: &Engine) -> Vec<String> {
-    let query = ListImagesOptionsBuilder::new().build();
-    let images = engine.docker.list_images(Some(query)).await.unwrap();
+    let images = engine.images().await;
     let short = &engine.scope.cluster[..8];
     images.into_iter().flat_map(|image| image.repo_tags).filter(|tag| tag.contains(short)).collect()
 }

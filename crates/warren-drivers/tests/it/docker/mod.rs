@@ -92,6 +92,17 @@ impl Engine {
         HashMap::from([("label".to_owned(), vec![ours])])
     }
 
+    /// All images. The containerd store fails to list them while another test deletes one.
+    async fn images(&self) -> Vec<bollard::models::ImageSummary> {
+        let list = || self.docker.list_images(Some(ListImagesOptionsBuilder::new().build()));
+        for _ in 0..10 {
+            if let Ok(images) = list().await {
+                return images;
+            }
+        }
+        list().await.unwrap()
+    }
+
     /// Removes everything labeled with this test's cluster, and nothing else.
     async fn clean(&self) {
         let query = ListContainersOptionsBuilder::new().all(true).filters(&self.ours()).build();
@@ -109,8 +120,7 @@ impl Engine {
         for volume in self.docker.list_volumes(Some(query)).await.unwrap().volumes.unwrap() {
             self.docker.remove_volume(&volume.name, None::<RemoveVolumeOptions>).await.unwrap();
         }
-        let query = ListImagesOptionsBuilder::new().build();
-        for image in self.docker.list_images(Some(query)).await.unwrap() {
+        for image in self.images().await {
             let is_mine = |tag: &String| tag.contains(&self.scope.cluster[..8]);
             if image.repo_tags.iter().any(is_mine) {
                 for name in image.repo_tags.iter().chain(&image.repo_digests) {

@@ -382,7 +382,11 @@ async fn a_foreign_network_of_our_name_is_a_conflict() {
             other => panic!("{other:?}"),
         }
         // A duplicate created later keeps new tasks from starting. That's a temporary conflict, not the task's fault.
-        engine.docker.create_network(foreign(&engine.network.name)).await.unwrap();
+        if let Err(error) = engine.docker.create_network(foreign(&engine.network.name)).await {
+            // Newer engines allow no duplicates.
+            assert!(error.to_string().contains("already exists"), "{error}");
+            return;
+        }
         let id = bench.runtime.create(&bench.spec(1, &["sleep"])).await.unwrap();
         match bench.runtime.start(&id).await {
             Err(error @ RuntimeError::Conflict { .. }) => {
