@@ -1,6 +1,6 @@
 # Every way to build, check and try Warren. `make help` explains each.
 .DEFAULT_GOAL := help
-.PHONY: help demo build example check lint fix reference test test-cluster nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench kernel torture dist testbed-up testbed-shell testbed-down
+.PHONY: help demo build example check lint fix reference test test-cluster test-server nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench torture dist testbed-up testbed-shell testbed-down
 
 CARGO ?= cargo
 # The seed that `make sim` replays, and the first seed and number of steps of `make sim-long`.
@@ -43,6 +43,9 @@ test: ## the crates' tests, the simulator, the tidy rules and smoke tests; needs
 test-cluster: ## real clusters; needs root and installs packages: make test-cluster [SHARD=node|cluster|traffic|apps]
 	@./test/run cluster $(SHARD)
 
+test-server: ## install, use, crash and uninstall Warren on a stock server in QEMU; needs root: [KVM=1] [STAY=1]
+	@./test/run server
+
 nightly: ## what takes hours: real timings, long simulations, torture, fuzzing, mutants and coverage
 	@./test/run nightly
 
@@ -75,9 +78,6 @@ e2e: ## some of the cluster tests, without reruns: make e2e ONLY=apps::shop
 
 bench: ## benchmark Warren against comparable tools
 	@./test/run bench
-
-kernel: ## run the WireGuard and slow-network tests in a VM with Debian's kernel
-	@./test/run kernel
 
 torture: ## kill a writing store 200 times and look for every acknowledged write
 	@./test/run torture

@@ -73,6 +73,30 @@ impl Fleet {
         Ok(fleet)
     }
 
+    /// A manager, and a worker that advertises the public side of a 1:1 NAT.
+    ///
+    /// # Errors
+    /// The same as for [`Self::build`].
+    ///
+    /// # Panics
+    /// The kernel has no NAT.
+    pub async fn with_worker_behind_nat(engines: Engines) -> anyhow::Result<Self> {
+        let nat = "add table ip cloud
+             add chain ip cloud inbound { type nat hook prerouting priority -100; }
+             add chain ip cloud outbound { type nat hook postrouting priority 100; }
+             add rule ip cloud inbound ip daddr 198.19.0.2 dnat to 198.18.1.11
+             add rule ip cloud outbound ip saddr 198.18.1.11 snat to 198.19.0.2";
+
+        Self::build_with(Plan { machines: 2, links: 2, engines }, 1, |machine| {
+            if machine.name == "m1" {
+                return Vec::new();
+            }
+            crate::testbed::run("nft", &["-f", "-"], nat).expect("the hub takes the rules");
+            vec!["--advertise=198.19.0.2".to_owned()]
+        })
+        .await
+    }
+
     async fn make(&self, index: usize, arguments: &[&str]) -> anyhow::Result<Node> {
         let machine = self.bed.machine(index);
         let named = [&["--hostname", &machine.name], arguments].concat();

@@ -208,3 +208,30 @@ async fn optional_encryption_starts_once_both_nodes_support_it() {
     let Some(fleet) = fleet(test, "auto").await else { return };
     encrypt_once_both_can(&fleet).await.unwrap();
 }
+
+#[tokio::test]
+async fn public_nodes_encrypt_by_default_even_behind_nat() {
+    let test = concat!(module_path!(), "::public_nodes_encrypt_by_default_even_behind_nat");
+    if !super::encrypted::kernel_speaks().await {
+        return warren_test::skip(test, "this kernel has no WireGuard");
+    }
+    testbed::or_skip(test, Box::pin(encrypt_behind_nat()).await);
+}
+
+async fn encrypt_behind_nat() -> anyhow::Result<()> {
+    let fleet = Fleet::with_worker_behind_nat(Engines::Installed).await?;
+    let web = Web::create_of(fleet.node(0), &fleet.image().await?, "web", 2).await?;
+
+    let heard =
+        wait::until("they connect", SOON, async || ask_each_other(&fleet, &web).await).await?;
+    ensure!(heard == 0, "{heard} packets in the clear");
+
+    wait::until("no node has a problem", SOON, async || {
+        for index in ALL {
+            let told = problems(&fleet, index).await?;
+            ensure!(told == "[]", "{told}");
+        }
+        Ok(())
+    })
+    .await
+}

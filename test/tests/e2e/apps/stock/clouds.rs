@@ -6,7 +6,7 @@ use anyhow::ensure;
 use warren_test::fleet::Fleet;
 use warren_test::http;
 use warren_test::images::Image;
-use warren_test::testbed::{self, Engines, Plan};
+use warren_test::testbed::{self, Engines};
 
 #[tokio::test]
 async fn subnet_may_drop_container_addresses() {
@@ -34,20 +34,7 @@ async fn node_may_be_behind_nat() {
 
 async fn behind_nat() -> anyhow::Result<()> {
     Image::build(IMAGE).await?;
-    let plan = Plan { machines: 2, links: 2, engines: Engines::Plain };
-    let fleet = Fleet::build_with(plan, 1, |machine| {
-        if machine.name == "m1" {
-            return Vec::new();
-        }
-        let nat = "add table ip cloud
-             add chain ip cloud inbound { type nat hook prerouting priority -100; }
-             add chain ip cloud outbound { type nat hook postrouting priority 100; }
-             add rule ip cloud inbound ip daddr 198.19.0.2 dnat to 198.18.1.11
-             add rule ip cloud outbound ip saddr 198.18.1.11 snat to 198.19.0.2";
-        provider(nat).expect("the hub takes the rules");
-        vec!["--advertise=198.19.0.2".to_owned()]
-    })
-    .await?;
+    let fleet = Fleet::with_worker_behind_nat(Engines::Plain).await?;
     load_images(&fleet, &[IMAGE]).await?;
 
     project(&fleet)?.expect(0, DEPLOY).await?;
