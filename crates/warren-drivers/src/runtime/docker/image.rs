@@ -470,14 +470,24 @@ struct Names {
 }
 
 impl Names {
-    fn of(image: ImageInspect, [pins, pulled]: &[String; 2]) -> Self {
-        let tags = image.repo_tags.unwrap_or_default();
-        let (pins, tags): (Vec<_>, Vec<_>) =
-            tags.into_iter().partition(|tag| repository(tag) == pins);
-        let (pulled, others): (Vec<_>, Vec<_>) =
-            tags.into_iter().partition(|tag| repository(tag) == pulled);
-        let digests = image.repo_digests.unwrap_or_default();
-        Self { pins, pulled, has_others: !others.is_empty(), digests }
+    fn of(image: ImageInspect, ours: &[String; 2]) -> Self {
+        // The containerd store lists a digest for each tag, and lists a digest that was pulled among the tags.
+        let mut digests = image.repo_digests.unwrap_or_default();
+        digests.retain(|digest| ours.iter().all(|own| repository(digest) != own));
+        let tags = image.repo_tags.into_iter().flatten().filter(|tag| !tag.contains('@'));
+
+        let [pins, pulled] = ours;
+        let mut names = Self { pins: Vec::new(), pulled: Vec::new(), has_others: false, digests };
+        for tag in tags {
+            if repository(&tag) == pins {
+                names.pins.push(tag);
+            } else if repository(&tag) == pulled {
+                names.pulled.push(tag);
+            } else {
+                names.has_others = true;
+            }
+        }
+        names
     }
 }
 
