@@ -55,7 +55,10 @@ pub(super) async fn resolve(
         });
     }
     let local = match pull {
-        PullPolicy::Missing | PullPolicy::Never => find(client, name).await?,
+        PullPolicy::Missing | PullPolicy::Never => match PinnedImage::parse(name) {
+            Some(exact) => locate(client, &options.scope, &exact, image).await?,
+            None => find(client, name).await?,
+        },
         PullPolicy::Always => None,
     };
     match (local, pull) {
