@@ -105,7 +105,7 @@ impl Owner {
         format!("WARREN-{:.8}-{hook}", self.tag)
     }
 
-    /// The VXLAN network identifier (VNI), 24 bits. It separates two clusters on the same machines.
+    /// The VXLAN network identifier (VNI), 24 bits. It differs between clusters.
     #[must_use]
     pub fn network_number(&self) -> u32 {
         // FNV-1a. Any evenly distributed hash would do, but it must be the same on all nodes and never change.

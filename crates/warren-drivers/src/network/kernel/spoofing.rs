@@ -42,7 +42,7 @@ impl SourceFilter {
     ) -> Result<(), NetworkError> {
         let name = &self.name;
         let pool = self.owner.pool.trunc();
-        let tunnel = tunnel_rule(self.owner.network_number(), peers);
+        let tunnel = tunnel_rules(pool, peers);
         // An operator's own routes may be asymmetric.
         let reverse_path =
             if pool.contains(&sources) { reverse_path_rule(pool) } else { String::new() };
@@ -124,17 +124,19 @@ fn bridge_table(name: &str, subnet: Ipv4Net) -> String {
     )
 }
 
-/// A rule that drops VXLAN packets with this network identifier unless they come from one of the `peers`. In the
-/// `prerouting` hook, it also stops a container's packets before they're masqueraded as those of its node.
-fn tunnel_rule(identifier: u32, peers: &BTreeSet<Ipv4Addr>) -> String {
-    // The identifier is in bytes 4 to 6 after the UDP header (RFC 7348, section 5).
-    let tunnelled = format!("udp dport {TUNNEL_PORT} @th,96,24 {identifier}");
-    if peers.is_empty() {
-        return format!("{tunnelled} drop");
+/// Rules that drop packets for any machine's VXLAN port unless they come from one of the `peers`. In the `prerouting`
+/// hook, they also stop a container's packets before those are masqueraded as its node's.
+///
+/// They can't go by the VXLAN header: with UDP segmentation offload, nftables only sees the first of many datagrams.
+fn tunnel_rules(pool: Ipv4Net, peers: &BTreeSet<Ipv4Addr>) -> String {
+    let mut foreign = format!("udp dport {TUNNEL_PORT}");
+    if !peers.is_empty() {
+        let peers: Vec<_> = peers.iter().map(ToString::to_string).collect();
+        foreign += &format!(" ip saddr != {{ {} }}", peers.join(", "));
     }
 
-    let peers: Vec<_> = peers.iter().map(ToString::to_string).collect();
-    format!("{tunnelled} ip saddr != {{ {} }} drop", peers.join(", "))
+    // The second rule is for this node's own addresses within the pool.
+    format!("{foreign} ip daddr != {pool} drop\n{foreign} fib daddr type != unicast drop")
 }
 
 /// A strict reverse path filter (RFC 3704) for the pool, so that a neighbour can't go around the tunnel.

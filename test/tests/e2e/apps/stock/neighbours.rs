@@ -3,6 +3,7 @@
 use super::{Container, DEPLOY, IMAGE, container, containers_connect, project};
 use crate::apps::fleet_with;
 use anyhow::{Context as _, ensure};
+use nix::sys::socket::{setsockopt, sockopt};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 use warren_drivers::network::{Owner, TUNNEL_PORT};
@@ -66,6 +67,20 @@ async fn forge() -> anyhow::Result<()> {
     for (network, may) in [(&**own_node, true), (&attacker.network, false)] {
         let _inside = network.enter()?;
         ensure!(arrives(&victim, inject)? == may, "from {}", network.name());
+    }
+
+    // With segmentation offload, the packet can hide behind a harmless one.
+    for (network, node, may) in [
+        (&**own_node, other_node, true),
+        (&attacker.network, other_node, false),
+        (&attacker.network, gateway(&victim), false),
+    ] {
+        let _inside = network.enter()?;
+        let socket = UdpSocket::bind("0.0.0.0:0")?;
+        setsockopt(&socket, sockopt::UdpGsoSegment, &i32::try_from(packet.len())?)?;
+        let both = [vec![0; packet.len()], packet.clone()].concat();
+        let inject = || Ok(socket.send_to(&both, (node, TUNNEL_PORT))?);
+        ensure!(arrives(&victim, inject)? == may, "as a second segment to {node}");
     }
 
     // Nor can another machine go around it.
