@@ -253,6 +253,12 @@ impl Nat {
         rules.extend(set(closed).map(|it| format!("ip saddr {it} {to} {cluster} drop")));
         rules.extend(set(closed).map(|it| format!("ip saddr {pool} {to} {it} drop")));
 
+        // All apps on a node share its bridge, and these packets don't say which container they're for.
+        if !closed.is_empty() {
+            rules.push(format!("ip saddr {pool} ip daddr {{ 224.0.0.0/4, 255.255.255.255 }} drop"));
+            rules.push(format!("ip saddr {pool} fib daddr type broadcast drop"));
+        }
+
         let mut to_node = Vec::new();
         if let Some(internal) = set(internal) {
             rules.push(format!("ip saddr {internal} {to} != {cluster} drop"));

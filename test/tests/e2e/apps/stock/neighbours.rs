@@ -15,7 +15,7 @@ use warren_test::testbed;
 fn arrives(victim: &Container, send: impl Fn() -> anyhow::Result<usize>) -> anyhow::Result<bool> {
     let socket = {
         let _inside = victim.network.enter()?;
-        UdpSocket::bind((victim.address, 4000))?
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 4000))?
     };
     socket.set_read_timeout(Some(Duration::from_secs(2)))?;
     send()?;
@@ -98,6 +98,34 @@ async fn forge() -> anyhow::Result<()> {
     let _inside = own_node.enter()?;
     let send = || Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"x", (taken, 4000))?);
     ensure!(!arrives(&impostor, send)?, "by ARP");
+    Ok(())
+}
+
+#[tokio::test]
+async fn broadcasts_do_not_reach_other_apps() {
+    let test = concat!(module_path!(), "::broadcasts_do_not_reach_other_apps");
+    testbed::or_skip(test, Box::pin(broadcast()).await);
+}
+
+async fn broadcast() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &[IMAGE]).await?;
+    let project = project(&fleet)?;
+    let other = "warren service create other --image musl:v1 --init -- sleep 600";
+    tokio::try_join!(project.expect(0, DEPLOY), project.expect(0, other))?;
+    let shop = container(&fleet, "shop-web", 0).await?;
+    let other = container(&fleet, "other", 0).await?;
+
+    for (sender, victim) in [(&shop, &other), (&other, &shop)] {
+        let _inside = sender.network.enter()?;
+        let socket = UdpSocket::bind("0.0.0.0:0")?;
+        socket.set_broadcast(true)?;
+
+        let subnet = Ipv4Addr::from_bits(sender.address.to_bits() | 0xff);
+        for address in [Ipv4Addr::new(224, 0, 0, 1), Ipv4Addr::BROADCAST, subnet] {
+            let send = || Ok(socket.send_to(b"x", (address, 4000))?);
+            ensure!(!arrives(victim, send)?, "from {} to {address}", sender.address);
+        }
+    }
     Ok(())
 }
 
