@@ -37,11 +37,13 @@ pub(crate) fn is_below(path: &str, start: &str) -> bool {
 /// Whether some framework would take `path` for one below `start`.
 ///
 /// Express and ASP.NET ignore case. Rails and Apache's content negotiation ignore a suffix such as `.json`, Spring and
-/// Flask trim whitespace, and PHP's front controllers also serve `/admin` as `/index.php/admin`.
+/// Flask trim whitespace, and PHP's front controllers also serve `/admin` as `/index.php/admin`. nginx is often
+/// set up to serve `/admin.php` as `/admin`.
 pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
     let is_ignored =
         |c: char| c.is_whitespace() || c.is_control() || "\u{feff}\u{fffd}".contains(c);
     let is_spelling = |segment: &str, name: &str| {
+        let name = name.strip_suffix(".php").filter(|stem| *stem == segment).unwrap_or(name);
         let suffix = segment.trim_start_matches(is_ignored).strip_prefix(name);
         suffix.is_some_and(|suffix| {
             suffix.chars().next().is_none_or(|c| is_ignored(c) || ".:;?#".contains(c))
@@ -50,19 +52,26 @@ pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
 
     // A second proxy in front of the application may decode the path once more.
     let once = fold(path);
-    let path = fold(&once);
-    if path != once && path.split(['/', '\\']).any(|segment| matches!(segment, "." | "..")) {
+    let twice = fold(&once);
+    let segments = twice.split(['/', '\\']);
+    if twice != once && segments.clone().any(|segment| matches!(name_of(segment), "." | "..")) {
         return true;
     }
 
-    let mut segments = path.split('/').filter(|segment| !segment.is_empty());
-    for name in fold(start).split('/').filter(|name| !name.is_empty()) {
+    let mut segments = segments.filter(|segment| !name_of(segment).chars().all(is_ignored));
+    for name in fold(start).split(['/', '\\']).filter(|name| !name_of(name).chars().all(is_ignored))
+    {
         let next = segments.find(|segment| is_spelling(segment, name) || !segment.contains(".php"));
         if !next.is_some_and(|segment| is_spelling(segment, name)) {
             return false;
         }
     }
     true
+}
+
+/// A segment without its `;parameters`.
+fn name_of(segment: &str) -> &str {
+    segment.split(';').next().unwrap_or_default()
 }
 
 /// Decodes all escapes, and folds the case. The detour through upper case turns `ı` and `ſ` into ASCII, as Java does.
@@ -143,6 +152,17 @@ mod tests {
             assert_eq!(normalize(path), "/%C3%BCber");
         }
         assert_eq!(normalize("/%7ea%2f/100%"), "/~a%2F/100%25");
+    }
+
+    #[test]
+    fn blank_segments_and_missing_suffixes_do_not_hide_a_path() {
+        for path in
+            ["/%20/admin", "/%255cadmin", "/admin%255cx", "/%253b/admin", "/x/..%253b/admin"]
+        {
+            assert!(may_be_below(path, "/admin"), "{path}");
+        }
+        assert!(may_be_below("/admin", "/admin.php"));
+        assert!(!may_be_below("/admin.css", "/admin.php"));
     }
 
     #[test]
