@@ -23,7 +23,7 @@ use warren_agent::{Membership, Published};
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::traffic::{Host, TrafficView};
 use warren_drivers::network::kernel::nat::Nat;
-use warren_drivers::network::kernel::{Kernel, SourceFilter};
+use warren_drivers::network::kernel::{Kernel, SourceFilter, features};
 use warren_drivers::network::{
     Backend, DesiredNetwork, NodeNetwork as _, Owner, Peer, check_pool, container_mtu, reconcile,
 };
@@ -31,6 +31,9 @@ use warren_drivers::network::{
 /// How often the node checks the kernel's routes and rules if nothing has changed. An engine that restarts rewrites its
 /// rules, and then containers are cut off until the next check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+const NO_MASQUERADING: &str = "containers can't reach the internet, because Docker's firewall rules are gone, \
+    as after `nft flush ruleset`. Run `sudo systemctl restart docker` on that node, which restarts its containers";
 
 /// The network between the containers of this node and those of other nodes.
 #[derive(Debug)]
@@ -71,7 +74,14 @@ impl ContainerNetwork {
             let view = Arc::clone(&traffic.borrow_and_update());
             bridge.mark_unchanged();
             if let Some(me) = me {
-                let found = self.apply(self.desired(&me, address, &view)).await;
+                let mut found = self.apply(self.desired(&me, address, &view)).await;
+
+                // Without a backend, the operator may route the containers' own addresses.
+                let needs_nat = self.backend != Backend::None && bridge.borrow().is_some();
+                if needs_nat && features::lacks_masquerading().await {
+                    found.insert(NO_MASQUERADING.to_owned());
+                }
+
                 for problem in conditions::report(&problems, &mut reported, found) {
                     tracing::warn!(problem, "the network between nodes has a problem");
                 }

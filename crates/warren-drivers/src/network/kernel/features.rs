@@ -35,3 +35,18 @@ pub async fn check_firewall_tools() -> Result<(), NetworkError> {
     run("iptables", &["-w", "5", "-S", "INPUT"], "").await?;
     run("nft", &["--check", "-f", "-"], CHAINS).await.map(drop)
 }
+
+/// Whether the machine certainly has no rule that gives outgoing packets its own address. Docker only writes its rules
+/// when it starts, so they stay lost after `nft flush ruleset`.
+pub async fn lacks_masquerading() -> bool {
+    let Ok(rules) = run("iptables", &["-w", "1", "-t", "nat", "-S"], "").await else {
+        return false;
+    };
+    if rules.contains("-j MASQUERADE") || rules.contains("-j SNAT") {
+        return false;
+    }
+
+    // Whoever turns off Docker's rules has written their own.
+    let own = run("nft", &["--terse", "list ruleset"], "").await;
+    own.is_ok_and(|rules| !rules.contains("masquerade"))
+}

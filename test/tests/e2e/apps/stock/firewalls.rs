@@ -117,3 +117,21 @@ async fn two_servers() -> anyhow::Result<()> {
     fleet.bed().machine(1).firewall("firewall-cmd --reload")?;
     containers_connect(&fleet).await
 }
+
+#[tokio::test]
+async fn loss_of_dockers_rules_is_reported() {
+    let test = concat!(module_path!(), "::loss_of_dockers_rules_is_reported");
+    testbed::or_skip(test, Box::pin(flushed()).await);
+}
+
+async fn flushed() -> anyhow::Result<()> {
+    let mut fleet = fleet_with(1, &[]).await?;
+    no_problems(&fleet).await?;
+
+    fleet.bed().machine(0).namespace.run("nft", &["flush ruleset"], "")?;
+    problem(&fleet, 0, "systemctl restart docker").await?;
+
+    fleet.bed_mut().engine(0).stop().await?;
+    fleet.bed_mut().engine(0).resume().await?;
+    no_problems(&fleet).await
+}
