@@ -137,7 +137,7 @@ def type_commands(server, directory, transcript):
 def deploy_and_open_ports(server, directory):
     """The first deploy must say that ufw keeps visitors out, and what to do about it."""
     said = server.type(f"cd {directory}; warren deploy", status=1)
-    commands = set(re.findall("`(sudo ufw .*?)`", said))
+    commands = set(re.findall("`(sudo ufw allow .*?)`", said))
     require(commands, "there's no advice about ufw")
 
     for command in commands:

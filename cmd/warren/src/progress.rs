@@ -229,11 +229,14 @@ async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening
 
 /// Why a service doesn't work, as the rest of a sentence that begins with its name.
 fn fault(service: &v1::Service) -> Option<String> {
+    const NODES_SHOWN: usize = 3;
+
     match service.status.as_str() {
         "crash-looping" => Some("keeps crashing".to_owned()),
         "failed" => Some("has failed".to_owned()),
         _ if is_firewalled(service) => {
-            Some(format!("can't be reached: {}", service.closed_ports.first()?))
+            let shown: Vec<_> = service.closed_ports.iter().take(NODES_SHOWN).cloned().collect();
+            Some(format!("can't be reached from outside:\n  {}", shown.join("\n  ")))
         }
         _ => Some(format!("lacks a port: {}", service.closed_ports.first()?)),
     }
@@ -265,6 +268,20 @@ fn fault_hint(name: &str, service: &v1::Service) -> String {
 /// It has a [`fault`].
 pub async fn check_working(client: &Client, name: &str, service: &v1::Service) -> Result {
     check_fault(client, name, service, &format!("the change is complete, but {name}")).await
+}
+
+/// Joins the results of checking an app's services, so that the first fault doesn't hide the others.
+///
+/// # Errors
+/// The first error, with the messages of all.
+pub fn all_faults(checks: Vec<Result>) -> Result {
+    let mut errors = checks.into_iter().filter_map(Result::err);
+    let Some(mut first) = errors.next() else { return Ok(()) };
+
+    for other in errors {
+        first.message += &format!("\nerror: {}", other.message);
+    }
+    Err(first)
 }
 
 /// Whether a new service has failed in its `pre_start` steps.

@@ -3,7 +3,7 @@
 
 use crate::client::{Client, patient, request};
 use crate::error::{Error, Exit, Result};
-use crate::progress::{ProgressLines, WaitArgs, check_working};
+use crate::progress::{ProgressLines, WaitArgs, all_faults, check_working};
 use crate::rollout::migration::{self, MigrationLog};
 use crate::rollout::probation;
 use crate::{output, rollout, runs};
@@ -305,10 +305,12 @@ async fn conclude(
     }
 
     if release.status == "succeeded" {
+        let mut checks = Vec::new();
         for step in &release.steps {
             let service = client.service(&step.service).await?.service.unwrap_or_default();
-            check_working(client, &step.service, &service).await?;
+            checks.push(check_working(client, &step.service, &service).await);
         }
+        all_faults(checks)?;
     }
 
     let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());

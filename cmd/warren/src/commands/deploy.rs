@@ -6,7 +6,7 @@ use crate::commands::{Run, confirm, confirm_interruption};
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
 use crate::output::{self, Format};
-use crate::progress::{WaitArgs, check_unchanged};
+use crate::progress::{WaitArgs, all_faults, check_unchanged};
 use crate::{manifest, project, release};
 use clap::Args;
 use serde_json::Value;
@@ -287,15 +287,16 @@ fn describe_source(source: &MountKind) -> String {
 
 /// Checks the services of an app that needs no release, before it's called up to date.
 async fn check_members(client: &Client, request: &v1::ReleaseRequest, wait: &WaitArgs) -> Result {
+    let mut checks = Vec::new();
     for spec in request.members.iter().filter_map(|member| member.spec.as_ref()) {
         let name = &spec.name;
         let service = client.service(name).await?.service.unwrap_or_default();
-        check_unchanged(client, name, &service, wait).await?;
+        checks.push(check_unchanged(client, name, &service, wait).await);
         if service.status == "pending" {
             output::say(format_args!("warning: {name} isn't ready; see `warren why {name}`"));
         }
     }
-    Ok(())
+    all_faults(checks)
 }
 
 fn request_of(plan: &Plan) -> v1::ReleaseRequest {

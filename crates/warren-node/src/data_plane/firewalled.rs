@@ -68,19 +68,17 @@ fn blocked(firewall: &HostFirewall, wanted: &Wanted) -> Problems {
 
     let mut problems = Problems::new();
     for ((port_use, protocol), ports) in closed {
-        // A database's port is better left closed.
-        let otherwise = match port_use {
-            PortUse::Published(_) => {
-                "; if it's private, publish it on 127.0.0.1, or add a rule of your own for it"
-            }
-            PortUse::Routes | PortUse::Virtual(_) => "",
-        };
         for range in ranges(&ports) {
-            problems.insert(format!(
-                "{}{FIREWALLED} ({firewall}). To open it to everyone, run `{}` on that node{otherwise}",
+            let mut problem = format!(
+                "{}{FIREWALLED} ({firewall}). On that node, run `{}` to open it to everyone",
                 subject(*range.start(), protocol, port_use),
                 firewall.command_to_open(&range, protocol),
-            ));
+            );
+            if matches!(port_use, PortUse::Published(_)) {
+                let deny = firewall.command_to_deny(&range, protocol);
+                problem += &format!(", or `{deny}` to keep it private, as for a database");
+            }
+            problems.insert(problem);
         }
     }
     problems

@@ -67,13 +67,22 @@ impl HostFirewall {
     /// The shell command that opens these ports to everyone.
     #[must_use]
     pub fn command_to_open(&self, ports: &RangeInclusive<u16>, protocol: Protocol) -> String {
-        let mut range = ports.start().to_string();
-        if ports.len() > 1 {
-            range += &format!("-{}", ports.end());
-        }
+        let range = range_text(ports);
         match self.kind {
             Kind::Ufw => format!("sudo ufw allow {}/{protocol}", range.replace('-', ":")),
             Kind::Firewalld => firewall_cmd(&format!("--add-port={range}/{protocol}")),
+        }
+    }
+
+    /// The shell command that keeps these ports closed on purpose.
+    #[must_use]
+    pub fn command_to_deny(&self, ports: &RangeInclusive<u16>, protocol: Protocol) -> String {
+        let range = range_text(ports);
+        match self.kind {
+            Kind::Ufw => format!("sudo ufw deny {}/{protocol}", range.replace('-', ":")),
+            Kind::Firewalld => firewall_cmd(&format!(
+                "--add-rich-rule='rule port port={range} protocol={protocol} drop'"
+            )),
         }
     }
 
@@ -144,6 +153,14 @@ impl fmt::Display for HostFirewall {
             Kind::Firewalld => "firewalld",
         })
     }
+}
+
+/// As in `80` or `8000-8010`.
+fn range_text(ports: &RangeInclusive<u16>) -> String {
+    if ports.len() > 1 {
+        return format!("{}-{}", ports.start(), ports.end());
+    }
+    ports.start().to_string()
 }
 
 /// `--reload` would discard the operator's runtime rules, so the option is applied twice instead.

@@ -9,6 +9,12 @@ use warren_test::fleet::Fleet;
 use warren_test::testbed::pump::{self, Sink};
 use warren_test::{http, testbed};
 
+const PRIVATE_SERVICE: &str = "
+services:
+  db: {image: musl:v1, init: true, command: httpd -f -h /data, ports: ['5432:80'], volumes: ['data:/data']}
+volumes: {data: {}}
+";
+
 /// Waits for a problem with `text` in it, and runs its command on that machine.
 async fn follow_advice(fleet: &Fleet, machine: usize, text: &str) -> anyhow::Result<()> {
     let problem = problem(fleet, machine, text).await?;
@@ -48,13 +54,19 @@ async fn firewalld() -> anyhow::Result<()> {
 
 async fn deploy_and_open(fleet: &Fleet, command: &str) -> anyhow::Result<()> {
     let project = project(fleet)?;
-    project.says(1, DEPLOY, command).await?;
+    project.write("compose.override.yaml", PRIVATE_SERVICE)?;
+    let said = project.expect(1, DEPLOY).await?;
+    ensure!(said.contains(command) && said.contains("port 5432/tcp"), "{said}");
     project.says(0, "warren run shop-web -- timeout 20 fetch web 80", "open for business").await?;
 
     let site = (fleet.bed().machine(0).address, 8000).into();
     ensure!(http::get(site, "/").await.is_err(), "Warren has opened the port itself");
     follow_advice(fleet, 0, command).await?;
     ensure!(http::get(site, "/").await?.0 == 200);
+
+    let private = problem(fleet, 0, "port 5432/tcp").await?;
+    fleet.bed().machine(0).firewall(private.split('`').nth(3).context("a second command")?)?;
+    ensure!(http::get((fleet.bed().machine(0).address, 5432).into(), "/").await.is_err());
 
     no_problems(fleet).await?;
     project.expect(0, DEPLOY).await.map(drop)
