@@ -305,6 +305,8 @@ async fn conclude(
     }
 
     if release.status == "succeeded" {
+        warn_of_nodes(client).await;
+
         let mut checks = Vec::new();
         for step in &release.steps {
             let service = client.service(&step.service).await?.service.unwrap_or_default();
@@ -317,6 +319,26 @@ async fn conclude(
     match ending(app, release, &rollout::explain::probation(probations)) {
         Ok(()) => Ok(()),
         Err(error) => Err(with_advice(client, release, error).await),
+    }
+}
+
+/// A release can pass its checks while, say, its containers can't reach their database on another node.
+async fn warn_of_nodes(client: &Client) {
+    const SHOWN: usize = 4;
+
+    // A scoped token may not list the nodes.
+    let listed = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await;
+    let nodes = listed.map(|response| response.into_inner().nodes).unwrap_or_default();
+
+    let mut warnings = Vec::new();
+    for node in nodes.iter().filter(|node| node.status == "up") {
+        // Closed ports are reported with their services.
+        for problem in node.problems.iter().filter(|problem| !problem.starts_with("port ")) {
+            warnings.push(format!("warning: {}: {problem}", node.hostname));
+        }
+    }
+    for warning in warnings.iter().take(SHOWN) {
+        output::say(warning);
     }
 }
 
