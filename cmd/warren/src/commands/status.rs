@@ -85,9 +85,12 @@ fn table(whole: &Whole) -> String {
         text.push('\n');
         text.push_str(&super::service::ls::table(&whole.services));
     }
-    if !whole.waits.is_empty() {
+    let mut waits = whole.waits.clone();
+    let problems = problems(&whole.nodes);
+    waits.retain(|wait| !problems.contains(&problem_line(&wait.subject, &wait.reason)));
+    if !waits.is_empty() {
         text.push_str("\nwaiting:\n");
-        text.push_str(&super::why::lines(&whole.waits));
+        text.push_str(&super::why::lines(&waits));
     }
     let alerts: String = whole.services.iter().map(super::why::alert).collect();
     if !alerts.is_empty() {
@@ -99,7 +102,6 @@ fn table(whole: &Whole) -> String {
         text.push_str("\ndraining nodes:\n");
         text.push_str(&drains);
     }
-    let problems = problems(&whole.nodes);
     if !problems.is_empty() {
         text.push_str("\nnodes with problems:\n");
         text.push_str(&problems);
@@ -135,10 +137,14 @@ fn drains(nodes: &[v1::Node]) -> String {
 
 /// One line for each node that reports problems. `node inspect` shows all of them.
 fn problems(nodes: &[v1::Node]) -> String {
-    let all = nodes.iter().flat_map(|node| {
-        node.problems.iter().map(|problem| format!("  {}: {problem}\n", node.hostname))
-    });
+    let all = nodes
+        .iter()
+        .flat_map(|node| node.problems.iter().map(|problem| problem_line(&node.hostname, problem)));
     all.take(TROUBLES_MAX).collect()
+}
+
+fn problem_line(node: &str, problem: &str) -> String {
+    format!("  {node}: {problem}\n")
 }
 
 /// Problems of tasks that are running. There is one line for each node and problem, not for each task.
