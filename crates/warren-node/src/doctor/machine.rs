@@ -80,13 +80,17 @@ pub(super) async fn kernel(config: &NodeConfig) -> Vec<Check> {
     checks
 }
 
-pub(super) async fn firewall(config: &NodeConfig) -> Check {
+pub(super) async fn firewall(config: &NodeConfig, member: Option<&Member>) -> Check {
     if !geteuid().is_root() {
         return Check::new("firewall", Skipped, "only root can read it");
     }
     let Some(firewall) = HostFirewall::read().await else {
         return Check::new("firewall", Status::Ok, "neither ufw nor firewalld closes any ports");
     };
+
+    let manager = other_manager(config, member);
+    let address = manager.and_then(|address| address.parse::<SocketAddr>().ok());
+    let peer = address.map_or_else(|| "OTHER_IP".to_owned(), |address| address.ip().to_string());
 
     let mut commands = Vec::new();
     for (port, protocol) in [
@@ -95,7 +99,7 @@ pub(super) async fn firewall(config: &NodeConfig) -> Check {
         (config.wireguard_port, Protocol::Udp),
     ] {
         if !firewall.admits_some(port, protocol) {
-            commands.push(firewall.command_to_admit("OTHER_IP", port, protocol));
+            commands.push(firewall.command_to_admit(&peer, port, protocol));
         }
     }
 
@@ -106,11 +110,20 @@ pub(super) async fn firewall(config: &NodeConfig) -> Check {
             format!("{firewall} lets some machines reach the cluster's ports"),
         );
     }
-    let message = format!(
-        "{firewall} closes the cluster's ports, which is fine for a single server. For each other node, run:\n  {}",
-        commands.join("\n  ")
-    );
+    let advice = match manager {
+        Some(_) => "which this node needs. Run this here, and the same for each further node",
+        None => "which is fine for a single server. For each other node, run",
+    };
+    let message =
+        format!("{firewall} closes the cluster's ports, {advice}:\n  {}", commands.join("\n  "));
     Check::new("firewall", Warning, message)
+}
+
+/// The address of a manager on another machine, if this one knows of any.
+fn other_manager<'a>(config: &'a NodeConfig, member: Option<&'a Member>) -> Option<&'a str> {
+    let Some(member) = member else { return Some(&config.join.as_ref()?.manager) };
+    let other = member.managers.iter().find(|manager| manager.node != member.node)?;
+    Some(&other.address)
 }
 
 /// Checks the ports of a node that isn't running.

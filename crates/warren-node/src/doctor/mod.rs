@@ -55,7 +55,7 @@ pub async fn examine(config: &NodeConfig) -> Result<Vec<Check>> {
     if has_containers {
         checks.extend(machine::kernel(config).await);
     }
-    checks.push(machine::firewall(config).await);
+    checks.push(machine::firewall(config, member).await);
     if running.is_none() {
         checks.extend(machine::ports(config, member));
     }

@@ -11,15 +11,17 @@ use warren_drivers::network::{Actual, Hop, NodeNetwork as _, Owner, TUNNEL_PORT}
 
 /// What's known about this machine's network.
 pub(super) struct Diagnosis {
+    /// This node. Its problems are read on other machines.
+    hostname: HostName,
     pool: Ipv4Net,
     actual: Actual,
     firewall: Option<HostFirewall>,
 }
 
 impl Diagnosis {
-    pub(super) async fn read(owner: &Owner) -> Self {
+    pub(super) async fn read(owner: &Owner, hostname: HostName) -> Self {
         let actual = Kernel::new(owner.clone()).read().await.unwrap_or_default();
-        Self { pool: owner.pool, actual, firewall: HostFirewall::read().await }
+        Self { hostname, pool: owner.pool, actual, firewall: HostFirewall::read().await }
     }
 
     pub(super) fn dns(&self) -> String {
@@ -69,6 +71,7 @@ impl Diagnosis {
 
     /// Why nothing gets through between the two machines.
     fn link(&self, me: &Host, name: &HostName, peer: &Host) -> String {
+        let own = &self.hostname;
         let route = peer.subnet.and_then(|subnet| self.actual.routes.get(&subnet));
         let port = match (route.map(|route| route.hop), me.encryption.wireguard) {
             (Some(Hop::Tunnel(_)), _) => TUNNEL_PORT,
@@ -78,18 +81,18 @@ impl Diagnosis {
                         nodes with `--network auto`"
                     .to_owned();
             }
-            _ => return "this node has no route to them".to_owned(),
+            _ => return format!("{own} has no route to them"),
         };
 
         if let (Some(firewall), IpAddr::V4(address)) = (&self.firewall, peer.address)
             && !firewall.admits(address, port, Protocol::Udp)
         {
             let command = firewall.command_to_admit(address, port, Protocol::Udp);
-            return format!("{firewall} blocks port {port}/udp. Run `{command}` on this node");
+            return format!("{firewall} blocks port {port}/udp. Run `{command}` on {own}");
         }
         format!(
             "port {port}/udp is probably blocked between {} and {}. Open it in both directions, in \
-             the firewalls of {name}, this node and your provider, unless {name} is down",
+             the firewalls of {name}, {own} and your provider, unless {name} is down",
             me.address, peer.address
         )
     }
@@ -100,7 +103,7 @@ impl Diagnosis {
         if let Some(command) =
             self.firewall.as_ref().and_then(|firewall| firewall.command_to_trust(pool))
         {
-            return format!("Run `{command}` on this node");
+            return format!("Run `{command}` on {}", self.hostname);
         }
 
         let rules: Vec<_> =

@@ -111,7 +111,8 @@ impl Prober {
         findings: &mut Findings,
     ) -> io::Result<()> {
         let view = Arc::clone(&self.agent.traffic.borrow());
-        let Some(me) = view.hosts.values().find(|host| host.subnet == Some(subnet)) else {
+        let Some((hostname, me)) = view.hosts.iter().find(|(_, host)| host.subnet == Some(subnet))
+        else {
             return Ok(());
         };
         let is_peer = |host: &&Host| {
@@ -139,7 +140,7 @@ impl Prober {
         if !is_broken_here && !sample.iter().any(|(_, host)| peers.is_broken(host.node)) {
             return Ok(());
         }
-        let diagnosis = Diagnosis::read(&self.owner).await;
+        let diagnosis = Diagnosis::read(&self.owner, hostname.clone()).await;
 
         if is_broken_here {
             paths.local = Some(if has_dns { diagnosis.virtual_address() } else { diagnosis.dns() });
