@@ -15,6 +15,9 @@ use warren_core::units::counted;
 use warren_view::format::image;
 use warren_wire::v1;
 
+/// How long a node may take to report that its firewall has changed.
+const FIREWALL_WAIT_SECONDS: u32 = 10;
+
 /// Whether and how long to wait.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Waiting")]
@@ -207,7 +210,18 @@ pub async fn check_unchanged(
     if wait.detach {
         return Ok(());
     }
-    check_fault(client, name, service, &format!("{name} is unchanged, and")).await
+
+    // Whoever has just opened a port is quicker than its node, which has to notice and report that.
+    let mut service = service.clone();
+    for _ in 0..FIREWALL_WAIT_SECONDS {
+        if !is_firewalled(&service) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        service = client.service(name).await?.service.unwrap_or_default();
+    }
+
+    check_fault(client, name, &service, &format!("{name} is unchanged, and")).await
 }
 
 /// Fails if the service has a [`fault`]. `opening` is the start of the error's sentence.

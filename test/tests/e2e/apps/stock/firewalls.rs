@@ -66,10 +66,9 @@ async fn deploy_and_open(fleet: &Fleet, command: &str) -> anyhow::Result<()> {
 
     let private = problem(fleet, 0, "port 5432/tcp").await?;
     fleet.bed().machine(0).firewall(private.split('`').nth(3).context("a second command")?)?;
+    project.expect(0, DEPLOY).await?;
     ensure!(http::get((fleet.bed().machine(0).address, 5432).into(), "/").await.is_err());
-
-    no_problems(fleet).await?;
-    project.expect(0, DEPLOY).await.map(drop)
+    no_problems(fleet).await
 }
 
 #[tokio::test]
