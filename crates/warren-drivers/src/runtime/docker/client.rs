@@ -105,6 +105,21 @@ impl Client {
         }
     }
 
+    /// Like [`translate`](Self::translate), for the start of a container.
+    ///
+    /// A working engine can be unable ever to start one again, as when a forced shutdown has left its containerd task
+    /// behind. That counts as a conflict, so the task is replaced after a few retries. An outage is retried for ever.
+    pub(super) fn translate_start(&self, what: &str, error: &Error) -> RuntimeError {
+        let has_responded =
+            matches!(error, Error::DockerResponseServerError { status_code: 500, .. });
+        match self.translate(what, error) {
+            RuntimeError::Unavailable { why, .. } if has_responded && !mentions(&why, OUTAGE) => {
+                RuntimeError::Conflict { what: what.to_owned(), why }
+            }
+            other => other,
+        }
+    }
+
     /// Returns [`translate`](Self::translate) as a function, for the errors of a stream that outlives this borrow.
     pub(super) fn translator(
         &self,
@@ -170,6 +185,8 @@ pub(super) fn timeout(what: &str, after: Duration) -> RuntimeError {
 /// Messages that mean that something else uses the requested resource. The status code does not tell: it is 403 for an
 /// address in use, 500 for a host port in use, and 400 for a name that two networks have.
 const TAKEN: &str = "address already in use|port is already allocated|is ambiguous";
+/// Faults of containerd or of the machine, which another container would run into too.
+const OUTAGE: &str = "connection|unavailable|deadline exceeded|context canceled|no space left";
 /// Faults of the container's own settings, which the engine reports as internal errors.
 const BAD_SETTINGS: &str = "unable to find user|unable to find group|error during container init|unable to apply caps|\
     error gathering device|could not select device driver|invalid --security-opt|seccomp profile";

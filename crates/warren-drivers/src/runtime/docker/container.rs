@@ -149,8 +149,10 @@ async fn holder(
 }
 
 pub(super) async fn start(client: &Client, id: &ContainerKey) -> Result<(), RuntimeError> {
+    let what = format!("container {id}");
     let call = client.docker.start_container(&id.0, None::<StartContainerOptions>);
-    client.call(&format!("container {id}"), CHANGE, call).await
+    let response = tokio::time::timeout(CHANGE, call).await.map_err(|_| timeout(&what, CHANGE))?;
+    response.map_err(|error| client.translate_start(&what, &error))
 }
 
 pub(super) async fn stop(

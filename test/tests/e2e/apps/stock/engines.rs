@@ -1,7 +1,7 @@
-//! A Docker that stays down.
+//! A Docker that stays down, or comes back damaged.
 
-use super::{IMAGE, project};
-use crate::apps::fleet_with;
+use super::{DEPLOY, IMAGE, project};
+use crate::apps::{docker, fleet_with};
 use crate::node::SOON;
 use anyhow::ensure;
 use warren_test::{testbed, wait};
@@ -37,4 +37,29 @@ async fn leave() -> anyhow::Result<()> {
     fleet.bed_mut().engine(1).resume().await?;
     project.expect(0, "warren node activate m2").await?;
     fleet.settled(&[0, 1]).await
+}
+
+#[tokio::test]
+async fn container_that_cannot_start_again_is_replaced() {
+    let test = concat!(module_path!(), "::container_that_cannot_start_again_is_replaced");
+    testbed::or_skip(test, Box::pin(damaged()).await);
+}
+
+async fn damaged() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &[IMAGE]).await?;
+    project(&fleet)?.expect(0, DEPLOY).await?;
+    let container = docker(&fleet, 0, &["ps", "--quiet"])?.trim().to_owned();
+
+    // The engine writes this file at each start.
+    let file = docker(&fleet, 0, &["inspect", "--format={{.HostnamePath}}", &container])?;
+    std::fs::remove_file(file.trim())?;
+    std::fs::create_dir(file.trim())?;
+    docker(&fleet, 0, &["kill", &container])?;
+
+    wait::until("another container runs", SOON, async || {
+        let running = docker(&fleet, 0, &["ps", "--quiet"])?;
+        ensure!(!running.trim().is_empty() && running.trim() != container, "{running}");
+        Ok(())
+    })
+    .await
 }
