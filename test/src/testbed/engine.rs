@@ -92,6 +92,8 @@ impl Engine {
             .arg(self.dir.join("exec"))
             .arg("--pidfile")
             .arg(self.dir.join("pid"))
+            // Under systemd, the default driver would want a slice.
+            .arg("--exec-opt=native.cgroupdriver=cgroupfs")
             .arg("--cgroup-parent")
             .arg(self.group())
             .arg("--host")
