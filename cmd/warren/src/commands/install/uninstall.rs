@@ -71,11 +71,12 @@ impl Uninstall {
         if paths.live() && systemd::runs() {
             systemd::ask(&["daemon-reload"])?;
         }
-        if gone.is_empty() {
+        if !gone.is_empty() {
+            output::say(format_args!("removed {}", gone.join(", ")));
+        } else if !paths.packaged() {
             output::say("nothing was installed here");
             return Ok(());
         }
-        output::say(format_args!("removed {}", gone.join(", ")));
         if !self.purge {
             output::say(format_args!("kept {} and {}", paths.config().display(), dir.display()));
         }
