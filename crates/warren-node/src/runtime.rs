@@ -116,7 +116,8 @@ impl NodeRuntime {
         has_joined: bool,
     ) -> Result<Self> {
         let kept = dir.stored_runtime()?;
-        let recipe = Self::recipe(config, dir.path(), kept.as_ref().filter(|_| has_joined)).await?;
+        let in_use = if has_joined { kept.as_ref() } else { None };
+        let recipe = Self::recipe(config, dir.path(), in_use).await?;
         let info = recipe.info().await.map_err(|failure| recipe.advise(failure))?;
         let subnet = match info.kind {
             RuntimeKind::Docker => None,

@@ -111,7 +111,8 @@ impl Nodes for Api {
             self.commit(&author, Command::SetRole { node, role, by }).await
         };
         let show = |written: &Written| {
-            let (node, warning) = (Some(written.node()?), self.warning(departure.get()));
+            let node = Some(written.node()?);
+            let warning = self.warning(departure.get());
             Ok(v1::SetNodeRoleResponse { node, warning })
         };
         self.write("SetNodeRole", CALL_TIMEOUT, request, make, show).await
