@@ -323,7 +323,7 @@ async fn conclude(
 }
 
 /// A release can pass its checks while, say, its containers can't reach their database on another node.
-async fn warn_of_nodes(client: &Client) {
+pub(crate) async fn warn_of_nodes(client: &Client) {
     const SHOWN: usize = 4;
 
     // A scoped token may not list the nodes.

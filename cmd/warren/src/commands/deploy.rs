@@ -287,6 +287,8 @@ fn describe_source(source: &MountKind) -> String {
 
 /// Checks the services of an app that needs no release, before it's called up to date.
 async fn check_members(client: &Client, request: &v1::ReleaseRequest, wait: &WaitArgs) -> Result {
+    release::warn_of_nodes(client).await;
+
     let mut checks = Vec::new();
     for spec in request.members.iter().filter_map(|member| member.spec.as_ref()) {
         let name = &spec.name;

@@ -95,7 +95,11 @@ async fn false_alarm() -> anyhow::Result<()> {
     problem(&fleet, 1, "no response from DNS").await?;
     problem(&fleet, 0, "can't reach those on m2").await?;
 
-    project(&fleet)?.says(0, &format!("{DEPLOY} --on m2"), "warning: m2: containers").await?;
+    // The second deploy changes nothing.
+    let project = project(&fleet)?;
+    for _ in 0..2 {
+        project.says(0, &format!("{DEPLOY} --on m2"), "warning: m2: containers").await?;
+    }
     ensure!(http::get((fleet.bed().machine(0).address, 8000).into(), "/").await?.0 == 200);
     Ok(())
 }
