@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use std::time::{Duration, Instant};
 use warren_test::cluster::REAL_TIMINGS;
 use warren_test::dns;
-use warren_test::fleet::{Fleet, Ledger};
+use warren_test::fleet::{Fleet, Ledger, SOON};
 use warren_test::testbed::{Engines, Plan};
 use warren_test::wait;
 
@@ -41,7 +41,14 @@ async fn cut_off(fleet: &Fleet) -> anyhow::Result<()> {
     }
     ensure!(runs_of(fleet, &[0, 1]).await? == replaced, "the replacements stay");
     load.all_succeeded("web", "while the worker came back")?;
-    // It accepts tasks again.
+
+    // It accepts tasks again, once its probes show that they would be reachable.
+    wait::until("its probes pass", SOON, async || {
+        let seen = fleet.seen(0, CUT).await?;
+        ensure!(seen["problems"] == serde_json::json!([]), "{seen}");
+        Ok(())
+    })
+    .await?;
     web.scale(9).await?;
     fleet.settled(&all(fleet)).await?;
     let taken = fleet.runs(CUT).await?;
