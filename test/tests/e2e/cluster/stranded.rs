@@ -1,6 +1,7 @@
 //! A node comes back after all other managers have been replaced.
 
 use anyhow::ensure;
+use warren_core::lease::AT_ONCE;
 use warren_test::cluster::{Node, QUICK_DETECTION};
 use warren_test::wait;
 
@@ -71,7 +72,8 @@ async fn prints_remedy(node: &mut Node) -> anyhow::Result<()> {
 }
 
 async fn has_status(manager: &Node, name: &str, status: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{name} is {status}"), SOON, async || {
+    // The brake on mass failures keeps a second silent node up for that long.
+    wait::until(&format!("{name} is {status}"), AT_ONCE + SOON, async || {
         let node = node_named(manager, name).await?;
         ensure!(node["status"] == status, "{node}");
         Ok(())
