@@ -384,7 +384,7 @@ mod tests {
     use crate::time::{ClusterTime, WallTime};
 
     fn mount(kind: MountKind, read_only: bool) -> Mount {
-        Mount { kind, target: "/mnt".to_owned(), read_only }
+        Mount { read_only, ..Mount::new(kind, "/mnt") }
     }
 
     fn bind(source: &str, read_only: bool) -> Mount {

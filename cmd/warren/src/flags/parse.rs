@@ -127,7 +127,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
         (_, true) => return Err("per-task is for type=volume only".into()),
         (kind, false) => kind,
     };
-    Ok(Mount { kind, target, read_only })
+    Ok(Mount { read_only, ..Mount::new(kind, target) })
 }
 
 fn mount_kind(

@@ -173,7 +173,7 @@ async fn a_volume_with_data_is_never_created_again() {
     let with_data = |id| {
         let mut task = task(id, 5);
         let (kind, target) = (MountKind::Volume(data.clone()), "/data".to_owned());
-        task.template.mounts = vec![Mount { kind, target, read_only: false }];
+        task.template.mounts = vec![Mount::new(kind, target)];
         task.existing = vec![data.clone()];
         task
     };

@@ -822,7 +822,7 @@ fn unresponsive_runtime_is_reported_and_changes_no_phase() {
 #[test]
 fn a_task_waits_until_an_earlier_one_no_longer_writes_to_its_volume() {
     let kind = MountKind::Volume(VolumeName::parse("data").unwrap());
-    let mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    let mounts = vec![Mount::new(kind, "/data")];
     let mut node = Node::new([1]);
     node.edit(1, |assignment| assignment.template.mounts.clone_from(&mounts));
     node.settle();

@@ -60,6 +60,11 @@ pub struct Mount {
 }
 
 impl Mount {
+    /// A writable mount with default settings.
+    pub fn new(kind: MountKind, target: impl Into<String>) -> Self {
+        Self { kind, target: target.into(), read_only: false }
+    }
+
     /// Whether a task can store something in it that outlives the task. A socket, such as Docker's, holds no data.
     #[must_use]
     pub fn holds_data(&self) -> bool {

@@ -192,7 +192,7 @@ fn defaults_allow_startup_time_and_roll_back_automatically() {
 }
 
 fn mounts(kind: MountKind, read_only: bool) -> Vec<Mount> {
-    vec![Mount { kind, target: "/data".to_owned(), read_only }]
+    vec![Mount { read_only, ..Mount::new(kind, "/data") }]
 }
 
 #[test]

@@ -290,7 +290,7 @@ async fn the_leader_asks_for_the_size_of_a_volume_and_records_it() {
     let data = VolumeName::parse("data").unwrap();
     let mut spec = service("db", 1);
     let kind = MountKind::Volume(data.clone());
-    spec.template.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+    spec.template.mounts = vec![Mount::new(kind, "/data")];
     let by = Actor::named("test");
     site.apply(Command::CreateService { spec: Box::new(spec), by }).await.unwrap();
     node.until("it is asked", |agent| !agent.relayed.is_empty()).await;

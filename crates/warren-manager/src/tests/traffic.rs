@@ -192,7 +192,7 @@ fn new_service(nth: u8) -> ServiceSpec {
         let name = VolumeName::parse("data").unwrap();
         let kind = if nth == 1 { MountKind::VolumePerTask(name) } else { MountKind::Volume(name) };
         let target = "/data".to_owned();
-        spec.template.mounts = vec![Mount { kind, target, read_only: false }];
+        spec.template.mounts = vec![Mount::new(kind, target)];
     }
     spec
 }

@@ -21,7 +21,7 @@ fn create(rng: &mut SplitMix) -> Command {
         let name = VolumeName::parse("data").unwrap();
         let kinds = [MountKind::Volume(name.clone()), MountKind::VolumePerTask(name)];
         let (kind, target) = (one_of(rng, &kinds), "/data".to_owned());
-        spec.template.mounts = vec![Mount { kind, target, read_only: false }];
+        spec.template.mounts = vec![Mount::new(kind, target)];
     }
     command
 }

@@ -193,7 +193,7 @@ fn the_first_task_decides_where_a_shared_volume_is() {
     let db = world.feed.create_with(MountKind::VolumePerTask(named("own")), "db", 2);
     world.change(db, |spec| {
         let (kind, target) = (MountKind::Volume(named("shared")), "/shared".to_owned());
-        spec.template.mounts.push(Mount { kind, target, read_only: false });
+        spec.template.mounts.push(Mount::new(kind, target));
     });
     perform(&mut world, db, &Op::Rounds(10));
     assert_eq!(world.serving(db), 1, "the other one waits, and does not hinder the first");

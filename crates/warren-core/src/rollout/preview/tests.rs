@@ -191,7 +191,7 @@ fn an_update_says_that_the_only_writer_of_a_volume_stops_first() {
         let spec = scene.next("web:v2", |spec| {
             spec.mode = Mode::Replicated { replicas: 1 };
             let kind = MountKind::Volume(VolumeName::parse("data").unwrap());
-            spec.template.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only }];
+            spec.template.mounts = vec![Mount { read_only, ..Mount::new(kind, "/data") }];
         });
         let mut notes = scene.preview(&spec).notes;
         notes.retain(|note| !note.starts_with("the number of tasks falls"));

@@ -61,7 +61,7 @@ impl Feed {
     /// Creates a service whose tasks write to a volume.
     pub(crate) fn create_with(&mut self, kind: MountKind, name: &str, replicas: u32) -> ServiceId {
         let mut spec = service(name, replicas);
-        spec.template.mounts = vec![Mount { kind, target: "/data".to_owned(), read_only: false }];
+        spec.template.mounts = vec![Mount::new(kind, "/data")];
         self.create_from(spec)
     }
 

@@ -139,7 +139,7 @@ fn no_service_mounts_volumes_of_two_nodes() {
         let change = VolumeChange::Created(Some(node));
         feed.apply(Command::ChangeVolume { name: name.clone(), change, by: by() }).unwrap();
         let (target, kind) = (format!("/{name}"), MountKind::Volume(name));
-        spec.template.mounts.push(Mount { kind, target, read_only: false });
+        spec.template.mounts.push(Mount::new(kind, target));
         refused.push(feed.state.check_mounts(&spec).err().map(|error| error.field));
     }
     assert_eq!(refused, [None, Some("mounts[1]".to_owned())]);

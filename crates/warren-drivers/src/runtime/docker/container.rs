@@ -379,11 +379,7 @@ mod tests {
 
     #[test]
     fn data_of_an_image_needs_a_mount_for_each_of_its_volumes() {
-        let mount = |target: &str| spec::Mount {
-            kind: MountKind::Tmpfs { size: None },
-            target: target.to_owned(),
-            read_only: false,
-        };
+        let mount = |target: &str| spec::Mount::new(MountKind::Tmpfs { size: None }, target);
         let volumes = ["/data/".to_owned(), "/config".to_owned()];
         assert_eq!(unmounted(&[], &[]), [""; 0]);
         assert_eq!(unmounted(&volumes, &[]), ["/config", "/data/"]);

@@ -15,7 +15,7 @@ use warren_drivers::runtime::contract::Bench;
 use warren_drivers::runtime::{ContainerKey, Dns, NetworkSpec, RuntimeError, label};
 
 fn mount(kind: MountKind, read_only: bool) -> Mount {
-    Mount { kind, target: "/mnt".into(), read_only }
+    Mount { read_only, ..Mount::new(kind, "/mnt") }
 }
 
 async fn host_config(engine: &Engine, id: &ContainerKey) -> HostConfig {

@@ -179,7 +179,7 @@ async fn unsupported_features_are_refused_with_a_remedy() {
         };
         let mount = |spec: &mut ContainerSpec| {
             let kind = MountKind::Tmpfs { size: None };
-            spec.template.mounts = vec![Mount { kind, target: "/mnt".into(), read_only: false }];
+            spec.template.mounts = vec![Mount::new(kind, "/mnt")];
         };
         refused(mount, "node with Docker").await;
         let publish = |spec: &mut ContainerSpec| {

@@ -203,11 +203,8 @@ fn mount() -> impl Strategy<Value = Mount> {
         volume().prop_map(MountKind::VolumePerTask),
         of((1..=u64::MAX).prop_map(Bytes)).prop_map(|size| MountKind::Tmpfs { size }),
     ];
-    (kind, path(), any::<bool>()).prop_map(|(kind, target, read_only)| Mount {
-        kind,
-        target,
-        read_only,
-    })
+    (kind, path(), any::<bool>())
+        .prop_map(|(kind, target, read_only)| Mount { read_only, ..Mount::new(kind, target) })
 }
 
 fn file() -> impl Strategy<Value = FileRef> {
