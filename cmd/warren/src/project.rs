@@ -61,7 +61,7 @@ fn in_git(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
 
 /// Warns about the files that Compose would mount, but that [`uploads`] leaves out.
 pub fn warn_of_untracked(plan: &Plan) {
-    for upload in plan.uploads.values().filter(|upload| !upload.is_secret) {
+    for upload in plan.uploads.values().filter(|upload| upload.kind == FileKind::Config) {
         let Source::Directory(directory) = &upload.source else { continue };
         let files = in_git(directory, &["--others", "--directory", "--no-empty-directory"]);
         let mut names: Vec<_> = files.iter().take(5).map(|file| file.to_string_lossy()).collect();
@@ -84,7 +84,7 @@ pub fn uploads(plan: &Plan) -> Result<Vec<v1::Upload>> {
             Source::Text(text) => text.clone().into_bytes(),
             Source::File(path) | Source::Directory(path) => {
                 let content = if path.is_dir() {
-                    pack(plan, name, path, upload.is_secret)
+                    pack(plan, name, path, upload.kind == FileKind::Secret)
                 } else {
                     std::fs::read(path)
                 };
@@ -101,7 +101,7 @@ pub fn uploads(plan: &Plan) -> Result<Vec<v1::Upload>> {
                 content
             }
         };
-        let kind = if upload.is_secret { FileKind::Secret } else { FileKind::Config };
+        let kind = upload.kind;
         Ok(v1::Upload { kind: v1::FileKind::from(kind).into(), name: name.clone(), content })
     };
     plan.uploads.iter().map(read).collect()

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use warren_compose::{Facts, Options, PathKind, Plan, Source, convert, load};
 use warren_core::objects::app::Condition;
+use warren_core::spec::ServiceSpec;
 
 /// Converts a project in `/srv/My_Shop`, or lists its problems.
 fn plan(yaml: &str, env: &str) -> Result<Plan, String> {
@@ -180,4 +181,46 @@ fn ports_that_are_known_to_carry_http_are_published_as_http() {
         let web = format!("{{image: web, ports: [{ports}], x-warren: {{{extension}}}}}");
         assert_eq!(published(&format!("services: {{web: {web}}}")), expected, "{web}");
     }
+}
+
+/// The spec of a project's only service, which has these keys besides its image.
+fn spec_with(keys: &str) -> ServiceSpec {
+    let yaml =
+        format!("name: a-project-with-a-very-long-name\nservices: {{web: {{image: web, {keys}}}}}");
+    plan(&yaml, "").expect("it converts").members.remove(0).spec
+}
+
+#[test]
+fn port_keeps_its_address_and_protocol_in_any_notation() {
+    for (port, expected) in
+        [("mode: host, host_ip: 127.0.0.1", "127.0.0.1:81:80/tcp"), ("protocol: UDP", "81:80/udp")]
+    {
+        let spec = spec_with(&format!("ports: [{{target: 80, published: 81, {port}}}]"));
+        assert_eq!(spec.template.ports, []);
+        assert_eq!(spec.publish[0].to_string(), expected);
+    }
+}
+
+#[test]
+fn zero_is_not_mistaken_for_the_default() {
+    let spec = spec_with("stop_grace_period: 0s, deploy: {update_config: {max_failure_ratio: 0}}");
+    assert!(spec.template.stop.timeout.is_zero());
+    assert_eq!(spec.update.max_failure_percent, 0);
+}
+
+#[test]
+fn equal_steps_all_run() {
+    assert_eq!(spec_with("pre_start: [{command: up}, {command: up}]").template.pre_start.len(), 2);
+}
+
+#[test]
+fn anonymous_volume_fits_a_long_project_name() {
+    assert!(spec_with("volumes: [/var/lib/postgresql/data]").template.writes_data());
+}
+
+#[test]
+fn constraints_of_the_extension_keep_the_platform() {
+    let spec =
+        spec_with("platform: arm64, x-warren: {placement: {constraints: [node.role==worker]}}");
+    assert_eq!(spec.placement.constraints.len(), 2);
 }

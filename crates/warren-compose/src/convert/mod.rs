@@ -2,20 +2,28 @@
 //! so.
 
 mod build;
+mod container;
+mod extensions;
+mod files;
+mod lifecycle;
 mod mounts;
 mod networks;
+mod placement;
 mod ports;
+mod process;
+mod reader;
 mod readiness;
 mod service;
 
 use crate::keys::{Kind, PROJECT, Support};
 use crate::load::Project;
 use crate::node::{Node, Problem, Value, child};
+use reader::ServiceReader;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use warren_core::objects::app::Condition;
-use warren_core::spec::ServiceSpec;
+use warren_core::spec::{FileKind, ServiceSpec};
 
 /// The maximum length of an app's name, which leaves room for those of its services in a DNS label.
 const APP_BYTES_MAX: usize = 30;
@@ -122,8 +130,8 @@ impl std::fmt::Debug for Build {
 /// A secret or a config that comes from the client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Upload {
-    /// Whether it's a secret.
-    pub is_secret: bool,
+    /// Which of the two it is.
+    pub kind: FileKind,
     /// Where its content is.
     pub source: Source,
 }
@@ -157,27 +165,27 @@ pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem
     let mut converter =
         Converter { project, facts, plan: Plan { app, ..Plan::default() }, errors: Vec::new() };
     converter.triage(&project.root, PROJECT, "");
+
     let mut owners = BTreeMap::new();
-    for (name, service) in project.root.entries("services") {
-        let path = child("services", name);
-        if let Some(other) = owners.insert(converter.service_name(name), name) {
-            converter.errors.push(
-                service
-                    .at
-                    .problem(&path, format!("gets the same name as {other}: rename one of them")),
-            );
+    for (name, node) in project.root.entries("services") {
+        let namesake = owners.insert(converter.service_name(name), name);
+        let mut service = ServiceReader { converter: &mut converter, name, node };
+        if let Some(other) = namesake {
+            service.invalid(node, "", format!("gets the same name as {other}: rename one of them"));
         }
-        let member = converter.member(name, service, &path);
-        converter.plan.members.extend(member);
+        if let Some(member) = service.member() {
+            converter.plan.members.push(member);
+        }
     }
+
+    for (name, _) in facts.routes {
+        if converter.declared("services", name).is_none() {
+            let message = format!("the project has no service {name}");
+            converter.errors.push(crate::Position::default().problem("--route", message));
+        }
+    }
+
     let Converter { mut plan, mut errors, .. } = converter;
-    for (name, _) in facts.routes.iter().filter(|(name, _)| !owners.values().any(|it| *it == name))
-    {
-        errors.push(
-            crate::Position::default()
-                .problem("--route", format!("the project has no service {name}")),
-        );
-    }
     for problems in [&mut plan.notes, &mut errors] {
         problems.sort();
         problems.dedup();
@@ -200,7 +208,12 @@ struct Converter<'a> {
     errors: Vec<Problem>,
 }
 
-impl Converter<'_> {
+impl<'a> Converter<'a> {
+    /// An entry of a top-level section, such as `volumes`. Its name may have dots.
+    fn declared(&self, section: &str, name: &str) -> Option<&'a Node> {
+        self.project.root.get(section)?.get(name)
+    }
+
     /// Reports every key that the table doesn't honour, so that none is dropped silently.
     fn triage(&mut self, node: &Node, kind: Kind, path: &str) {
         match (kind, &node.value) {

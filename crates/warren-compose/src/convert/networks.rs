@@ -1,55 +1,80 @@
 //! Converts networks, and the names by which services call each other.
 
-use super::Converter;
-use super::service::push;
+use super::reader::ServiceReader;
 use crate::node::Node;
-use serde_json::Value as Json;
-use warren_core::spec::Alias;
+use warren_core::spec::{AddressMode, Alias, NetworkSettings, ServiceSpec};
 
-impl Converter<'_> {
-    pub(super) fn networks(&mut self, name: &str, service: &Node, manifest: &mut Json, path: &str) {
-        let root = &self.project.root;
-        let declared =
-            |(key, _): (&String, _)| Some((key.clone(), root.get("networks")?.get(key)?));
-        let networks: Vec<_> = service.entries("networks").filter_map(declared).collect();
-        let mut names: Vec<_> =
-            networks.iter().map(|(key, it)| self.object_name(key, it)).collect();
+impl ServiceReader<'_, '_> {
+    pub(super) fn set_networks(&mut self, spec: &mut ServiceSpec) {
+        self.join_networks(&mut spec.network);
+        self.check_links();
+
+        // Aliases have no effect in the cluster's default network.
+        if spec.network.named().next().is_some() {
+            self.add_aliases(&mut spec.network);
+        }
+        if self.node.str_at("deploy.endpoint_mode") == Some("dnsrr") {
+            spec.address = AddressMode::Tasks;
+        }
+    }
+
+    fn join_networks(&mut self, settings: &mut NetworkSettings) {
+        let mut names = Vec::new();
+        settings.internal = true;
+        for (key, _) in self.node.entries("networks") {
+            let Some(network) = self.converter.declared("networks", key) else { continue };
+            names.push(self.converter.object_name(key, network));
+            settings.internal &= network.is_true("internal");
+        }
+
+        // `network_mode: bridge` has no networks, but must not leave the app's isolation.
         if names.is_empty() {
-            // `network_mode: bridge` has no networks, but must not leave the app's isolation.
-            names.push(format!("{}_default", self.plan.app));
+            names.push(format!("{}_default", self.converter.plan.app));
+            settings.internal = false;
         }
-        manifest["internal"] =
-            (!networks.is_empty() && networks.iter().all(|(_, it)| it.is_true("internal"))).into();
-        let has_named = names.iter().any(|name| name != warren_core::spec::DEFAULT_NETWORK);
-        manifest["networks"] = names.into();
-        // An alias is the same for all callers, whereas a link is only the name in one service.
-        for (link, target, alias) in service.items("links").iter().filter_map(parse_link) {
-            let mut others = root.entries("services").filter(|(other, _)| *other != target);
-            if let Some((other, _)) =
-                others.find(|(other, it)| aliases(root, other, it).any(|own| own == alias))
-            {
-                let message = format!("{alias} is also a name of {other}: use another alias");
-                self.refuse(link, &format!("{path}.links"), message);
+
+        let at = self.node.get("networks").unwrap_or(self.node);
+        settings.networks =
+            names.iter().filter_map(|name| self.parse(at, "networks", name)).collect();
+    }
+
+    /// An alias is the same for all callers, whereas a link is only the name in one service.
+    fn check_links(&mut self) {
+        let root = self.root();
+        for link in self.node.items("links") {
+            let Some((target, alias)) = link.as_str().and_then(|text| text.split_once(':')) else {
+                continue;
+            };
+            if target == alias {
+                continue;
             }
-        }
-        for alias in aliases(root, name, service).map(str::to_ascii_lowercase).filter(|_| has_named)
-        {
-            match Alias::parse(&alias) {
-                Ok(_) => push(manifest, "aliases", alias.into()),
-                Err(_) => self.note(
-                    service,
-                    path,
-                    format!("can't be called {alias:?}, which isn't a valid DNS name"),
-                ),
+
+            let mut others = root.entries("services").filter(|(name, _)| *name != target);
+            let rival =
+                others.find(|(name, service)| aliases(root, name, service).any(|own| own == alias));
+            if let Some((rival, _)) = rival {
+                self.refuse(
+                    link,
+                    "links",
+                    format!("{alias} is also a name of {rival}: use another alias"),
+                );
             }
         }
     }
-}
 
-/// A link of the form `SERVICE:ALIAS`, with both parts.
-fn parse_link(link: &Node) -> Option<(&Node, &str, &str)> {
-    let (service, alias) = link.as_str()?.split_once(':')?;
-    Some((link, service, alias)).filter(|_| service != alias)
+    fn add_aliases(&mut self, settings: &mut NetworkSettings) {
+        for name in aliases(self.root(), self.name, self.node).map(str::to_ascii_lowercase) {
+            if let Ok(alias) = Alias::parse(&name) {
+                settings.aliases.insert(alias);
+            } else {
+                self.note(
+                    self.node,
+                    "",
+                    format!("can't be called {name:?}, which isn't a valid DNS name"),
+                );
+            }
+        }
+    }
 }
 
 /// Every name by which the project's services may call this one.

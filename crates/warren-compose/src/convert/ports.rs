@@ -1,123 +1,172 @@
 //! Converts `ports` and `expose`.
 
-use super::Converter;
-use super::service::push;
-use crate::node::{Node, Position, child};
-use serde_json::{Value as Json, json};
+use super::reader::{ServiceReader, push_unique};
+use crate::node::Node;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use warren_core::spec::{
+    AppProtocol, Port, PortName, Protocol, PublishedPort, ServiceSpec, TargetPort, Template,
+};
 
-/// Consecutive ports that are published alike, from one entry of the file.
-#[derive(Clone, Copy, PartialEq)]
-struct Range<'n> {
-    at: &'n Position,
-    address: Option<&'n str>,
-    protocol: &'n str,
-    published: i64,
-    target: i64,
-    count: i64,
+const RANDOM_PORT: &str =
+    "opens no port, because a random one is useless in a cluster: write PUBLISHED:TARGET";
+
+/// One port in the long form. The loader splits a range into single ports, which have the same position.
+struct Mapping {
+    /// Absent for all addresses.
+    address: Option<IpAddr>,
+    /// Absent if Docker would choose one.
+    published: Option<u16>,
+    target: u16,
+    protocol: Protocol,
 }
 
-impl Converter<'_> {
-    pub(super) fn ports(&mut self, service: &Node, manifest: &mut Json, path: &str) {
-        let (path, mut ranges) = (&child(path, "ports"), Vec::<Range<'_>>::new());
-        let exposed = service
-            .items("expose")
-            .iter()
-            .filter_map(|port| port.as_str()?.trim_end_matches("/tcp").parse().ok());
-        let mut declared: Vec<i64> = exposed.collect();
-        for port in service.items("ports") {
-            let (target, protocol) = (
-                port.int_at("target").unwrap_or_default(),
-                port.str_at("protocol").unwrap_or("tcp"),
-            );
-            // Of a range, Docker would choose any free port.
-            let first =
-                port.str_at("published").and_then(|text| text.split('-').next()?.parse().ok());
-            let Some(published) = first.filter(|port| *port != 0) else {
-                declared.extend((protocol == "tcp").then_some(target));
-                self.note(port, path, "opens no port, because a random one is useless in a cluster: write PUBLISHED:TARGET");
-                continue;
-            };
-            if port.str_at("mode") == Some("host") {
-                push(
-                    manifest,
-                    "ports",
-                    json!({ "container": target, "protocol": protocol, "host": published }),
-                );
-                continue;
+impl ServiceReader<'_, '_> {
+    pub(super) fn set_ports(&mut self, spec: &mut ServiceSpec) {
+        let exposed = self.node.items("expose").iter().filter_map(Node::as_str);
+        let mut candidates: BTreeSet<u16> =
+            exposed.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
+        let http_ports = http_ports(self.node);
+
+        for entry in self.node.items("ports").chunk_by(|one, next| one.at == next.at) {
+            let mut ranges = Vec::new();
+            for node in entry {
+                let Some(Mapping { address, published, target, protocol }) = self.mapping(node)
+                else {
+                    continue;
+                };
+                let Some(published) = published else {
+                    if protocol == Protocol::Tcp {
+                        candidates.insert(target);
+                    }
+                    self.note(node, "ports", RANDOM_PORT);
+                    continue;
+                };
+
+                // A host port is open on all addresses, so one that names an address is published instead.
+                if node.str_at("mode") == Some("host") && address.is_none() {
+                    let port =
+                        Port { name: None, container: target, protocol, host: Some(published) };
+                    push_unique(&mut spec.template.ports, port);
+                    continue;
+                }
+
+                let app = match protocol {
+                    Protocol::Udp => AppProtocol::Udp,
+                    Protocol::Tcp if http_ports.contains(&target) => AppProtocol::Http,
+                    Protocol::Tcp => AppProtocol::Tcp,
+                };
+                if app == AppProtocol::Http {
+                    candidates.insert(target);
+                }
+                let port = PublishedPort::new(published, TargetPort::Number(target));
+                extend_ranges(&mut ranges, PublishedPort { address, app: Some(app), ..port });
             }
-            let is_http = protocol == "tcp" && speaks_http(service, target);
-            declared.extend(is_http.then_some(target));
-            let address =
-                port.str_at("host_ip").filter(|address| !["", "0.0.0.0", "::"].contains(address));
-            let (at, protocol) = (&port.at, if is_http { "http" } else { protocol });
-            let next = |last: &Range<'_>| (last.published + last.count, last.target + last.count);
-            match ranges.last_mut() {
-                Some(last)
-                    if (last.at, last.protocol, next(last))
-                        == (at, protocol, (published, target)) =>
-                {
-                    last.count += 1
-                }
-                Some(_) | None => {
-                    ranges.push(Range { at, address, protocol, published, target, count: 1 })
-                }
+
+            for range in ranges {
+                push_unique(&mut spec.publish, range);
             }
         }
-        for Range { address, protocol, published, target, count, .. } in ranges {
-            let range = |first: i64| {
-                if count == 1 {
-                    first.to_string()
-                } else {
-                    format!("{first}-{}", first + count - 1)
-                }
-            };
-            let mut port =
-                json!({ "port": range(published), "to": range(target), "protocol": protocol });
-            address.inspect(|address| port["address"] = (*address).into());
-            push(manifest, "publish", port);
-        }
-        declare(service, manifest, declared);
-    }
-}
 
-/// Names the TCP ports among `declared` that carry HTTP, so that their requests are judged.
-fn declare(service: &Node, manifest: &mut Json, mut declared: Vec<i64>) {
-    // A route without a port of its own goes to the only one that there is.
-    let is_routed = manifest.get("routes").is_some();
-    if is_routed && declared.is_empty() {
-        declared.extend(service.items("ports").iter().filter_map(|port| port.int_at("target")));
+        self.name_http_ports(&mut spec.template, candidates, &http_ports);
     }
-    declared.sort_unstable();
-    declared.dedup();
-    for &number in &declared {
-        let has_host = manifest["ports"]
-            .as_array()
-            .is_some_and(|ports| ports.iter().any(|port| port["container"] == number));
-        if !has_host && (speaks_http(service, number) || (is_routed && declared.len() == 1)) {
-            push(
-                manifest,
-                "ports",
-                json!({ "name": format!("http-{number}"), "container": number }),
-            );
-        }
-    }
-}
 
-/// Whether the file says that a port carries HTTP, in `app_protocol` or in the URL of its health check. Other ports
-/// stay TCP, because guessing wrong would break them.
-fn speaks_http(service: &Node, number: i64) -> bool {
-    let is_declared = |port: &Node| {
-        port.int_at("target") == Some(number) && port.str_at("app_protocol") == Some("http")
-    };
-    let words = service.items("healthcheck.test").iter().filter_map(Node::as_str);
-    let mut urls = words.flat_map(|word| word.split("http://").skip(1));
-    service.items("ports").iter().any(is_declared)
-        || urls.any(|url| {
-            let authority = url
-                .split(|letter: char| !letter.is_ascii_alphanumeric() && !".:-".contains(letter))
-                .next();
-            let (host, port) =
-                authority.map(|it| it.split_once(':').unwrap_or((it, "80"))).unwrap_or_default();
-            ["localhost", "127.0.0.1", "0.0.0.0"].contains(&host) && port.parse() == Ok(number)
+    fn mapping(&mut self, node: &Node) -> Option<Mapping> {
+        let target = node.int_at("target").unwrap_or_default().to_string();
+        let protocol = node.str_at("protocol").unwrap_or("tcp").to_ascii_lowercase();
+
+        // Of a range, Docker would choose any free port.
+        let published = match node.str_at("published").and_then(|range| range.split('-').next()) {
+            None | Some("" | "0") => None,
+            Some(first) => Some(self.parse_number(node, "ports", first)?),
+        };
+        let address = match node.str_at("host_ip") {
+            None | Some("" | "0.0.0.0" | "::") => None,
+            Some(address) => Some(self.parse(node, "ports", address)?),
+        };
+
+        Some(Mapping {
+            address,
+            published,
+            target: self.parse_number(node, "ports", &target)?,
+            protocol: self.parse(node, "ports", &protocol)?,
         })
+    }
+
+    /// Names the `candidates` that carry HTTP, so that their requests are judged.
+    fn name_http_ports(
+        &self,
+        template: &mut Template,
+        mut candidates: BTreeSet<u16>,
+        http_ports: &BTreeSet<u16>,
+    ) {
+        // A route without a port of its own goes to the only one that there is.
+        if self.has_routes() && candidates.is_empty() {
+            candidates.extend(self.node.items("ports").iter().filter_map(target_of));
+        }
+        let is_routed = self.has_routes() && candidates.len() == 1;
+
+        for container in candidates {
+            let is_host_port = template.ports.iter().any(|port| port.container == container);
+            if !is_host_port && (is_routed || http_ports.contains(&container)) {
+                let name = PortName::parse(&format!("http-{container}")).ok();
+                template.ports.push(Port { name, container, protocol: Protocol::Tcp, host: None });
+            }
+        }
+    }
+}
+
+/// Publishes a TCP port as HTTP if the service's final list of ports names it so, whether by `x-warren` or because of a
+/// route. As TCP, its requests would bypass the analysis.
+pub(super) fn apply_named_protocols(spec: &mut ServiceSpec) {
+    for port in &mut spec.publish {
+        let named = PublishedPort { app: None, ..port.clone() }.app_in(&spec.template);
+        if port.count == 1 && port.app == Some(AppProtocol::Tcp) && named.has_requests() {
+            port.app = Some(named);
+        }
+    }
+}
+
+/// Adds the next port of an entry. It starts a new range if it speaks another protocol than the one before it.
+fn extend_ranges(ranges: &mut Vec<PublishedPort>, port: PublishedPort) {
+    match ranges.last_mut() {
+        Some(last) if continues(last, &port) => last.count += 1,
+        Some(_) | None => ranges.push(port),
+    }
+}
+
+fn continues(range: &PublishedPort, next: &PublishedPort) -> bool {
+    let TargetPort::Number(first_target) = range.to else { return false };
+    range.app == next.app
+        && range.address == next.address
+        && range.port.checked_add(range.count) == Some(next.port)
+        && first_target
+            .checked_add(range.count)
+            .is_some_and(|target| next.to == TargetPort::Number(target))
+}
+
+fn target_of(port: &Node) -> Option<u16> {
+    u16::try_from(port.int_at("target")?).ok()
+}
+
+/// The ports that carry HTTP according to `app_protocol`, or to a URL in the health check. Other ports stay TCP,
+/// because guessing wrong would break them.
+fn http_ports(service: &Node) -> BTreeSet<u16> {
+    let declared =
+        service.items("ports").iter().filter(|port| port.str_at("app_protocol") == Some("http"));
+    let words = service.items("healthcheck.test").iter().filter_map(Node::as_str);
+    let urls = words.flat_map(|word| word.split("http://").skip(1));
+
+    declared.filter_map(target_of).chain(urls.filter_map(local_port)).collect()
+}
+
+/// The port of a URL without its scheme, if it points to the container itself.
+fn local_port(url: &str) -> Option<u16> {
+    let authority = url
+        .split(|letter: char| !letter.is_ascii_alphanumeric() && !".:-".contains(letter))
+        .next()?;
+    match authority.split_once(':').unwrap_or((authority, "80")) {
+        ("localhost" | "127.0.0.1" | "0.0.0.0", port) => port.parse().ok(),
+        _ => None,
+    }
 }

@@ -1,66 +1,89 @@
 //! Converts `healthcheck`. Compose never kills an unhealthy container, so its check only decides about traffic. A
 //! health check would kill a database during its recovery.
 
-use super::Converter;
-use super::service::set;
-use crate::node::{Node, child};
-use serde_json::{Value as Json, json};
-use warren_core::spec::UpdateSettings;
+use super::reader::ServiceReader;
+use crate::node::Node;
+use serde_json::Value as Json;
+use std::time::Duration;
+use warren_core::spec::{HealthCheck, Mode, Probe, ServiceSpec};
 
-const DAY_MS: i64 = 24 * 3_600_000;
+/// Docker's default for both the interval and the timeout.
+const DEFAULT_SPAN: Duration = Duration::from_secs(30);
+/// Docker's default.
+const DEFAULT_RETRIES: u32 = 3;
+/// Some files have millions of retries, to mean "for ever".
+const DEADLINE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-impl Converter<'_> {
-    /// Each setting comes from the file, or else from the image's `HEALTHCHECK`, or else is Docker's default.
-    pub(super) fn readiness(&mut self, service: &Node, manifest: &mut Json, path: &str) {
-        let image = (self.facts.image)(manifest["image"].as_str().unwrap_or_default());
-        let inherited = &image["Healthcheck"];
-        let mut test: Vec<_> =
-            service.items("healthcheck.test").iter().filter_map(Node::as_str).collect();
-        if test.is_empty() {
-            test.extend(
-                inherited["Test"].as_array().into_iter().flatten().filter_map(Json::as_str),
-            );
+impl ServiceReader<'_, '_> {
+    pub(super) fn set_readiness(&mut self, spec: &mut ServiceSpec) {
+        spec.template.health = Some(HealthCheck::new(Probe::None));
+        if spec.mode == Mode::Job || self.node.is_true("healthcheck.disable") {
+            return;
         }
-        let command = match test.split_first() {
-            _ if service.is_true("healthcheck.disable") => return,
-            Some((&"CMD", words)) => json!(words),
-            Some((&"CMD-SHELL", words)) => json!(["/bin/sh", "-c", words.join(" ")]),
-            Some((&"NONE", _)) | None => return,
-            Some(_) => {
-                let (node, path) = (
-                    service.get("healthcheck").unwrap_or(service),
-                    child(path, "healthcheck.test"),
-                );
-                return self.refuse(node, &path, "start the list with CMD, CMD-SHELL or NONE");
-            }
-        };
-        // The image has its durations in nanoseconds.
-        let setting = |key: &str, of_image: &str, unit: i64| {
-            let own = service.int_at(&format!("healthcheck.{key}"));
-            own.into_iter()
-                .chain(inherited[of_image].as_i64().map(|it| it / unit))
-                .find(|value| *value > 0)
-        };
-        let span = |key, of_image| setting(key, of_image, 1_000_000);
-        let [interval, timeout] = [span("interval", "Interval"), span("timeout", "Timeout")]
-            .map(|ms| ms.unwrap_or(30_000));
-        let (retries, start) =
-            (setting("retries", "Retries", 1).unwrap_or(3), span("start_period", "StartPeriod"));
-        manifest["readiness"] = json!({
-            "exec": { "command": command },
-            "interval": format!("{interval}ms"),
-            "timeout": format!("{timeout}ms"),
-            "retries": retries,
-        });
-        start.inspect(|start| set(manifest, "readiness.start_period", format!("{start}ms")));
+
+        let image = (self.converter.facts.image)(spec.template.image.as_str());
+        let Some(check) = self.health_check(&image["Healthcheck"]) else { return };
+
         // A rollout must wait at least as long as Compose would.
-        let patience =
-            interval.saturating_mul(retries).saturating_add(start.unwrap_or(0)).min(DAY_MS);
-        if u128::try_from(patience)
-            .is_ok_and(|ms| ms > UpdateSettings::default().healthy_deadline.as_millis())
-        {
-            set(manifest, "update.healthy_deadline", format!("{patience}ms"));
-            set(manifest, "update.progress_deadline", format!("{}ms", 2 * patience));
+        let failing = check.interval.saturating_mul(check.retries);
+        let deadline =
+            failing.saturating_add(check.start_period.unwrap_or_default()).min(DEADLINE_MAX);
+        if deadline > spec.update.healthy_deadline {
+            spec.update.healthy_deadline = deadline;
+            spec.update.progress_deadline = spec.update.progress_deadline.max(2 * deadline);
+        }
+        spec.template.readiness = Some(check);
+    }
+
+    /// Each setting comes from the file, or else from the image's `HEALTHCHECK`, or else is Docker's default. In both,
+    /// zero means unset.
+    fn health_check(&mut self, inherited: &Json) -> Option<HealthCheck> {
+        let command = self.health_command(inherited)?;
+
+        let own_retries = self.limit("healthcheck.retries");
+        let image_retries =
+            inherited["Retries"].as_u64().and_then(|count| u32::try_from(count).ok());
+        let span = |key: &str, image_key: &str| {
+            let of_image =
+                inherited[image_key].as_u64().map(|nanos| Duration::from_millis(nanos / 1_000_000));
+            [self.duration(key), of_image].into_iter().flatten().find(|span| !span.is_zero())
+        };
+
+        Some(HealthCheck {
+            probe: Probe::Exec { command },
+            interval: span("healthcheck.interval", "Interval").unwrap_or(DEFAULT_SPAN),
+            timeout: span("healthcheck.timeout", "Timeout").unwrap_or(DEFAULT_SPAN),
+            start_period: span("healthcheck.start_period", "StartPeriod"),
+            retries: own_retries
+                .or(image_retries)
+                .filter(|count| *count > 0)
+                .unwrap_or(DEFAULT_RETRIES),
+            successes: 1,
+        })
+    }
+
+    fn health_command(&mut self, inherited: &Json) -> Option<Vec<String>> {
+        let mut test: Vec<_> =
+            self.node.items("healthcheck.test").iter().filter_map(Node::text).collect();
+        if test.is_empty() {
+            test = inherited["Test"]
+                .as_array()?
+                .iter()
+                .filter_map(Json::as_str)
+                .map(str::to_owned)
+                .collect();
+        }
+
+        let (form, words) = test.split_first()?;
+        match form.as_str() {
+            "CMD" => Some(words.to_vec()),
+            "CMD-SHELL" => Some(vec!["/bin/sh".to_owned(), "-c".to_owned(), words.join(" ")]),
+            "NONE" => None,
+            _ => {
+                let at = self.node.get("healthcheck").unwrap_or(self.node);
+                self.refuse(at, "healthcheck.test", "start the list with CMD, CMD-SHELL or NONE");
+                None
+            }
         }
     }
 }

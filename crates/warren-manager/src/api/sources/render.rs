@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 use warren_compose::{Facts, Options, PathKind, Plan, Problem, Project, Source as Content};
 use warren_core::objects::source::Source;
-use warren_core::spec::FileKind;
 use warren_manifest::ManifestFile;
 use warren_outbound::git::{Entry, OUTPUT_BYTES_MAX, Repository};
 use warren_wire::{convert, v1};
@@ -126,7 +125,7 @@ impl<'r> Tree<'r> {
                     })?
                 }
             };
-            let kind = if upload.is_secret { FileKind::Secret } else { FileKind::Config };
+            let kind = upload.kind;
             Ok(v1::Upload { kind: v1::FileKind::from(kind).into(), name: name.clone(), content })
         });
         let members = plan.members.iter().map(|member| {

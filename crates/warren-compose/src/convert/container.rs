@@ -1,0 +1,125 @@
+//! Converts the options that Warren passes on to Docker, and resource limits.
+
+use super::reader::ServiceReader;
+use crate::node::Node;
+use std::collections::BTreeMap;
+use warren_core::spec::{ContainerOptions, Device, Gpus, PidMode, Resources, Ulimit};
+use warren_core::units::{Bytes, MilliCpu};
+
+const SHARED_NAMESPACE: &str =
+    "tasks can't share a namespace with another service: run both programs in one image";
+
+impl ServiceReader<'_, '_> {
+    pub(super) fn container_options(&mut self) -> ContainerOptions {
+        self.check_network_mode();
+
+        // No `..default()`, so that every new option needs a decision.
+        ContainerOptions {
+            hostname: self.value("hostname"),
+            domainname: self.value("domainname"),
+            extra_hosts: self.list("extra_hosts"),
+            dns: self.list("dns"),
+            dns_search: self.list("dns_search"),
+            dns_opt: self.list("dns_opt"),
+            tty: self.node.is_true("tty"),
+            stdin_open: self.node.is_true("stdin_open"),
+            read_only: self.node.is_true("read_only"),
+            ulimits: self.ulimits(),
+            sysctls: self.map("sysctls"),
+            cap_drop: self.list("cap_drop"),
+            cap_add: self.list("cap_add"),
+            group_add: self.list("group_add"),
+            security_opt: self.list("security_opt"),
+            privileged: self.node.is_true("privileged"),
+            devices: self.devices(),
+            gpus: self.gpus(),
+            runtime: self.value("runtime"),
+            pid: self.namespace("pid"),
+        }
+    }
+
+    pub(super) fn resources(&mut self) -> Resources {
+        let mut resources = Resources {
+            memory: self
+                .limit("deploy.resources.limits.memory")
+                .or_else(|| self.limit("mem_limit")),
+            cpus: self.limit("deploy.resources.limits.cpus").or_else(|| self.limit("cpus")),
+            pids: self.limit("deploy.resources.limits.pids").or_else(|| self.limit("pids_limit")),
+            shm_size: self.limit("shm_size"),
+            reserve_memory: self
+                .limit("deploy.resources.reservations.memory")
+                .or_else(|| self.limit("mem_reservation")),
+            reserve_cpus: self.limit("deploy.resources.reservations.cpus"),
+        };
+
+        // Compose files overcommit, so a limit reserves nothing.
+        if resources.memory.is_some() {
+            resources.reserve_memory.get_or_insert(Bytes(0));
+        }
+        if resources.cpus.is_some() {
+            resources.reserve_cpus.get_or_insert(MilliCpu(0));
+        }
+        resources
+    }
+
+    fn ulimits(&mut self) -> BTreeMap<String, Ulimit> {
+        let mut limits = BTreeMap::new();
+        for (name, node) in self.node.entries("ulimits") {
+            let soft = node.int_at("soft").unwrap_or(-1);
+            let hard = node.int_at("hard").unwrap_or(-1);
+            if let Some(limit) = self.parse(node, "ulimits", &format!("{soft}:{hard}")) {
+                limits.insert(name.clone(), limit);
+            }
+        }
+        limits
+    }
+
+    fn devices(&mut self) -> Vec<Device> {
+        let mut devices = Vec::new();
+        for node in self.node.items("devices") {
+            let keys = ["source", "target", "permissions"];
+            let parts: Vec<_> = keys.into_iter().filter_map(|key| node.str_at(key)).collect();
+            if let Some(device) = self.parse(node, "devices", &parts.join(":")) {
+                devices.push(device);
+            }
+        }
+        devices
+    }
+
+    fn gpus(&mut self) -> Option<Gpus> {
+        let reserved = "deploy.resources.reservations.devices";
+        let key = if self.node.items(reserved).is_empty() { "gpus" } else { reserved };
+        let request = self.node.items(key).last()?;
+
+        let ids: Vec<_> = request.items("device_ids").iter().filter_map(Node::as_str).collect();
+        if !ids.is_empty() {
+            return self.parse(request, key, &format!("device={}", ids.join(",")));
+        }
+        match request.int_at("count") {
+            Some(count @ 0..) => self.parse(request, key, &count.to_string()),
+            Some(_) | None => Some(Gpus::All),
+        }
+    }
+
+    fn namespace(&mut self, key: &str) -> Option<PidMode> {
+        let node = self.node.get(key)?;
+        match node.as_str()? {
+            "" => None,
+            "host" => Some(PidMode::Host),
+            _ => {
+                self.refuse(node, key, SHARED_NAMESPACE);
+                None
+            }
+        }
+    }
+
+    fn check_network_mode(&mut self) {
+        let Some(node) = self.node.get("network_mode") else { return };
+        let why = match node.as_str().unwrap_or_default() {
+            "" | "bridge" | "default" => return,
+            "host" | "none" => "every task has an address of its own: list its ports instead",
+            _ => SHARED_NAMESPACE,
+        };
+        self.refuse(node, "network_mode", why);
+    }
+}

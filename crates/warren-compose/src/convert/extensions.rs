@@ -1,0 +1,156 @@
+//! Applies `x-warren`, and validates the finished spec.
+//!
+//! The keys of `x-warren` are those of a manifest, with all its shorthands. So they're laid over the manifest of the
+//! converted spec, and the result is parsed like any other.
+
+use super::ports::apply_named_protocols;
+use super::reader::{ServiceReader, push_unique};
+use crate::node::{Node, Value};
+use serde_json::Value as Json;
+use warren_core::spec::{FieldError, ServiceSpec};
+
+/// The manifest keys that `x-warren` may set.
+const EXTENSIONS: &[&str] = &[
+    "advance",
+    "autoscale",
+    "ports",
+    "routes",
+    "publish",
+    "health",
+    "update",
+    "canary",
+    "analysis",
+    "placement",
+    "address",
+    "schedule",
+];
+
+/// Manifest fields, each with a compose key of another name that it may come from. They give errors their line.
+const ORIGINS: &[(&str, &str)] = &[
+    ("args", "command"),
+    ("command", "entrypoint"),
+    ("configs", "configs"),
+    ("configs", "volumes"),
+    ("container_labels", "labels"),
+    ("env", "environment"),
+    ("labels", "deploy.labels"),
+    ("mounts", "volumes"),
+    ("mounts", "tmpfs"),
+    ("placement", "deploy.placement"),
+    ("publish", "ports"),
+    ("readiness", "healthcheck"),
+    ("replicas", "deploy.replicas"),
+    ("replicas", "scale"),
+    ("resources.cpus", "cpus"),
+    ("resources.memory", "mem_limit"),
+    ("resources.reserve_memory", "mem_reservation"),
+    ("resources", "deploy.resources"),
+    ("restart", "deploy.restart_policy"),
+    ("stop", "stop_grace_period"),
+    ("update", "deploy.update_config"),
+];
+
+impl ServiceReader<'_, '_> {
+    pub(super) fn has_routes(&self) -> bool {
+        !self.routes().is_empty()
+    }
+
+    /// Returns `None` only after reporting an error.
+    pub(super) fn with_extensions(
+        &mut self,
+        spec: &ServiceSpec,
+        has_replicas: bool,
+    ) -> Option<ServiceSpec> {
+        if has_replicas && let Some(node) = self.node.find("x-warren.autoscale") {
+            self.refuse(node, "", format!("replicas: {}", warren_manifest::AUTOSCALED));
+        }
+        self.note_other_proxies();
+
+        let mut manifest = warren_manifest::without_defaults(spec);
+        manifest["routes"] = self.routes().into();
+        for (key, node) in self.node.entries("x-warren") {
+            self.overlay(&mut manifest, key, node);
+        }
+        if let Some(keys) = manifest.as_object_mut() {
+            keys.retain(|key, value| !value.is_null() && (has_replicas || key != "replicas"));
+        }
+        warren_manifest::quote_numbers(&mut manifest);
+
+        let mut spec = match warren_manifest::parse(manifest) {
+            Ok(spec) => spec,
+            Err(error) => {
+                self.report(&error);
+                return None;
+            }
+        };
+
+        // This comes last, so that constraints in `x-warren` don't replace it.
+        if let Some(platform) = self.platform_constraint() {
+            push_unique(&mut spec.placement.constraints, platform);
+        }
+        if self.node.find("x-warren.publish").is_none() {
+            apply_named_protocols(&mut spec);
+        }
+        Some(spec)
+    }
+
+    /// The routes of the file and of the command line, as a manifest has them.
+    fn routes(&self) -> Vec<Json> {
+        let mut routes = Vec::new();
+        for route in self.node.items("x-warren.routes") {
+            push_unique(&mut routes, route.to_json());
+        }
+        for (service, route) in self.converter.facts.routes {
+            if service == self.name {
+                push_unique(&mut routes, route.as_str().into());
+            }
+        }
+        routes
+    }
+
+    fn overlay(&mut self, manifest: &mut Json, key: &str, node: &Node) {
+        if !EXTENSIONS.contains(&key) {
+            let message = format!("is not a key of x-warren: write {}", EXTENSIONS.join(", "));
+            return self.invalid(node, &format!("x-warren.{key}"), message);
+        }
+
+        match (&node.value, manifest[key].as_object_mut()) {
+            (Value::List(_) | Value::Null, _) if key == "routes" => {}
+            // A health check replaces `disable: true`, whereas other sections add to what was converted.
+            (Value::Map(given), Some(converted)) if key != "health" => {
+                converted.extend(given.iter().map(|(key, node)| (key.clone(), node.to_json())));
+            }
+            _ => manifest[key] = node.to_json(),
+        }
+    }
+
+    /// Reports an invalid manifest field at the compose key that it most likely came from.
+    fn report(&mut self, error: &FieldError) {
+        let field = error.field.split('[').next().unwrap_or_default();
+        let section = field.split('.').next().unwrap_or_default();
+
+        let extension = format!("x-warren.{section}");
+        let origins =
+            ORIGINS.iter().filter(|(ours, _)| [field, section].contains(ours)).map(|(_, key)| *key);
+        let mut keys = [extension.as_str()].into_iter().chain(origins).chain([section]);
+        let key = keys.find(|key| self.node.find(key).is_some()).unwrap_or_default();
+
+        let at = self.node.find(key).unwrap_or(self.node);
+        self.invalid(at, key, format!("{} (as Warren's `{}`)", error.problem, error.field));
+    }
+
+    fn note_other_proxies(&mut self) {
+        const NOTE: &str = "Warren doesn't read other proxies' settings: for a route, add `x-warren: {routes: [HOST]}`";
+        let is_proxy_setting = |name: &str| {
+            let is_traefik = name.starts_with("traefik.http.routers.") && name.ends_with(".rule");
+            is_traefik || ["caddy", "VIRTUAL_HOST"].contains(&name)
+        };
+
+        let mut entries = self.node.entries("labels").chain(self.node.entries("environment"));
+        if !self.has_routes()
+            && let Some((_, node)) = entries.find(|(name, _)| is_proxy_setting(name))
+        {
+            self.note(node, "", NOTE);
+        }
+    }
+}
