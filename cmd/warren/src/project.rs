@@ -5,17 +5,19 @@ use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::push::{no_docker, push};
 use std::collections::BTreeMap;
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
-use warren_compose::{Build, PathKind, Plan, Problem, Source};
-use warren_core::objects::secret::CONFIG_BYTES_MAX;
+use warren_compose::{Build, FileTree, FileType, Plan, Problem, Source};
 use warren_core::spec::FileKind;
 use warren_wire::v1;
 
+/// More files don't fit into an upload, so there's no point in walking through the rest of a photo library.
+const FILES_MAX: usize = 10_000;
 /// How long a node may take to pull an image.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(40 * 60);
 
@@ -25,29 +27,60 @@ pub fn invalid(problems: Vec<Problem>) -> Error {
     Error::usage(problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\nerror: "))
 }
 
-/// What a mounted path is.
-pub fn kind_of(path: &Path) -> PathKind {
-    let Ok(found) = path.metadata() else { return PathKind::Missing };
-    if !found.is_dir() {
-        let (directory, name) =
-            (path.parent().unwrap_or(path), path.file_name().unwrap_or_default());
-        let is_tracked = in_git(directory, &["--cached"]).iter().any(|it| it == name);
-        return PathKind::File {
-            is_executable: found.permissions().mode() & 0o100 != 0,
-            is_tracked,
-        };
+/// The files of this machine.
+pub struct LocalFiles;
+
+impl FileTree for LocalFiles {
+    fn file_type(&self, path: &Path) -> io::Result<FileType> {
+        let found = path.metadata()?;
+        Ok(if found.is_dir() {
+            FileType::Directory
+        } else if found.permissions().mode() & 0o100 == 0 {
+            FileType::Regular
+        } else {
+            FileType::Executable
+        })
     }
-    // One that can't be read may well be a database's.
-    let is_placeholder =
-        |name: &std::ffi::OsStr| [".gitkeep", ".gitignore", ".keep"].iter().any(|it| name == *it);
-    if path
-        .read_dir()
-        .is_ok_and(|all| all.flatten().all(|entry| is_placeholder(&entry.file_name())))
-    {
-        return PathKind::Missing;
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        directory.read_dir()?.map(|entry| Ok(entry?.file_name().into())).collect()
     }
-    let tracked = in_git(path, &["--cached"]);
-    PathKind::Directory { is_tracked: tracked.iter().any(|file| !is_placeholder(file.as_os_str())) }
+
+    fn is_tracked(&self, file: &Path) -> bool {
+        let Some((directory, name)) = file.parent().zip(file.file_name()) else { return false };
+        in_git(directory, &["--cached"]).iter().any(|tracked| tracked == name)
+    }
+
+    fn tracked_files(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        // The index still has files that were deleted since the last commit.
+        let mut files = in_git(directory, &["--cached"]);
+        files.retain(|file| directory.join(file).symlink_metadata().is_ok());
+        Ok(files)
+    }
+
+    fn all_files(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        let mut unvisited = vec![PathBuf::new()];
+        while let Some(inner) = unvisited.pop() {
+            for entry in directory.join(&inner).read_dir()? {
+                let entry = entry?;
+                let list = if entry.file_type()?.is_dir() { &mut unvisited } else { &mut files };
+                list.push(inner.join(entry.file_name()));
+            }
+            if files.len() > FILES_MAX {
+                return Err(io::Error::other(format!("it has more than {FILES_MAX} files")));
+            }
+        }
+        Ok(files)
+    }
+
+    fn read(&self, file: &Path) -> io::Result<Vec<u8>> {
+        std::fs::read(file)
+    }
+
+    fn pack(&self, directory: &Path, files: &[PathBuf], empty: &[PathBuf]) -> io::Result<Vec<u8>> {
+        warren_drivers::archive::pack(directory, files, empty)
+    }
 }
 
 /// The files below `directory` that `git ls-files` lists with these options. Empty outside a repository.
@@ -59,7 +92,7 @@ fn in_git(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
     names.map(|name| std::ffi::OsStr::from_bytes(name).into()).collect()
 }
 
-/// Warns about the files that Compose would mount, but that [`uploads`] leaves out.
+/// Warns about the files that Compose would mount, but that an upload leaves out.
 pub fn warn_of_untracked(plan: &Plan) {
     for upload in plan.uploads.values().filter(|upload| upload.kind == FileKind::Config) {
         let Source::Directory(directory) = &upload.source else { continue };
@@ -74,53 +107,6 @@ pub fn warn_of_untracked(plan: &Plan) {
             ));
         }
     }
-}
-
-/// Reads the secrets and configs of a plan.
-pub fn uploads(plan: &Plan) -> Result<Vec<v1::Upload>> {
-    let read = |(name, upload): (&String, &warren_compose::Upload)| {
-        let failed = |path: &Path, why: String| Error::usage(format!("{}: {why}", path.display()));
-        let content = match &upload.source {
-            Source::Text(text) => text.clone().into_bytes(),
-            Source::File(path) | Source::Directory(path) => {
-                let content = if path.is_dir() {
-                    pack(plan, name, path, upload.kind == FileKind::Secret)
-                } else {
-                    std::fs::read(path)
-                };
-                let content = content.map_err(|error| failed(path, error.to_string()))?;
-                if content.len() > CONFIG_BYTES_MAX {
-                    let why = format!(
-                        "it has {}, and an upload at most 500 KiB",
-                        output::size(content.len() as u64)
-                    );
-                    return Err(
-                        failed(path, why).hint("put it in the image instead of mounting it")
-                    );
-                }
-                content
-            }
-        };
-        let kind = upload.kind;
-        Ok(v1::Upload { kind: v1::FileKind::from(kind).into(), name: name.clone(), content })
-    };
-    plan.uploads.iter().map(read).collect()
-}
-
-/// Packs a directory. A config only has what Git tracks, because viewers can read it.
-fn pack(plan: &Plan, name: &str, directory: &Path, is_secret: bool) -> std::io::Result<Vec<u8>> {
-    let mut files = if is_secret { Vec::new() } else { in_git(directory, &["--cached"]) };
-    let mut left = Vec::from_iter(is_secret.then(PathBuf::new));
-    while let Some(inner) = left.pop() {
-        for entry in directory.join(&inner).read_dir()? {
-            let entry = entry?;
-            (if entry.file_type()?.is_dir() { &mut left } else { &mut files })
-                .push(inner.join(entry.file_name()));
-        }
-    }
-    files.retain(|file| directory.join(file).symlink_metadata().is_ok());
-    files.sort();
-    warren_drivers::archive::pack(directory, &files, &plan.mount_points(name))
 }
 
 /// Builds and pushes the images that a plan builds.
@@ -159,7 +145,7 @@ async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Resul
         .args((!output::live()).then_some("--quiet"))
         .args(&build.arguments)
         .envs(&build.environment);
-    let progress = if output::live() { std::io::stderr().into() } else { Stdio::null() };
+    let progress = if output::live() { io::stderr().into() } else { Stdio::null() };
     let mut child = docker
         .stdin(Stdio::piped())
         .stdout(progress)

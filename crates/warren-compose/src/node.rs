@@ -234,3 +234,13 @@ pub(crate) fn join(base: &Path, path: impl AsRef<Path>) -> PathBuf {
 pub(crate) fn child(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
+
+/// The way from `base` to `path`, which are both absolute.
+pub(crate) fn relative_to(path: &Path, base: &Path) -> String {
+    let found = base
+        .ancestors()
+        .enumerate()
+        .find_map(|(up, above)| Some((up, path.strip_prefix(above).ok()?)));
+    let (up, rest) = found.unwrap_or((0, path));
+    format!("{}{}", "../".repeat(up), rest.display())
+}

@@ -15,7 +15,7 @@ const OURS: &[(&str, &[&str])] = &[
     ("warren-core", &[]),
     ("warren-sim", &["warren-core"]),
     ("warren-manifest", &["warren-core"]),
-    ("warren-compose", &["warren-core", "warren-manifest"]),
+    ("warren-compose", &["warren-core", "warren-manifest", "warren-wire"]),
     ("warren-wire", &["warren-core"]),
     ("warren-outbound", &["warren-core"]),
     ("warren-drivers", &["warren-core", "warren-outbound"]),

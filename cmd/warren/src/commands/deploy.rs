@@ -9,10 +9,8 @@ use crate::output::{self, Format};
 use crate::progress::{WaitArgs, all_faults, check_unchanged};
 use crate::{manifest, project, release};
 use clap::Args;
-use serde_json::Value;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use warren_compose::{Facts, Options, Plan};
+use warren_compose::{ImageConfigs, Inputs, Options, Release, UnsetReplicas};
 use warren_core::id::Slot;
 use warren_core::spec::{Analysis, FailureAction, Mode, MountKind, Order};
 use warren_wire::{convert, v1};
@@ -187,28 +185,26 @@ impl Deploy {
         if files.len() > 1 || output::is_verbose() {
             output::say(format_args!("Read {}", files.join(", ")));
         }
-        let convert = |images: &BTreeMap<String, Value>| {
-            let image = &|name: &str| images.get(name).cloned().unwrap_or_default();
-            let facts = Facts {
-                path: &project::kind_of,
-                image,
+
+        let convert = |images: &ImageConfigs| {
+            let inputs = Inputs {
+                tree: &project::LocalFiles,
+                images,
                 routes: &self.routes,
                 ignored: &self.ignored,
+                unset_replicas: UnsetReplicas::Keep,
             };
-            warren_compose::convert(&loaded, &facts).map_err(project::invalid)
+            warren_compose::release(&loaded, &inputs).map_err(project::invalid)
         };
+
         // Mistakes in the files show before anything is built.
-        let draft = convert(&BTreeMap::new())?;
-        project::uploads(&draft)?;
+        let draft = convert(&ImageConfigs::new())?.plan;
         project::warn_of_untracked(&draft);
+
         let client = client.connect().await?;
         project::build(&client, &draft).await?;
-        let plan = convert(&project::inspect(&client, &draft).await?)?;
-        let request = v1::ReleaseRequest {
-            uploads: project::uploads(&plan)?,
-            project: loaded.name,
-            ..request_of(&plan)
-        };
+        let Release { plan, request } = convert(&project::inspect(&client, &draft).await?)?;
+
         let notes = plan.notes.iter().map(|note| {
             let key = format!("{}.", note.key);
             let about =
@@ -299,22 +295,6 @@ async fn check_members(client: &Client, request: &v1::ReleaseRequest, wait: &Wai
         }
     }
     all_faults(checks)
-}
-
-fn request_of(plan: &Plan) -> v1::ReleaseRequest {
-    let members = plan.members.iter().map(|member| {
-        let mut spec: v1::ServiceSpec = convert::spec::render(&member.spec);
-        spec.replicas = spec.replicas.filter(|_| member.has_replicas);
-        let after =
-            member.after.iter().map(|(name, condition)| (name.clone(), condition.to_string()));
-        v1::Member {
-            spec: Some(spec),
-            after: after.collect(),
-            runs: member.runs,
-            external_volumes: member.external_volumes.clone(),
-        }
-    });
-    v1::ReleaseRequest { app: plan.app.clone(), members: members.collect(), ..Default::default() }
 }
 
 /// The plan of a release, for people.

@@ -3,7 +3,7 @@
 use super::reader::{ServiceReader, push_unique};
 use super::{Converter, PathKind, Source, Upload, hash};
 use crate::long_form::bytes;
-use crate::node::{Node, join};
+use crate::node::{Node, join, relative_to};
 use std::path::Path;
 use warren_core::spec::{
     FileKind, FileRef, Mode, Mount, MountKind, ServiceSpec, Template, VOLUME_PER_TASK_BYTES_MAX,
@@ -175,14 +175,4 @@ fn long_tmpfs(mount: &Node) -> MountKind {
 
 fn size_limit(bytes: i64) -> Option<Bytes> {
     u64::try_from(bytes).ok().filter(|bytes| *bytes > 0).map(Bytes)
-}
-
-/// The way from `base` to `path`, which are both absolute.
-fn relative_to(path: &Path, base: &Path) -> String {
-    let found = base
-        .ancestors()
-        .enumerate()
-        .find_map(|(up, above)| Some((up, path.strip_prefix(above).ok()?)));
-    let (up, rest) = found.unwrap_or((0, path));
-    format!("{}{}", "../".repeat(up), rest.display())
 }

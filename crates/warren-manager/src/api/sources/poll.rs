@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use warren_compose::{ImageConfigs, Project};
 use warren_core::command::Command;
 use warren_core::objects::source::{Declaration, Source, SourceChange};
 use warren_core::spec::{AppName, Template};
@@ -188,20 +189,26 @@ impl Api {
         source: &Arc<Source>,
         repository: Repository,
     ) -> Result<Result<v1::ReleaseRequest, String>, ApiError> {
-        let (repository, own, app) =
-            (Arc::new(repository), Arc::clone(source), source.name.to_string());
-        let loaded = with_tree(&repository, move |tree| match tree.load(&own)? {
-            Loaded::Compose(project) => {
-                Ok((Some(tree.convert(&project, &BTreeMap::new())?), Loaded::Compose(project)))
-            }
-            manifests @ Loaded::Manifests(_) => Ok((None, manifests)),
-        });
-        let (draft, project) = match loaded.await? {
+        let repository = Arc::new(repository);
+        let app = source.name.to_string();
+
+        let own = Arc::clone(source);
+        let project: Arc<Project> =
+            match with_tree(&repository, move |tree| tree.load(&own)).await? {
+                Ok(Loaded::Compose(project)) => project.into(),
+                Ok(Loaded::Manifests(members)) => {
+                    return Ok(Ok(v1::ReleaseRequest { app, members, ..Default::default() }));
+                }
+                Err(why) => return Ok(Err(why)),
+            };
+        let convert = |images: ImageConfigs| {
+            let project = Arc::clone(&project);
+            with_tree(&repository, move |tree| tree.release(&project, &images))
+        };
+
+        let draft = match convert(ImageConfigs::new()).await? {
+            Ok(draft) => draft.plan,
             Err(why) => return Ok(Err(why)),
-            Ok((_, Loaded::Manifests(members))) => {
-                return Ok(Ok(v1::ReleaseRequest { app, members, ..Default::default() }));
-            }
-            Ok((draft, Loaded::Compose(project))) => (draft.unwrap_or_default(), project),
         };
         let mut images = BTreeMap::new();
         for template in draft.members.iter().map(|member| &member.spec.template) {
@@ -213,12 +220,10 @@ impl Api {
                 );
             }
         }
+
         // The pulls must not use up the repository's time.
         repository.restart_clock();
-        let request =
-            with_tree(&repository, move |tree| tree.request(&tree.convert(&project, &images)?))
-                .await?;
-        Ok(request.map(|request| v1::ReleaseRequest { project: app.clone(), app, ..request }))
+        Ok(convert(images).await?.map(|release| v1::ReleaseRequest { app, ..release.request }))
     }
 }
 

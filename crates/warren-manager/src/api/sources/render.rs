@@ -3,13 +3,15 @@
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use serde_json::Value;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use tokio::runtime::Handle;
-use warren_compose::{Facts, Options, PathKind, Plan, Problem, Project, Source as Content};
+use warren_compose::{
+    FileTree, FileType, ImageConfigs, Inputs, Options, Problem, Project, Release, UnsetReplicas,
+};
 use warren_core::objects::source::Source;
 use warren_manifest::ManifestFile;
 use warren_outbound::git::{Entry, OUTPUT_BYTES_MAX, Repository};
@@ -26,8 +28,11 @@ const COMPOSE_FILES: [&str; 4] =
 pub(super) struct Tree<'r> {
     repository: &'r Repository,
     runtime: Handle,
-    /// The reads and the bytes so far.
-    used: Cell<(usize, usize)>,
+    /// How often `git` has run.
+    reads: Cell<usize>,
+    /// The size of the files and listings so far.
+    bytes: Cell<usize>,
+    listings: RefCell<BTreeMap<PathBuf, Rc<[Entry]>>>,
 }
 
 /// What a commit declares, before the facts about its images are known.
@@ -38,14 +43,20 @@ pub(super) enum Loaded {
 
 impl<'r> Tree<'r> {
     pub(super) fn new(repository: &'r Repository) -> Self {
-        Self { repository, runtime: Handle::current(), used: Cell::default() }
+        Self {
+            repository,
+            runtime: Handle::current(),
+            reads: Cell::new(0),
+            bytes: Cell::new(0),
+            listings: RefCell::default(),
+        }
     }
 
     pub(super) fn load(&self, source: &Source) -> Result<Loaded, String> {
         let path: PathBuf = Path::new(ROOT).join(&source.settings.path).components().collect();
         let shown = |error: io::Error| format!("./{}: {error}", source.settings.path);
         let is_file = path != Path::new(ROOT) && !self.entry(&path).map_err(shown)?.is_directory();
-        let entries = if is_file { Vec::new() } else { self.children(&path).map_err(shown)? };
+        let entries = if is_file { Rc::default() } else { self.children(&path).map_err(shown)? };
         let is_compose = |entry: &Entry| {
             COMPOSE_FILES.contains(&entry.path.rsplit('/').next().unwrap_or_default())
         };
@@ -57,9 +68,7 @@ impl<'r> Tree<'r> {
                 environment: source.settings.env.clone(),
                 ..Options::default()
             };
-            let read = |file: &Path| {
-                String::from_utf8(self.read(&self.entry(file)?)?).map_err(io::Error::other)
-            };
+            let read = |file: &Path| String::from_utf8(self.read(file)?).map_err(io::Error::other);
             return Ok(Loaded::Compose(Box::new(
                 warren_compose::load(&options, &read).map_err(joined)?,
             )));
@@ -68,7 +77,7 @@ impl<'r> Tree<'r> {
         for entry in
             entries.iter().filter(|it| it.path.ends_with(".yaml") || it.path.ends_with(".yml"))
         {
-            let bytes = self.read(entry).map_err(|error| format!("{}: {error}", entry.path))?;
+            let bytes = self.content(entry).map_err(|error| format!("{}: {error}", entry.path))?;
             let file = ManifestFile::parse(&entry.path, &bytes).map_err(|error| error.message)?;
             let member = |(_, spec): &(_, _)| v1::Member {
                 spec: Some(convert::spec::render(spec)),
@@ -85,74 +94,139 @@ impl<'r> Tree<'r> {
     }
 
     /// Converts a compose project, given the configs of its images.
-    pub(super) fn convert(
+    pub(super) fn release(
         &self,
         project: &Project,
-        images: &BTreeMap<String, Value>,
-    ) -> Result<Plan, String> {
-        let path = &|path: &Path| match self.entry(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => PathKind::Missing,
-            Ok(entry) if entry.is_directory() => PathKind::Directory { is_tracked: true },
-            // Reading it will report any error.
-            found => PathKind::File {
-                is_executable: found.is_ok_and(|it| it.mode & 0o100 != 0),
-                is_tracked: true,
-            },
+        images: &ImageConfigs,
+    ) -> Result<Release, String> {
+        let inputs = Inputs {
+            tree: self,
+            images,
+            routes: &[],
+            ignored: &[],
+            unset_replicas: UnsetReplicas::One,
         };
-        let image = &|name: &str| images.get(name).cloned().unwrap_or_default();
-        let plan =
-            warren_compose::convert(project, &Facts { path, image, routes: &[], ignored: &[] })
-                .map_err(joined)?;
-        match plan.members.iter().find(|member| member.build.is_some()) {
-            Some(member) => Err(format!(
+        let release = warren_compose::release(project, &inputs).map_err(joined)?;
+
+        if release.plan.members.is_empty() {
+            return Err("the compose file has no services".to_owned());
+        }
+        if let Some(member) = release.plan.members.iter().find(|member| member.build.is_some()) {
+            return Err(format!(
                 "{}.build: a source builds nothing: build in CI, and name the image",
                 member.key
-            )),
-            None if plan.members.is_empty() => Err("the compose file has no services".to_owned()),
-            None => Ok(plan),
+            ));
         }
+        Ok(release)
     }
 
-    /// Reads the files of a plan. In Git, a key that's left out has its default, so `replicas` is always set.
-    pub(super) fn request(&self, plan: &Plan) -> Result<v1::ReleaseRequest, String> {
-        let uploads = plan.uploads.iter().map(|(name, upload)| {
-            let content = match &upload.source {
-                Content::Text(text) => text.clone().into_bytes(),
-                Content::File(path) | Content::Directory(path) => {
-                    let content = self.content(path, &plan.mount_points(name));
-                    content.map_err(|error| {
-                        format!("{}: {error}", path.strip_prefix(ROOT).unwrap_or(path).display())
-                    })?
-                }
-            };
-            let kind = upload.kind;
-            Ok(v1::Upload { kind: v1::FileKind::from(kind).into(), name: name.clone(), content })
-        });
-        let members = plan.members.iter().map(|member| {
-            let after =
-                member.after.iter().map(|(name, condition)| (name.clone(), condition.to_string()));
-            v1::Member {
-                spec: Some(convert::spec::render(&member.spec)),
-                after: after.collect(),
-                runs: member.runs,
-                external_volumes: member.external_volumes.clone(),
-            }
-        });
-        Ok(v1::ReleaseRequest {
-            members: members.collect(),
-            uploads: uploads.collect::<Result<_, String>>()?,
-            ..v1::ReleaseRequest::default()
+    fn entry(&self, path: &Path) -> io::Result<Entry> {
+        let wanted = inside(path)?;
+        let siblings = self.children(path.parent().unwrap_or(path))?;
+        let found = siblings.iter().find(|entry| entry.path == wanted).cloned();
+        found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it isn't in the commit"))
+    }
+
+    fn children(&self, directory: &Path) -> io::Result<Rc<[Entry]>> {
+        if let Some(known) = self.listings.borrow().get(directory) {
+            return Ok(Rc::clone(known));
+        }
+
+        self.spend_read()?;
+        let found: Rc<[Entry]> =
+            self.runtime.block_on(self.repository.list(&(inside(directory)? + "/")))?.into();
+        self.spend_on_names(&found)?;
+        self.listings.borrow_mut().insert(directory.to_owned(), Rc::clone(&found));
+        Ok(found)
+    }
+
+    fn content(&self, entry: &Entry) -> io::Result<Vec<u8>> {
+        self.spend_read()?;
+        let content = self.runtime.block_on(self.repository.read(entry))?;
+        self.spend_bytes(content.len())?;
+        Ok(content)
+    }
+
+    /// Call this before running `git`, so that a commit that's over its budget starts no more processes.
+    fn spend_read(&self) -> io::Result<()> {
+        self.reads.update(|reads| reads + 1);
+        self.spend_bytes(0)
+    }
+
+    fn spend_on_names(&self, entries: &[Entry]) -> io::Result<()> {
+        self.spend_bytes(entries.iter().map(|entry| entry.path.len()).sum())
+    }
+
+    fn spend_bytes(&self, bytes: usize) -> io::Result<()> {
+        self.bytes.update(|spent| spent + bytes);
+        if self.reads.get() > READS_MAX || self.bytes.get() > OUTPUT_BYTES_MAX {
+            return Err(io::Error::other(
+                "a source reads at most 256 files and 4 MiB: put the rest in an image",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl FileTree for Tree<'_> {
+    fn file_type(&self, path: &Path) -> io::Result<FileType> {
+        if path == Path::new(ROOT) {
+            return Ok(FileType::Directory);
+        }
+
+        let entry = self.entry(path)?;
+        Ok(if entry.is_directory() {
+            FileType::Directory
+        } else if entry.mode & 0o100 == 0 {
+            FileType::Regular
+        } else {
+            FileType::Executable
         })
     }
 
-    /// A file, or a directory as a `.tar.gz` archive that also has the `empty` directories.
-    fn content(&self, path: &Path, empty: &[PathBuf]) -> io::Result<Vec<u8>> {
-        if path != Path::new(ROOT)
-            && let entry = self.entry(path)?
-            && !entry.is_directory()
-        {
-            return self.read(&entry);
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let entries = self.children(directory)?;
+        self.spend_on_names(&entries)?;
+        Ok(entries
+            .iter()
+            .filter_map(|entry| Path::new(&entry.path).file_name())
+            .map(PathBuf::from)
+            .collect())
+    }
+
+    fn is_tracked(&self, _: &Path) -> bool {
+        true
+    }
+
+    fn tracked_files(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        self.all_files(directory)
+    }
+
+    fn all_files(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        let mut unvisited = vec![directory.to_owned()];
+        while let Some(inner) = unvisited.pop() {
+            // A cached listing counts too, or a project could make Warren walk a large tree again and again.
+            let entries = self.children(&inner)?;
+            self.spend_on_names(&entries)?;
+
+            for entry in entries.iter() {
+                let path = Path::new(ROOT).join(&entry.path);
+                if entry.is_directory() {
+                    unvisited.push(path);
+                } else {
+                    files.push(path.strip_prefix(directory).map_err(io::Error::other)?.to_owned());
+                }
+            }
         }
+        Ok(files)
+    }
+
+    fn read(&self, file: &Path) -> io::Result<Vec<u8>> {
+        self.content(&self.entry(file)?)
+    }
+
+    fn pack(&self, directory: &Path, files: &[PathBuf], empty: &[PathBuf]) -> io::Result<Vec<u8>> {
         let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::best()));
         let mut append = |name: &Path, kind, mode, content: &[u8]| {
             let mut header = tar::Header::new_gnu();
@@ -161,48 +235,15 @@ impl<'r> Tree<'r> {
             header.set_size(content.len() as u64);
             archive.append_data(&mut header, name, content)
         };
-        let mut left = self.children(path)?;
-        while let Some(entry) = left.pop() {
-            let inner = Path::new(ROOT).join(&entry.path);
-            if entry.is_directory() {
-                left.extend(self.children(&inner)?);
-            } else {
-                let name = inner.strip_prefix(path).map_err(io::Error::other)?;
-                append(name, tar::EntryType::Regular, entry.mode & 0o777, &self.read(&entry)?)?;
-            }
+
+        for file in files {
+            let entry = self.entry(&directory.join(file))?;
+            append(file, tar::EntryType::Regular, entry.mode & 0o777, &self.content(&entry)?)?;
         }
-        empty.iter().try_for_each(|name| append(name, tar::EntryType::Directory, 0o755, &[]))?;
+        for name in empty {
+            append(name, tar::EntryType::Directory, 0o755, &[])?;
+        }
         archive.into_inner()?.finish()
-    }
-
-    fn entry(&self, path: &Path) -> io::Result<Entry> {
-        let path = inside(path)?;
-        let found = self
-            .runtime
-            .block_on(self.repository.list(&path))?
-            .into_iter()
-            .find(|it| it.path == path);
-        found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it isn't in the commit"))
-    }
-
-    fn children(&self, path: &Path) -> io::Result<Vec<Entry>> {
-        let found = self.runtime.block_on(self.repository.list(&(inside(path)? + "/")))?;
-        self.spend(found.iter().map(|entry| entry.path.len()).sum()).map(|()| found)
-    }
-
-    fn read(&self, entry: &Entry) -> io::Result<Vec<u8>> {
-        let content = self.runtime.block_on(self.repository.read(entry))?;
-        self.spend(content.len()).map(|()| content)
-    }
-
-    fn spend(&self, bytes: usize) -> io::Result<()> {
-        self.used.update(|(reads, all)| (reads + 1, all + bytes));
-        match self.used.get() {
-            (..=READS_MAX, ..=OUTPUT_BYTES_MAX) => Ok(()),
-            _ => Err(io::Error::other(
-                "a source reads at most 256 files and 4 MiB: put the rest in an image",
-            )),
-        }
     }
 }
 
