@@ -34,7 +34,8 @@ const SYSCTLS: [&str; 6] =
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ContainerOptions {
-    /// The container's hostname. By default, its ID.
+    /// The container's hostname. By default its ID, unless it writes to a volume or a bind mount. Then it's `SERVICE`
+    /// for the first task and `task2-SERVICE` for the second, so that the name lasts as long as the data.
     #[serde(skip_serializing_if = "is_unset")]
     pub hostname: Option<String>,
     /// The container's NIS domain name, which `hostname --fqdn` appends to its hostname.

@@ -1,6 +1,6 @@
 //! Translates a template's container options to the engine's API.
 
-use crate::runtime::ContainerSpec;
+use crate::runtime::{ContainerSpec, Labels};
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, ResourcesUlimits};
 use warren_core::spec::{ContainerOptions, Gpus};
 
@@ -29,6 +29,8 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
         runtime,
         pid,
     } = spec.template.container.clone();
+    let hostname = hostname.or_else(|| stable_hostname(spec));
+
     // Docker lists the hostname itself, after the FQDN. An earlier line with the same name would hide that.
     let listed = hostname.as_ref().map(|name| format!("{name}:{}", spec.address));
     (body.hostname, body.tty, body.open_stdin) = (hostname, Some(tty), Some(stdin_open));
@@ -72,6 +74,19 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
     });
     host.devices = Some(devices.collect());
     host.device_requests = gpus.map(|gpus| vec![gpu_request(gpus)]);
+}
+
+/// The default hostname of a task with data. Docker's is the container's ID, but RabbitMQ and others file their data
+/// under the hostname, and the slot's next container would start empty.
+fn stable_hostname(spec: &ContainerSpec) -> Option<String> {
+    let Labels { service, slot, .. } = &spec.labels;
+    if slot.is_run() || !spec.template.writes_data() {
+        return None;
+    }
+
+    // The number comes first, because `db-2` may be the name of another service.
+    let name = if slot.0 == 1 { service.to_string() } else { format!("task{slot}-{service}") };
+    Some(format!("{name:.63}").trim_end_matches('-').to_owned())
 }
 
 fn gpu_request(gpus: Gpus) -> DeviceRequest {
