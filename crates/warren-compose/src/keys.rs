@@ -361,7 +361,7 @@ const MOUNT: Kind = Record(&[
         "bind",
         Record(&[
             key("create_host_path", Bool),
-            refused("propagation", Text),
+            key("propagation", Text),
             refused("recursive", Text),
             Key("selinux", Text, Noted("Warren doesn't relabel files")),
         ]),
@@ -371,10 +371,7 @@ const MOUNT: Kind = Record(&[
     key("read_only", Bool),
     key("source", Text),
     key("target", Text),
-    key(
-        "tmpfs",
-        Record(&[Key("mode", Int, Noted("a tmpfs has the mode 1777")), key("size", Bytes)]),
-    ),
+    key("tmpfs", Record(&[key("mode", Int), key("size", Bytes)])),
     key("type", Text),
     key(
         "volume",

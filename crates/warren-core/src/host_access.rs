@@ -202,7 +202,7 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
     let bound = mounts.iter().enumerate().filter_map(|(i, mount)| {
         let MountKind::Bind(source) = &mount.kind else { return None };
         let opens = |one: &OpenPath| one.path == *source && (mount.read_only || !one.read_only);
-        (!open.iter().any(opens)).then(|| HostUse {
+        (mount.propagation.is_some() || !open.iter().any(opens)).then(|| HostUse {
             field: format!("mounts[{i}].bind"),
             does: format!("mounts {source} from the node"),
             instead: "use a volume, a config or a secret",

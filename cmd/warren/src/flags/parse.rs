@@ -142,7 +142,7 @@ fn mount_kind(
             Ok(MountKind::Volume(VolumeName::parse(&name).map_err(|e| e.to_string())?))
         }
         ("volume", None, _) => Err("source is missing: write source=VOLUME".into()),
-        ("tmpfs", None, size) => Ok(MountKind::Tmpfs { size }),
+        ("tmpfs", None, size) => Ok(MountKind::Tmpfs { size, options: Vec::new() }),
         ("tmpfs", Some(_), _) => Err("a tmpfs has no source: leave it out".into()),
         ("bind" | "volume", _, Some(_)) => Err("size is for type=tmpfs only".into()),
         (other, _, _) => {
@@ -277,7 +277,10 @@ mod tests {
         let own = mount("source=data,target=/data,per-task").unwrap();
         assert_eq!(own.kind, MountKind::VolumePerTask("data".parse().unwrap()));
         let tmpfs = mount("type=tmpfs,target=/tmp,size=16m").unwrap();
-        assert_eq!(tmpfs.kind, MountKind::Tmpfs { size: Some(Bytes::from_mib(16)) });
+        assert_eq!(
+            tmpfs.kind,
+            MountKind::Tmpfs { size: Some(Bytes::from_mib(16)), options: Vec::new() }
+        );
         for (wrong, says) in [
             ("type=bind,source=/srv", "target"),
             ("type=bind,target=/x", "source"),

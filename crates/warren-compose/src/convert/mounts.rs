@@ -50,8 +50,7 @@ impl ServiceReader<'_, '_> {
                 }
             };
             if let Some(kind) = kind {
-                let mount =
-                    Mount { read_only: node.is_true("read_only"), ..Mount::new(kind, target) };
+                let mount = self.mount(node, kind, target);
                 push_unique(&mut template.mounts, mount);
             }
         }
@@ -61,13 +60,30 @@ impl ServiceReader<'_, '_> {
         }
     }
 
+    /// A mount with the settings of an entry in `volumes`.
+    fn mount(&mut self, node: &Node, kind: MountKind, target: &str) -> Mount {
+        let mut mount = Mount { read_only: node.is_true("read_only"), ..Mount::new(kind, target) };
+        let MountKind::Bind(source) = &mount.kind else { return mount };
+
+        let may_create =
+            node.find("bind.create_host_path").is_none() || node.is_true("bind.create_host_path");
+        let has_colon = source.contains(':') || target.contains(':');
+        mount.create = may_create && !has_colon;
+
+        mount.propagation = match node.str_at("bind.propagation") {
+            None | Some("private" | "rprivate") => None,
+            Some(kind) => self.parse(node, "volumes", kind),
+        };
+        mount
+    }
+
     /// Compose keeps the data in an image's `VOLUME`s when it replaces a container.
     fn add_image_volumes(&mut self, template: &mut Template) {
         let image = (self.converter.facts.image)(template.image.as_str());
         let Some(volumes) = image["Volumes"].as_object() else { return };
 
         for target in volumes.keys().map(|target| target.trim_end_matches('/')) {
-            if !template.mounts.iter().any(|mount| mount.target == target)
+            if !template.has_mount_at(target)
                 && let Some(kind) = self.anonymous_volume(target)
             {
                 template.mounts.push(Mount::new(kind, target));
@@ -166,11 +182,25 @@ impl ServiceReader<'_, '_> {
 fn short_tmpfs(text: &str) -> Mount {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let size = options.split(',').find_map(|option| bytes(option.strip_prefix("size=")?));
-    Mount::new(MountKind::Tmpfs { size: size.and_then(size_limit) }, target)
+    let is_read_only = options.split(',').any(|option| option == "ro");
+
+    // The rest of these are Docker's defaults, or only affect timestamps.
+    let is_handled = |option: &&str| {
+        (option.starts_with("size=") && size.is_some())
+            || ["", "ro", "rw", "noexec", "nosuid", "nodev", "noatime", "relatime"].contains(option)
+    };
+    let options =
+        options.split(',').filter(|option| !is_handled(option)).map(str::to_owned).collect();
+
+    let kind = MountKind::Tmpfs { size: size.and_then(size_limit), options };
+    Mount { read_only: is_read_only, ..Mount::new(kind, target) }
 }
 
 fn long_tmpfs(mount: &Node) -> MountKind {
-    MountKind::Tmpfs { size: mount.int_at("tmpfs.size").and_then(size_limit) }
+    MountKind::Tmpfs {
+        size: mount.int_at("tmpfs.size").and_then(size_limit),
+        options: mount.int_at("tmpfs.mode").iter().map(|mode| format!("mode={mode:o}")).collect(),
+    }
 }
 
 fn size_limit(bytes: i64) -> Option<Bytes> {

@@ -164,7 +164,8 @@ fn unsupported_capability_is_rejected_with_its_field() {
     assert_eq!(check(process, &published()), field("ports"));
     assert_eq!(check(&nodes, &published()), Ok(()), "the other node can");
     let mut mounts = service("web", 1);
-    mounts.template.mounts = vec![Mount::new(MountKind::Tmpfs { size: None }, "/tmp")];
+    mounts.template.mounts =
+        vec![Mount::new(MountKind::Tmpfs { size: None, options: Vec::new() }, "/tmp")];
     assert_eq!(check(process, &mounts), field("mounts"));
     let mut bound = published();
     bound.placement.constraints = vec!["node.hostname==host-0".parse().unwrap()];

@@ -131,6 +131,7 @@ fn check_paths(template: &Template) -> Checked {
         absolute(&target, &mount.target)?;
         let is_root = mount.target.bytes().all(|byte| byte == b'/');
         require(&target, !is_root, || "'/' is the image itself: mount below it")?;
+        mount.check_settings().map_err(|error| error.within(&format!("mounts[{i}]")))?;
         if let MountKind::Bind(source) = &mount.kind {
             absolute(&format!("mounts[{i}].bind"), source)?;
         }

@@ -83,7 +83,7 @@ pub use metric::{
     Measuring, MeasuringChanges, MetricLimits, MetricSource, RequestMetric,
 };
 pub use metric_check::MetricCheck;
-pub use mount::{Mount, MountKind};
+pub use mount::{Mount, MountKind, Propagation};
 pub use name::{
     Alias, AppName, ClusterName, FileName, HostName, Image, InvalidName, LabelKey, MetricName,
     NetworkName, PortName, RoleName, ServiceName, TokenName, VolumeName,

@@ -1,17 +1,35 @@
 //! Mounts: files from outside the image.
 
 use super::form::is_unset;
+use super::require::{Checked, require};
 use crate::id::Slot;
 use crate::spec::VolumeName;
 use crate::units::Bytes;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::{Display, EnumString, VariantNames};
+
+/// Paths that belong to the operating system, as opposed to an app.
+const SYSTEM_PATHS: [&str; 9] = [
+    "/dev",
+    "/etc/localtime",
+    "/etc/ssl/certs",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/var/run",
+];
+/// There are only four different ones.
+const TMPFS_OPTIONS_MAX: usize = 4;
 
 /// The source of a mount.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MountKind {
-    /// A path on the node, which must exist. It needs the role `host`, unless it's one of the managers' `open_paths`.
+    /// A path on the node. It needs the role `host`, unless it's one of the managers' `open_paths`.
     Bind(String),
     /// A volume that all tasks of the service share. It belongs to one node, where they all run. Warren creates it if
     /// it is missing.
@@ -21,6 +39,9 @@ pub enum MountKind {
         /// The maximum size, such as `16Mi`. By default, the runtime's.
         #[serde(default, skip_serializing_if = "is_unset")]
         size: Option<Bytes>,
+        /// Mount options: `exec`, or the `mode=`, `uid=` and `gid=` of its root.
+        #[serde(default, skip_serializing_if = "is_unset")]
+        options: Vec<String>,
     },
     /// A volume for each task, which belongs to that task's node: `data` stands for `data-1`, `data-2` and so on.
     VolumePerTask(VolumeName),
@@ -57,12 +78,73 @@ pub struct Mount {
     /// Whether the mount is read-only.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub read_only: bool,
+    /// Whether a missing `bind` path is created as a directory, as with `docker run --volume`. Otherwise it must exist.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub create: bool,
+    /// Whether mounts below a `bind` path are passed on: `slave` from the node, `shared` in both directions, or
+    /// `rslave` and `rshared` to include submounts. Needs the role `host`.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub propagation: Option<Propagation>,
+}
+
+/// A propagation type of mount_namespaces(7), other than Docker's default, `rprivate`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum Propagation {
+    /// The task sees the node's new mounts.
+    Slave,
+    /// The same, recursively.
+    Rslave,
+    /// The node also sees the task's.
+    Shared,
+    /// The same, recursively.
+    Rshared,
 }
 
 impl Mount {
     /// A writable mount with default settings.
     pub fn new(kind: MountKind, target: impl Into<String>) -> Self {
-        Self { kind, target: target.into(), read_only: false }
+        Self { kind, target: target.into(), read_only: false, create: false, propagation: None }
+    }
+
+    /// Whether an app with this mount must stay on one node, because its tasks would find other files on another.
+    #[must_use]
+    pub fn ties_to_node(&self) -> bool {
+        let MountKind::Bind(path) = &self.kind else { return false };
+        let is_below = |root: &&str| {
+            path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let is_on_every_node = path == "/" || path == "/etc" || SYSTEM_PATHS.iter().any(is_below);
+
+        // Without `create`, a task fails on a node that lacks the path, rather than reading an empty directory.
+        !self.read_only || (self.create && !is_on_every_node)
+    }
+
+    /// Checks that the settings suit the kind of mount.
+    pub(super) fn check_settings(&self) -> Checked {
+        const ONLY_BIND: &str = "is only for `bind`: leave it out";
+        let is_bind = matches!(self.kind, MountKind::Bind(_));
+        require("create", is_bind || !self.create, || ONLY_BIND)?;
+        require("propagation", is_bind || self.propagation.is_none(), || ONLY_BIND)?;
+
+        match &self.kind {
+            // Docker takes these as `SOURCE:TARGET:OPTIONS`, where a colon could smuggle in other options.
+            MountKind::Bind(path) if self.create => {
+                let has_colon = path.contains(':') || self.target.contains(':');
+                require("create", !has_colon, || "Docker can't create a mount with ':' in a path")
+            }
+            MountKind::Tmpfs { options, .. } => {
+                let is_valid = options.len() <= TMPFS_OPTIONS_MAX
+                    && options.iter().all(|option| is_tmpfs_option(option));
+                require(
+                    "tmpfs.options",
+                    is_valid,
+                    || "write only exec, mode=OCTAL, uid=NUMBER and gid=NUMBER",
+                )
+            }
+            MountKind::Bind(_) | MountKind::Volume(_) | MountKind::VolumePerTask(_) => Ok(()),
+        }
     }
 
     /// Whether a task can store something in it that outlives the task. A socket, such as Docker's, holds no data.
@@ -74,5 +156,14 @@ impl Mount {
             MountKind::Tmpfs { .. } => false,
         };
         is_lasting && !self.read_only
+    }
+}
+
+fn is_tmpfs_option(option: &str) -> bool {
+    match option.split_once('=') {
+        Some(("mode" | "uid" | "gid", number)) => {
+            (1..=10).contains(&number.len()) && number.bytes().all(|byte| byte.is_ascii_digit())
+        }
+        Some(_) | None => option == "exec",
     }
 }

@@ -237,6 +237,14 @@ impl Template {
         })
     }
 
+    /// Whether a mount, a secret or a config is at exactly this path. A trailing slash doesn't matter.
+    #[must_use]
+    pub fn has_mount_at(&self, path: &str) -> bool {
+        let mounts = self.mounts.iter().map(|mount| &mount.target);
+        let mut targets = mounts.chain(self.files.iter().map(|file| &file.target));
+        targets.any(|target| target.trim_end_matches('/') == path.trim_end_matches('/'))
+    }
+
     /// Whether tasks write to something that outlives them.
     #[must_use]
     pub fn writes_data(&self) -> bool {

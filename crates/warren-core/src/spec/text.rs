@@ -13,7 +13,7 @@ use super::{
 };
 use super::{
     Alias, AppName, Device, ExtraHost, Gpus, LinuxCapability, ModeName, NetworkName, OnChangedData,
-    Overlap, PidMode, Smoke, TokenName, Ulimit,
+    Overlap, PidMode, Propagation, Smoke, TokenName, Ulimit,
 };
 use crate::units::{Bytes, MilliCpu, Span, Weight};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -66,7 +66,8 @@ macro_rules! text {
 text! {
     words: AddressMode, Analysis, AppProtocol, Baseline, Bound, Confidence, FailureAction,
         HookFormat, HookPoint, ModeName, OnUpdate, Order, Overlap, PidMode, Protocol, ProxyProtocol,
-        PullPolicy, RestartCondition, RetryPolicy, Strategy, TriggerAction, OnChangedData;
+        PullPolicy, RestartCondition, RetryPolicy, Strategy, TriggerAction, OnChangedData,
+        Propagation;
     others: Address, Advance, Amount, Bytes, Condition, Constraint, FileMode, FileName, HookUrl,
         Image, LabelKey, MetricName, MetricSource, MilliCpu, Network, OnDisconnect, Percent,
         PortName, PortRange, ProfileName, Quantity, Ratio, RoleName, RouteHost, RoutePath, RouteTls,

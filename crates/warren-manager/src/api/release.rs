@@ -17,8 +17,8 @@ use warren_core::objects::secret::NewVersion;
 use warren_core::objects::source::{Declaration, SourceChange};
 use warren_core::scheduler::check_constraints;
 use warren_core::spec::{
-    AppName, FileKind, FileName, FileVersion, HostName, Mode, MountKind, ServiceSpec, Template,
-    VolumeName,
+    AppName, FileKind, FileName, FileVersion, HostName, Mode, Mount, MountKind, ServiceSpec,
+    Template, VolumeName,
 };
 use warren_wire::convert::{file, text, words};
 use warren_wire::status::{ApiError, Code};
@@ -409,7 +409,7 @@ fn keep_pins(state: &State, spec: &mut ServiceSpec) {
     }
 }
 
-/// Constrains all members to the app's node, if it has one. An app that writes to a directory of a node needs one, or
+/// Constrains all members to the app's node, if it has one. An app that uses a directory of a node needs one, or
 /// the next task could start elsewhere without the data.
 fn pin_to_node(
     state: &State,
@@ -421,17 +421,15 @@ fn pin_to_node(
         "" => state.app(app).ok().and_then(|app| app.node.clone()),
         text => Some(lookup::node(state, text)?.facts.hostname.clone()),
     };
-    let writes_to_node = |spec: &&ServiceSpec| {
-        let mut mounts = spec.template.mounts.iter();
-        spec.mode != Mode::Global
-            && mounts.any(|it| matches!(it.kind, MountKind::Bind(_)) && !it.read_only)
+    let is_tied = |spec: &&ServiceSpec| {
+        spec.mode != Mode::Global && spec.template.mounts.iter().any(Mount::ties_to_node)
     };
     if let Some(spec) =
-        members.iter().map(|member| &member.spec).find(writes_to_node).filter(|_| node.is_none())
+        members.iter().map(|member| &member.spec).find(is_tied).filter(|_| node.is_none())
     {
         let only = state.nodes().next().filter(|_| state.nodes().len() == 1).ok_or_else(|| {
             let message =
-                format!("{} writes to a path of its node, so the app must stay on one", spec.name);
+                format!("{} uses a path of its node, so the app must stay on one", spec.name);
             ApiError::new(Code::FailedPrecondition, message)
                 .hint("choose it with --on NODE, or use a volume")
         })?;

@@ -7,8 +7,7 @@ use crate::runtime::{ContainerKey, ContainerSpec, Labels, RuntimeError, label};
 use bollard::errors::Error;
 use bollard::models::{
     ContainerCreateBody, EndpointIpamConfig, EndpointSettings, HealthConfig, HostConfig,
-    HostConfigLogConfig, ImageConfig, Mount, MountTmpfsOptions, MountType, MountVolumeOptions,
-    NetworkingConfig, PortBinding,
+    HostConfigLogConfig, ImageConfig, NetworkingConfig, PortBinding,
 };
 use bollard::query_parameters::{
     CreateContainerOptionsBuilder, KillContainerOptionsBuilder, RemoveContainerOptionsBuilder,
@@ -18,10 +17,7 @@ use futures::StreamExt;
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::time::Duration;
-use warren_core::id::Slot;
-use warren_core::spec::{
-    self, HealthCheck, MountKind, Resources, ServiceName, Signal, Template, VolumeName,
-};
+use warren_core::spec::{self, HealthCheck, Resources, ServiceName, Signal, Template, VolumeName};
 use warren_core::units::Bytes;
 
 /// How long a container may take to exit after SIGKILL. Any longer means that its processes are stuck in the kernel.
@@ -52,6 +48,7 @@ pub(super) async fn create(
     let query = CreateContainerOptionsBuilder::new().name(&name).build();
     let mut body = body(spec, options, network, health.as_ref());
     super::options::apply(spec, &mut body);
+    super::mounts::apply(spec, body.host_config.get_or_insert_default());
     if !spec.image.0.contains('@') {
         body.image = found.id;
     }
@@ -91,7 +88,7 @@ fn check_image(
 ) -> Result<Option<HealthCheck>, RuntimeError> {
     let Some(config) = config else { return Ok(None) };
     let volumes = config.volumes.as_deref().unwrap_or_default();
-    let missing = unmounted(volumes, &spec.template.mounts);
+    let missing = unmounted(volumes, &spec.template);
     // A run keeps nothing but what it mounts, and `pg_dump` comes in an image that declares the server's data
     // directory.
     if missing.is_empty() || spec.labels.slot.is_run() {
@@ -110,10 +107,8 @@ fn check_image(
 }
 
 /// The paths among an image's `volumes` where nothing is mounted.
-fn unmounted<'a>(volumes: &'a [String], mounts: &[spec::Mount]) -> Vec<&'a str> {
-    // Compare as paths, so that a trailing slash doesn't matter.
-    let is_mounted = |path: &str| mounts.iter().any(|m| Path::new(&m.target) == Path::new(path));
-    let missing = volumes.iter().map(String::as_str).filter(|path| !is_mounted(path));
+fn unmounted<'a>(volumes: &'a [String], template: &Template) -> Vec<&'a str> {
+    let missing = volumes.iter().map(String::as_str).filter(|path| !template.has_mount_at(path));
     missing.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
@@ -235,7 +230,7 @@ fn body(
         ports,
         stop,
         labels,
-        // `host_config` and `options::apply` pass these on.
+        // `host_config`, `mounts::apply` and `options::apply` pass these on.
         container: _,
         mounts: _,
         resources: _,
@@ -296,7 +291,6 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
         let binding = PortBinding { host_ip: None, host_port: Some(published.host?.to_string()) };
         Some((port(published), Some(vec![binding])))
     });
-    let mounts = spec.template.mounts.iter().map(|one| mount(one, spec.labels.slot));
     HostConfig {
         memory,
         // Setting this equal to the memory limit disables swap, so a task over its limit is killed instead of slowing
@@ -306,7 +300,6 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
         oom_score_adj: Some(crate::priority::task_oom_score_adj().into()),
         pids_limit: pids.map(i64::from),
         shm_size: shm_size.map(size),
-        mounts: Some(mounts.chain(files(spec)).collect()),
         port_bindings: Some(bindings.collect()),
         network_mode: Some(network),
         init: spec.template.init.then_some(true),
@@ -319,46 +312,6 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
         }),
         ..Default::default()
     }
-}
-
-fn mount(mount: &spec::Mount, slot: Slot) -> Mount {
-    let (typ, source, tmpfs_options) = match &mount.kind {
-        MountKind::Bind(source) => (MountType::BIND, Some(source.clone()), None),
-        MountKind::Volume(_) | MountKind::VolumePerTask(_) => {
-            (MountType::VOLUME, mount.kind.volume(slot).map(String::from), None)
-        }
-        MountKind::Tmpfs { size: limit } => {
-            let options =
-                |limit| MountTmpfsOptions { size_bytes: Some(size(limit)), ..Default::default() };
-            (MountType::TMPFS, None, limit.map(options))
-        }
-    };
-    let made = MountVolumeOptions {
-        labels: Some(HashMap::from([(label::VOLUME.to_owned(), String::new())])),
-        ..Default::default()
-    };
-    Mount {
-        target: Some(mount.target.clone()),
-        source,
-        volume_options: (typ == MountType::VOLUME).then_some(made),
-        typ: Some(typ),
-        read_only: Some(mount.read_only),
-        tmpfs_options,
-        ..Default::default()
-    }
-}
-
-/// The mounts for secrets and configs. The engine creates the parent directories in the container.
-fn files(spec: &ContainerSpec) -> impl Iterator<Item = Mount> {
-    spec.files.iter().flat_map(|files| {
-        files.targets.iter().map(|target| Mount {
-            target: Some(target.clone()),
-            source: Some(files.source(target).display().to_string()),
-            typ: Some(MountType::BIND),
-            read_only: Some(true),
-            ..Default::default()
-        })
-    })
 }
 
 fn port(port: &spec::Port) -> String {
@@ -379,12 +332,20 @@ mod tests {
 
     #[test]
     fn data_of_an_image_needs_a_mount_for_each_of_its_volumes() {
-        let mount = |target: &str| spec::Mount::new(MountKind::Tmpfs { size: None }, target);
         let volumes = ["/data/".to_owned(), "/config".to_owned()];
-        assert_eq!(unmounted(&[], &[]), [""; 0]);
-        assert_eq!(unmounted(&volumes, &[]), ["/config", "/data/"]);
-        assert_eq!(unmounted(&volumes, &[mount("/config"), mount("/")]), ["/data/"]);
-        assert_eq!(unmounted(&volumes, &[mount("/config"), mount("/data")]), [""; 0]);
+        let missing = |targets: &[&str]| {
+            let mut template = Template::new("db".parse().unwrap());
+            for target in targets {
+                template
+                    .mounts
+                    .push(spec::Mount::new(spec::MountKind::Bind("/srv".to_owned()), *target));
+            }
+            unmounted(&volumes, &template)
+        };
+        assert_eq!(missing(&[]), ["/config", "/data/"]);
+        assert_eq!(missing(&["/config", "/"]), ["/data/"]);
+        assert_eq!(missing(&["/config", "/data"]), [""; 0]);
+
         let db = ServiceName::parse("db").unwrap();
         assert_eq!(flag(&db, "/data/"), "--mount source=db-data,target=/data/");
         assert_eq!(flag(&db, "/a b"), "--mount source=NAME,target=/a b");

@@ -12,6 +12,7 @@ mod health;
 mod image;
 mod interruptions;
 mod loopback;
+mod mounts;
 mod network;
 mod options;
 mod progress;

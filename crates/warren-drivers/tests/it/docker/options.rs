@@ -82,7 +82,7 @@ async fn volume_outlives_its_task_and_tmpfs_does_not() {
 
         let mut spec = bench.spec(3, &["write", "/mnt/file", "gone"]);
         let size = Some(Bytes::from_mib(1));
-        spec.template.mounts = vec![mount(MountKind::Tmpfs { size }, false)];
+        spec.template.mounts = vec![mount(MountKind::Tmpfs { size, options: Vec::new() }, false)];
         let (id, exit, output) = bench.output(&spec).await.unwrap();
         assert_eq!(exit.code, Some(0), "{output}");
         let mounts = host_config(engine, &id).await.mounts.unwrap();

@@ -178,7 +178,7 @@ async fn unsupported_features_are_refused_with_a_remedy() {
             }
         };
         let mount = |spec: &mut ContainerSpec| {
-            let kind = MountKind::Tmpfs { size: None };
+            let kind = MountKind::Tmpfs { size: None, options: Vec::new() };
             spec.template.mounts = vec![Mount::new(kind, "/mnt")];
         };
         refused(mount, "node with Docker").await;

@@ -201,7 +201,8 @@ fn mount() -> impl Strategy<Value = Mount> {
         path().prop_map(MountKind::Bind),
         volume().prop_map(MountKind::Volume),
         volume().prop_map(MountKind::VolumePerTask),
-        of((1..=u64::MAX).prop_map(Bytes)).prop_map(|size| MountKind::Tmpfs { size }),
+        of((1..=u64::MAX).prop_map(Bytes))
+            .prop_map(|size| MountKind::Tmpfs { size, options: Vec::new() }),
     ];
     (kind, path(), any::<bool>())
         .prop_map(|(kind, target, read_only)| Mount { read_only, ..Mount::new(kind, target) })

@@ -1,0 +1,81 @@
+//! Translates a task's mounts, secrets and configs to the engine's API.
+
+use crate::runtime::{ContainerSpec, label};
+use bollard::models::{
+    HostConfig, Mount, MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions,
+};
+use std::collections::HashMap;
+use warren_core::id::Slot;
+use warren_core::spec::{self, MountKind};
+
+/// Adds the mounts to `host`. The older `Binds` and `Tmpfs` are for what `Mounts` can only do in recent engines.
+pub(super) fn apply(spec: &ContainerSpec, host: &mut HostConfig) {
+    let mut mounts = Vec::new();
+    for mount in &spec.template.mounts {
+        let target = &mount.target;
+        let access = if mount.read_only { "ro" } else { "rw" };
+
+        match &mount.kind {
+            MountKind::Bind(source) if mount.create => {
+                let propagation =
+                    mount.propagation.map(|kind| format!(",{kind}")).unwrap_or_default();
+                host.binds
+                    .get_or_insert_default()
+                    .push(format!("{source}:{target}:{access}{propagation}"));
+            }
+            MountKind::Tmpfs { size, options } if !options.is_empty() => {
+                let size = size.map(|size| format!(",size={}", size.0)).unwrap_or_default();
+                let options = format!("{access},{}{size}", options.join(","));
+                host.tmpfs.get_or_insert_default().insert(target.clone(), options);
+            }
+            _ => mounts.push(translate(mount, spec.labels.slot)),
+        }
+    }
+
+    // The engine creates the parent directories in the container.
+    if let Some(files) = &spec.files {
+        for target in &files.targets {
+            let source = MountKind::Bind(files.source(target).display().to_string());
+            let mount = spec::Mount { read_only: true, ..spec::Mount::new(source, target) };
+            mounts.push(translate(&mount, spec.labels.slot));
+        }
+    }
+    host.mounts = Some(mounts);
+}
+
+fn translate(mount: &spec::Mount, slot: Slot) -> Mount {
+    let common = Mount {
+        target: Some(mount.target.clone()),
+        read_only: Some(mount.read_only),
+        ..Default::default()
+    };
+
+    match &mount.kind {
+        MountKind::Bind(source) => Mount {
+            typ: Some(MountType::BIND),
+            source: Some(source.clone()),
+            bind_options: mount.propagation.map(|kind| MountBindOptions {
+                propagation: kind.to_string().parse().ok(),
+                ..Default::default()
+            }),
+            ..common
+        },
+        MountKind::Volume(_) | MountKind::VolumePerTask(_) => Mount {
+            typ: Some(MountType::VOLUME),
+            source: mount.kind.volume(slot).map(String::from),
+            volume_options: Some(MountVolumeOptions {
+                labels: Some(HashMap::from([(label::VOLUME.to_owned(), String::new())])),
+                ..Default::default()
+            }),
+            ..common
+        },
+        MountKind::Tmpfs { size, .. } => Mount {
+            typ: Some(MountType::TMPFS),
+            tmpfs_options: size.map(|size| MountTmpfsOptions {
+                size_bytes: Some(i64::try_from(size.0).unwrap_or(i64::MAX)),
+                ..Default::default()
+            }),
+            ..common
+        },
+    }
+}
