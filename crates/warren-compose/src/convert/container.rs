@@ -3,7 +3,7 @@
 use super::reader::ServiceReader;
 use crate::node::Node;
 use std::collections::BTreeMap;
-use warren_core::spec::{ContainerOptions, Device, Gpus, PidMode, Resources, Ulimit};
+use warren_core::spec::{ContainerOptions, Device, Gpus, Namespace, Resources, Ulimit};
 use warren_core::units::{Bytes, MilliCpu};
 
 const SHARED_NAMESPACE: &str =
@@ -101,11 +101,11 @@ impl ServiceReader<'_, '_> {
         }
     }
 
-    fn namespace(&mut self, key: &str) -> Option<PidMode> {
+    fn namespace(&mut self, key: &str) -> Option<Namespace> {
         let node = self.node.get(key)?;
         match node.as_str()? {
             "" => None,
-            "host" => Some(PidMode::Host),
+            "host" => Some(Namespace::Host),
             _ => {
                 self.refuse(node, key, SHARED_NAMESPACE);
                 None

@@ -96,7 +96,7 @@ pub struct ContainerOptions {
     pub runtime: Option<String>,
     /// `host` shares the node's PID namespace. Needs the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
-    pub pid: Option<PidMode>,
+    pub pid: Option<Namespace>,
 }
 
 impl ContainerOptions {
@@ -316,11 +316,11 @@ impl fmt::Display for Gpus {
     }
 }
 
-/// The PID namespace that a task joins instead of having its own.
+/// The namespace that a task joins instead of having its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[derive(Display, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
-pub enum PidMode {
+pub enum Namespace {
     /// That of its node.
     Host,
 }

@@ -63,7 +63,9 @@ pub use analysis_template::AnalysisTemplate;
 pub use app_protocol::{AppProtocol, ProxyProtocol, RetryPolicy};
 pub use autoscale::{Autoscale, ScaleMetric};
 pub use catalogue::built_in_metric;
-pub use container::{ContainerOptions, Device, ExtraHost, Gpus, LinuxCapability, PidMode, Ulimit};
+pub use container::{
+    ContainerOptions, Device, ExtraHost, Gpus, LinuxCapability, Namespace, Ulimit,
+};
 pub use failure_action::FailureAction;
 pub use file::{ALL_VARIABLES, FILES_MAX, FileKind, FileRef, FileVersion};
 pub use form::{FILE_MODE_MAX, FileMode, Percent, Ratio};
