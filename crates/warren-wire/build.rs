@@ -36,6 +36,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // again for every one that the whole cluster state is `Send` (rust-lang/rust#87012).
         .trait_attribute(".", "#[trait_variant::make(Send)]")
         .btree_map(".")
+        // A spec takes 5 KB, and the future of a call holds several copies of its request.
+        .boxed(".warren.v1.UpdateServiceRequest.seen")
         .skip_debug(SILENT)
         .field_attribute("FileInfo.kind", "#[serde(serialize_with = \"crate::json::file_kind\")]");
     // The JSON form of the spec's messages is the manifest, which is how they convert to core's types and back.

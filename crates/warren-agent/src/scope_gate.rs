@@ -24,7 +24,7 @@ impl ScopeGate {
     /// Waits until the task may start, and returns the entries for its `/etc/hosts`: applications bind to their own
     /// names, and health checks call them. A run, on the other hand, calls the service.
     pub(crate) async fn pass(&self, task: &Assignment) -> Result<Vec<ExtraHost>, Failure> {
-        if !task.is_scoped {
+        if !task.is_scoped || task.template.container.network_mode.is_some() {
             return Ok(Vec::new());
         }
         let Self { mut traffic, acked } = self.clone();

@@ -22,7 +22,7 @@ fn plan(yaml: &str, env: &str) -> Result<Plan, String> {
     let check = json!({ "Test": ["CMD", "redis-cli", "ping"], "Interval": 5_000_000_000_u64 });
     let redis = json!({ "Volumes": { "/data": {} }, "Healthcheck": check });
     let image = &|image: &str| if image == "redis" { redis.clone() } else { json!(null) };
-    let facts = Facts { path, image, routes: &[], ignored: &["cpu_shares".to_owned()] };
+    let facts = Facts { path, image, routes: &[], ignored: &["cpu_quota".to_owned()] };
     let options = Options { directory: "/srv/My_Shop".into(), ..Options::default() };
     let plan = load(&options, &read).and_then(|project| convert(&project, &facts));
     plan.map_err(|problems| problems.iter().map(|problem| format!("{problem}\n")).collect())
@@ -37,7 +37,7 @@ services:
     healthcheck: {test: 'curl http://localhost:8000/up'}
     volumes: ['./nginx.conf:/etc/nginx.conf']
     mem_limit: 512m
-    cpu_shares: 2
+    cpu_quota: 2
     depends_on: {migrate: {condition: service_completed_successfully}}
     x-warren: {routes: ['shop.example,tls=auto']}
   migrate: {build: ., command: ./manage.py migrate, depends_on: [db_1]}
@@ -80,7 +80,7 @@ fn shop_becomes_services_a_job_and_uploads() {
     assert_eq!(sources, [&Source::File("/srv/My_Shop/nginx.conf".into()), &variables]);
     let notes: String = plan.notes.iter().map(|note| format!("{note}\n")).collect();
     for note in [
-        "compose.yaml:10:5: services.web.cpu_shares: is ignored",
+        "compose.yaml:10:5: services.web.cpu_quota: is ignored",
         "starts empty",
         "so it's read-only",
         "only one task may write to its volume",
@@ -92,7 +92,7 @@ fn shop_becomes_services_a_job_and_uploads() {
 #[test]
 fn all_problems_are_reported_together_with_their_positions() {
     let broken = "services:\n  a:\n    imagee: a\n    ports: ['$PORT:80', 'x:y']\n    mem_limit: lots\n    depends_on: [b]\n";
-    let refused = "services:\n  a:\n    image: a\n    network_mode: host\n    cpuset: '1'\n    volumes: ['./pgdata:/data']\n    stop_signal: HALT\n";
+    let refused = "services:\n  a:\n    image: a\n    network_mode: container:b\n    cpu_count: 1\n    volumes: ['./pgdata:/data']\n    stop_signal: HALT\n";
     for (yaml, expected) in [
         (
             broken,
@@ -223,4 +223,34 @@ fn constraints_of_the_extension_keep_the_platform() {
     let spec =
         spec_with("platform: arm64, x-warren: {placement: {constraints: [node.role==worker]}}");
     assert_eq!(spec.placement.constraints.len(), 2);
+}
+
+#[test]
+fn only_options_that_reach_the_node_need_the_host_role() {
+    let needs_role = |keys| {
+        !warren_core::host_access::uses(&spec_with(keys), &["/open".parse().unwrap()]).is_empty()
+    };
+
+    for keys in [
+        "network_mode: host",
+        "ipc: host",
+        "uts: host",
+        "cgroup: host",
+        "userns_mode: host",
+        "cpu_shares: 100000",
+        "device_cgroup_rules: ['b *:* rmw']",
+        "logging: {driver: syslog}",
+        "volumes: ['/open:/mnt:rshared']",
+    ] {
+        assert!(needs_role(keys), "{keys}");
+    }
+    for keys in [
+        "network_mode: none",
+        "ipc: private",
+        "cpu_shares: 2048",
+        "logging: {options: {max-size: 1m}}",
+        "volumes: ['/open:/mnt']",
+    ] {
+        assert!(!needs_role(keys), "{keys}");
+    }
 }

@@ -5,8 +5,8 @@ use crate::State;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
 use crate::spec::{
-    Constraint, ContainerOptions, HTTP_PORT, HTTPS_PORT, IngressRoute, Mount, MountKind, Placement,
-    ServiceSpec, Subject, Template, VolumeName,
+    Constraint, ContainerOptions, HTTP_PORT, HTTPS_PORT, IngressRoute, Mount, MountKind,
+    NetworkMode, Placement, ServiceSpec, Subject, Template, VolumeName,
 };
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,6 +15,8 @@ use std::str::FromStr;
 
 /// Warren's default ports: API, metrics, VXLAN, WireGuard and DNS.
 const WARREN_PORTS: [u16; 5] = [7400, 7401, 7402, 7403, 7453];
+/// The highest CPU weight that anybody may ask for. At eight times the default, it's still well below the node's own.
+const CPU_SHARES_MAX: u32 = 8192;
 
 /// A directory of the nodes that every service may mount. The managers' settings list these directories.
 ///
@@ -238,6 +240,14 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         gpus,
         runtime,
         pid,
+        ipc,
+        uts,
+        cgroup,
+        userns_mode,
+        network_mode,
+        cpu_shares,
+        device_cgroup_rules,
+        logging,
         // These stay within the container's namespaces.
         hostname: _,
         domainname: _,
@@ -250,9 +260,12 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         read_only: _,
         cap_drop: _,
         group_add: _,
+        cpuset: _,
     } = options;
     let has_priority = ulimits.contains_key("rtprio") || ulimits.contains_key("nice");
     let is_unconfined = security_opt.iter().any(|option| !option.starts_with("no-new-privileges"));
+    let logs_elsewhere = logging.as_ref().is_some_and(|logging| !logging.is_local());
+
     let uses = [
         ("ulimits", has_priority, "can starve the node's other processes"),
         (
@@ -267,6 +280,14 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         ("gpus", gpus.is_some(), "uses GPUs of the node"),
         ("runtime", runtime.is_some(), "chooses its OCI runtime"),
         ("pid", pid.is_some(), "sees the node's processes"),
+        ("ipc", ipc.is_some(), "uses the node's shared memory"),
+        ("uts", uts.is_some(), "shares the node's hostname"),
+        ("cgroup", cgroup.is_some(), "sees the node's cgroups"),
+        ("userns_mode", userns_mode.is_some(), "has the node's users"),
+        ("network_mode", *network_mode == Some(NetworkMode::Host), "is in the node's network"),
+        ("cpu_shares", *cpu_shares > Some(CPU_SHARES_MAX), "can starve the node's other processes"),
+        ("device_cgroup_rules", !device_cgroup_rules.is_empty(), "uses devices of the node"),
+        ("logging", logs_elsewhere, "makes the node send its logs elsewhere"),
     ];
     uses.into_iter().filter(|(_, is_used, _)| *is_used).map(|(field, _, does)| HostUse {
         field: field.to_owned(),

@@ -230,7 +230,7 @@ impl Apply {
             service_id: there.id.clone(),
             spec: Some(spec),
             update_mask: vec![warren_manifest::REPLACE.to_owned()],
-            seen: there.spec.clone(),
+            seen: there.spec.clone().map(Box::new),
             expect_generation: there.generation,
             reason: self.reason.clone().unwrap_or_default(),
             skip_resolve: self.skip_resolve,

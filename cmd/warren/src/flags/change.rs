@@ -64,7 +64,7 @@ impl ChangeFlags {
             image: self.spec.image().map(ToString::to_string).unwrap_or_default(),
             spec: Some(convert::spec::render(&spec)),
             update_mask: warren_manifest::changed_paths(&before, &spec),
-            seen: service.spec.clone(),
+            seen: service.spec.clone().map(Box::new),
             expect_generation: service.generation,
             once: is_urgent.then_some(urgent),
             reason: self.reason.clone().unwrap_or_default(),

@@ -3,7 +3,9 @@
 use super::reader::ServiceReader;
 use crate::node::Node;
 use std::collections::BTreeMap;
-use warren_core::spec::{ContainerOptions, Device, Gpus, Namespace, Resources, Ulimit};
+use warren_core::spec::{
+    ContainerOptions, Device, Gpus, Logging, Namespace, NetworkMode, Resources, Ulimit,
+};
 use warren_core::units::{Bytes, MilliCpu};
 
 const SHARED_NAMESPACE: &str =
@@ -11,8 +13,6 @@ const SHARED_NAMESPACE: &str =
 
 impl ServiceReader<'_, '_> {
     pub(super) fn container_options(&mut self) -> ContainerOptions {
-        self.check_network_mode();
-
         // No `..default()`, so that every new option needs a decision.
         ContainerOptions {
             hostname: self.value("hostname"),
@@ -35,6 +35,15 @@ impl ServiceReader<'_, '_> {
             gpus: self.gpus(),
             runtime: self.value("runtime"),
             pid: self.namespace("pid"),
+            ipc: self.namespace("ipc"),
+            uts: self.namespace("uts"),
+            cgroup: self.namespace("cgroup"),
+            userns_mode: self.namespace("userns_mode"),
+            network_mode: self.network_mode(),
+            cpu_shares: self.limit("cpu_shares"),
+            cpuset: self.value("cpuset"),
+            device_cgroup_rules: self.list("device_cgroup_rules"),
+            logging: self.logging(),
         }
     }
 
@@ -104,22 +113,44 @@ impl ServiceReader<'_, '_> {
     fn namespace(&mut self, key: &str) -> Option<Namespace> {
         let node = self.node.get(key)?;
         match node.as_str()? {
-            "" => None,
+            "" | "private" | "shareable" => None,
             "host" => Some(Namespace::Host),
-            _ => {
-                self.refuse(node, key, SHARED_NAMESPACE);
+            other => {
+                let why =
+                    if other.contains(':') { SHARED_NAMESPACE } else { "write host, or remove it" };
+                self.refuse(node, key, why);
                 None
             }
         }
     }
 
-    fn check_network_mode(&mut self) {
-        let Some(node) = self.node.get("network_mode") else { return };
-        let why = match node.as_str().unwrap_or_default() {
-            "" | "bridge" | "default" => return,
-            "host" | "none" => "every task has an address of its own: list its ports instead",
-            _ => SHARED_NAMESPACE,
-        };
-        self.refuse(node, "network_mode", why);
+    fn network_mode(&mut self) -> Option<NetworkMode> {
+        let node = self.node.get("network_mode")?;
+        match node.as_str()? {
+            "" | "bridge" | "default" => None,
+            "host" => Some(NetworkMode::Host),
+            "none" => Some(NetworkMode::None),
+            other => {
+                let why = if other.contains(':') {
+                    SHARED_NAMESPACE
+                } else {
+                    "name the network in `networks`"
+                };
+                self.refuse(node, "network_mode", why);
+                None
+            }
+        }
+    }
+
+    fn logging(&mut self) -> Option<Logging> {
+        let node = self.node.get("logging")?;
+        let driver =
+            self.value("logging.driver").unwrap_or_else(|| Logging::DEFAULT_DRIVER.to_owned());
+        let logging = Logging { driver, options: self.map("logging.options") };
+
+        if !logging.is_local() && node.entries("options").any(|(_, value)| value.is_private) {
+            self.note(node, "logging", "has the value of a variable, which viewers can read");
+        }
+        Some(logging)
     }
 }

@@ -2,7 +2,8 @@
 
 use super::reader::ServiceReader;
 use warren_core::spec::{
-    Mode, Order, Quantity, Ratio, RestartCondition, ServiceSpec, UpdateSettings, profile,
+    Mode, NetworkMode, Order, Quantity, Ratio, RestartCondition, ServiceSpec, UpdateSettings,
+    profile,
 };
 
 const START_FIRST: &str =
@@ -114,6 +115,9 @@ impl ServiceReader<'_, '_> {
     fn reason_to_stop_first(&self, spec: &ServiceSpec) -> Option<String> {
         if spec.template.exclusive_volume(spec.mode.replicas().unwrap_or(1)).is_some() {
             return Some("only one task may write to its volume".to_owned());
+        }
+        if spec.template.container.network_mode == Some(NetworkMode::Host) {
+            return Some("only one task can have its ports in the node's network".to_owned());
         }
         if spec.template.writes_data() {
             return Some(format!("it writes to a mount: {START_FIRST}"));

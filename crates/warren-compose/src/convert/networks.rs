@@ -9,8 +9,8 @@ impl ServiceReader<'_, '_> {
         self.join_networks(&mut spec.network);
         self.check_links();
 
-        // Aliases have no effect in the cluster's default network.
-        if spec.network.named().next().is_some() {
+        // Aliases have no effect in the cluster's default network, nor without an address.
+        if spec.network.named().next().is_some() && spec.template.container.network_mode.is_none() {
             self.add_aliases(&mut spec.network);
         }
         if self.node.str_at("deploy.endpoint_mode") == Some("dnsrr") {

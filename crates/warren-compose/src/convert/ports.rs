@@ -23,6 +23,17 @@ struct Mapping {
 
 impl ServiceReader<'_, '_> {
     pub(super) fn set_ports(&mut self, spec: &mut ServiceSpec) {
+        if let Some(mode) = spec.template.container.network_mode {
+            if let Some(ports) = self.node.get("ports") {
+                self.note(
+                    ports,
+                    "ports",
+                    format!("has no effect with `network_mode: {mode}`, as under Compose"),
+                );
+            }
+            return;
+        }
+
         let exposed = self.node.items("expose").iter().filter_map(Node::as_str);
         let mut candidates: BTreeSet<u16> =
             exposed.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();

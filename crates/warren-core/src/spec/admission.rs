@@ -41,6 +41,7 @@ impl ServiceSpec {
         self.template.check_process()?;
         self.check_runs()?;
         self.network.check()?;
+        self.check_network_mode()?;
         self.template.container.check()?;
         check_resources(&self.template.resources).map_err(|error| error.within("resources"))?;
         for (key, check) in
@@ -55,6 +56,28 @@ impl ServiceSpec {
         check_labels("labels", &self.labels)?;
         check_labels("container_labels", &self.template.labels)?;
         self.checked()
+    }
+
+    /// A task outside the cluster's network has no address at which Warren could reach or confine it.
+    fn check_network_mode(&self) -> Checked {
+        let template = &self.template;
+        let Some(mode) = template.container.network_mode else { return Ok(()) };
+        let connects =
+            |check: &HealthCheck| !matches!(check.probe, Probe::Exec { .. } | Probe::None);
+
+        for (field, is_set) in [
+            ("routes", !self.routes.is_empty()),
+            ("publish", !self.publish.is_empty()),
+            ("ports", !template.ports.is_empty()),
+            ("internal", self.network.internal),
+            ("health", template.health.as_ref().is_some_and(connects)),
+            ("readiness", template.readiness.as_ref().is_some_and(connects)),
+        ] {
+            require(field, !is_set, || {
+                format!("doesn't work with `network_mode: {mode}`: remove one of them")
+            })?;
+        }
+        Ok(())
     }
 }
 

@@ -97,6 +97,33 @@ pub struct ContainerOptions {
     /// `host` shares the node's PID namespace. Needs the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
     pub pid: Option<Namespace>,
+    /// `host` shares the node's IPC namespace. Needs the role `host`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub ipc: Option<Namespace>,
+    /// `host` shares the node's hostname. Needs the role `host`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub uts: Option<Namespace>,
+    /// `host` shares the node's cgroup namespace. Needs the role `host`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub cgroup: Option<Namespace>,
+    /// `host` opts out of an engine's user namespace remapping. Needs the role `host`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub userns_mode: Option<Namespace>,
+    /// `host` for the node's network, which needs the role `host`, or `none`. Warren sends such tasks no traffic.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub network_mode: Option<NetworkMode>,
+    /// The CPU weight, from 2 to 262144. By default 1024. More than 8192 needs the role `host`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub cpu_shares: Option<u32>,
+    /// The cores that the task may use, such as `0-3` or `0,2`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub cpuset: Option<String>,
+    /// Further devices that the task may use, such as `c 189:* rmw`. Needs the role `host`.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub device_cgroup_rules: Vec<String>,
+    /// Docker's log driver. By default `json-file`, with the node's size limit.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub logging: Option<Logging>,
 }
 
 impl ContainerOptions {
@@ -117,6 +144,7 @@ impl ContainerOptions {
             ("dns_opt", &self.dns_opt),
             ("group_add", &self.group_add),
             ("runtime", self.runtime.as_slice()),
+            ("cpuset", self.cpuset.as_slice()),
         ] {
             for word in words {
                 require(field, is_word(word), || {
@@ -128,6 +156,8 @@ impl ContainerOptions {
         }
         at_most("hostname", self.hostname.as_ref().map_or(0, String::len), 64)?;
         at_most("domainname", self.domainname.as_ref().map_or(0, String::len), 64)?;
+        let has_valid_shares = self.cpu_shares.is_none_or(|shares| (2..=262_144).contains(&shares));
+        require("cpu_shares", has_valid_shares, || "write 2 to 262144")?;
         at_most("dns", self.dns.len(), DNS_SERVERS_MAX)?;
         require(
             "dns_opt",
@@ -313,6 +343,41 @@ impl fmt::Display for Gpus {
             Self::Count(count) => write!(f, "{count}"),
             Self::Devices(ids) => write!(f, "device={}", ids.join(",")),
         }
+    }
+}
+
+/// The network of a task that isn't in the cluster's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum NetworkMode {
+    /// That of its node.
+    Host,
+    /// Only loopback.
+    None,
+}
+
+/// Where Docker sends a task's output.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Logging {
+    /// The driver. All but `json-file`, `local` and `none` need the role `host`.
+    pub driver: String,
+    /// Its options, such as `max-size`.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub options: BTreeMap<String, String>,
+}
+
+impl Logging {
+    /// The driver of tasks that name none.
+    pub const DEFAULT_DRIVER: &str = "json-file";
+
+    /// Whether the output stays with the container. Other drivers connect from the node's network, or read its files.
+    /// A buffer is in the engine's memory, where no limit of the task applies.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        [Self::DEFAULT_DRIVER, "local", "none"].contains(&self.driver.as_str())
+            && !self.options.contains_key("max-buffer-size")
     }
 }
 

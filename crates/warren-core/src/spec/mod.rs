@@ -64,7 +64,8 @@ pub use app_protocol::{AppProtocol, ProxyProtocol, RetryPolicy};
 pub use autoscale::{Autoscale, ScaleMetric};
 pub use catalogue::built_in_metric;
 pub use container::{
-    ContainerOptions, Device, ExtraHost, Gpus, LinuxCapability, Namespace, Ulimit,
+    ContainerOptions, Device, ExtraHost, Gpus, LinuxCapability, Logging, Namespace, NetworkMode,
+    Ulimit,
 };
 pub use failure_action::FailureAction;
 pub use file::{ALL_VARIABLES, FILES_MAX, FileKind, FileRef, FileVersion};

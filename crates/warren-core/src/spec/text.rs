@@ -12,8 +12,8 @@ use super::{
     TriggerAction, VolumeName,
 };
 use super::{
-    Alias, AppName, Device, ExtraHost, Gpus, LinuxCapability, ModeName, Namespace, NetworkName,
-    OnChangedData, Overlap, Propagation, Smoke, TokenName, Ulimit,
+    Alias, AppName, Device, ExtraHost, Gpus, LinuxCapability, ModeName, Namespace, NetworkMode,
+    NetworkName, OnChangedData, Overlap, Propagation, Smoke, TokenName, Ulimit,
 };
 use crate::units::{Bytes, MilliCpu, Span, Weight};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -67,7 +67,7 @@ text! {
     words: AddressMode, Analysis, AppProtocol, Baseline, Bound, Confidence, FailureAction,
         HookFormat, HookPoint, ModeName, OnUpdate, Order, Overlap, Namespace, Protocol,
         PullPolicy, RestartCondition, RetryPolicy, Strategy, TriggerAction, OnChangedData,
-        ProxyProtocol, Propagation;
+        ProxyProtocol, Propagation, NetworkMode;
     others: Address, Advance, Amount, Bytes, Condition, Constraint, FileMode, FileName, HookUrl,
         Image, LabelKey, MetricName, MetricSource, MilliCpu, Network, OnDisconnect, Percent,
         PortName, PortRange, ProfileName, Quantity, Ratio, RoleName, RouteHost, RoutePath, RouteTls,

@@ -17,8 +17,8 @@ use warren_core::objects::secret::NewVersion;
 use warren_core::objects::source::{Declaration, SourceChange};
 use warren_core::scheduler::check_constraints;
 use warren_core::spec::{
-    AppName, FileKind, FileName, FileVersion, HostName, Mode, Mount, MountKind, ServiceSpec,
-    Template, VolumeName,
+    AppName, FileKind, FileName, FileVersion, HostName, Mode, Mount, MountKind, NetworkMode,
+    ServiceSpec, Template, VolumeName,
 };
 use warren_wire::convert::{file, text, words};
 use warren_wire::status::{ApiError, Code};
@@ -422,16 +422,19 @@ fn pin_to_node(
         text => Some(lookup::node(state, text)?.facts.hostname.clone()),
     };
     let is_tied = |spec: &&ServiceSpec| {
-        spec.mode != Mode::Global && spec.template.mounts.iter().any(Mount::ties_to_node)
+        let uses_network = spec.template.container.network_mode == Some(NetworkMode::Host);
+        spec.mode != Mode::Global
+            && (uses_network || spec.template.mounts.iter().any(Mount::ties_to_node))
     };
     if let Some(spec) =
         members.iter().map(|member| &member.spec).find(is_tied).filter(|_| node.is_none())
     {
         let only = state.nodes().next().filter(|_| state.nodes().len() == 1).ok_or_else(|| {
-            let message =
-                format!("{} uses a path of its node, so the app must stay on one", spec.name);
-            ApiError::new(Code::FailedPrecondition, message)
-                .hint("choose it with --on NODE, or use a volume")
+            let message = format!(
+                "{} uses its node's files or network, so the app must stay on one",
+                spec.name
+            );
+            ApiError::new(Code::FailedPrecondition, message).hint("choose it with --on NODE")
         })?;
         node = Some(only.facts.hostname.clone());
     }

@@ -1,8 +1,11 @@
 //! Translates a template's container options to the engine's API.
 
 use crate::runtime::{ContainerSpec, Labels};
-use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, ResourcesUlimits};
-use warren_core::spec::{ContainerOptions, Gpus};
+use bollard::models::{
+    ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, HostConfigCgroupnsModeEnum,
+    ResourcesUlimits,
+};
+use warren_core::spec::{ContainerOptions, Device, Gpus, Logging, Namespace, NetworkMode, Ulimit};
 
 /// Adds the options to `body`.
 pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
@@ -10,17 +13,11 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
     let ContainerOptions {
         hostname,
         domainname,
-        extra_hosts,
-        dns,
-        dns_search,
-        dns_opt,
         tty,
         stdin_open,
         read_only,
         ulimits,
         sysctls,
-        cap_drop,
-        cap_add,
         group_add,
         security_opt,
         privileged,
@@ -28,52 +25,140 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
         gpus,
         runtime,
         pid,
+        ipc,
+        uts,
+        cgroup,
+        userns_mode,
+        network_mode,
+        cpu_shares,
+        cpuset,
+        device_cgroup_rules,
+        logging,
+        // `set_resolver` and `set_capabilities` pass these on.
+        extra_hosts: _,
+        dns: _,
+        dns_search: _,
+        dns_opt: _,
+        cap_drop: _,
+        cap_add: _,
     } = spec.template.container.clone();
-    let hostname = hostname.or_else(|| stable_hostname(spec));
 
-    // Docker lists the hostname itself, after the FQDN. An earlier line with the same name would hide that.
-    let listed = hostname.as_ref().map(|name| format!("{name}:{}", spec.address));
-    (body.hostname, body.tty, body.open_stdin) = (hostname, Some(tty), Some(stdin_open));
+    let has_node_name = uts.is_some() || network_mode == Some(NetworkMode::Host);
+    body.hostname =
+        if has_node_name { hostname } else { hostname.or_else(|| stable_hostname(spec)) };
     body.domainname = domainname;
+    body.tty = Some(tty);
+    body.open_stdin = Some(stdin_open);
     // Like `docker run -i`, so that a command sees the end of its client's input.
     body.stdin_once = Some(stdin_open && spec.labels.slot.is_run());
+
     let host = body.host_config.get_or_insert_default();
-    // Warren's server refuses foreign names to a task with servers of its own, so Docker's resolver tries those next.
-    host.dns = Some([texts(&spec.dns.servers), texts(&dns)].concat());
-    host.dns_search = Some([spec.dns.search.clone(), dns_search].concat());
-    // Setting any option overrides the host's. If the host's or ours included `ndots`, even `ndots:0`, Docker's
-    // resolver would stop forwarding names without a dot. This option is the default anyway.
-    let has_default = dns_opt.is_empty() && !spec.dns.servers.is_empty();
-    host.dns_options = Some(if has_default { vec!["attempts:2".to_owned()] } else { dns_opt });
-    // Applications bind to their own service name, and health checks call it, before the service has a ready task. A
-    // run, on the other hand, calls the service.
-    let own = format!("{}:{}", spec.labels.service, spec.address);
-    let own = (!spec.labels.slot.is_run()).then_some(own);
-    let hosts = texts(&extra_hosts).into_iter().chain(own);
-    host.extra_hosts = Some(hosts.filter(|line| Some(line) != listed.as_ref()).collect());
-    // With raw sockets, a container can read its neighbours' traffic by ARP spoofing.
-    let is_named =
-        cap_add.iter().chain(&cap_drop).any(|one| ["ALL", "NET_RAW"].contains(&one.as_str()));
-    let raw = (!is_named).then(|| "NET_RAW".to_owned());
-    host.cap_drop = Some(texts(&cap_drop).into_iter().chain(raw).collect());
-    host.cap_add = Some(texts(&cap_add));
-    (host.readonly_rootfs, host.privileged) = (Some(read_only), Some(privileged));
-    (host.group_add, host.security_opt) = (Some(group_add), Some(security_opt));
-    (host.runtime, host.pid_mode) = (runtime, pid.map(|mode| mode.to_string()));
+    set_resolver(spec, body.hostname.as_deref(), host);
+    if let Some(mode) = network_mode {
+        host.network_mode = Some(mode.to_string());
+        body.networking_config = None;
+    }
+
+    host.pid_mode = pid.map(|mode| mode.to_string());
+    host.ipc_mode = ipc.map(|mode| mode.to_string());
+    host.uts_mode = uts.map(|mode| mode.to_string());
+    host.userns_mode = userns_mode.map(|mode| mode.to_string());
+    host.cgroupns_mode = cgroup.map(|Namespace::Host| HostConfigCgroupnsModeEnum::HOST);
+
+    set_capabilities(&spec.template.container, host);
+    host.readonly_rootfs = Some(read_only);
+    host.privileged = Some(privileged);
+    host.group_add = Some(group_add);
+    host.security_opt = Some(security_opt);
+    host.runtime = runtime;
+
     host.sysctls = Some(sysctls.into_iter().collect());
-    let ulimits = ulimits.into_iter().map(|(name, limit)| ResourcesUlimits {
-        name: Some(name),
-        soft: Some(limit.soft),
-        hard: Some(limit.hard),
-    });
-    host.ulimits = Some(ulimits.collect());
-    let devices = devices.into_iter().map(|device| DeviceMapping {
+    host.ulimits = Some(ulimits.into_iter().map(|(name, limit)| ulimit(name, limit)).collect());
+    host.cpu_shares = cpu_shares.map(i64::from);
+    host.cpuset_cpus = cpuset;
+
+    host.devices = Some(devices.into_iter().map(device_mapping).collect());
+    host.device_cgroup_rules = Some(device_cgroup_rules);
+    host.device_requests = gpus.map(|gpus| vec![gpu_request(gpus)]);
+
+    set_logging(logging, host);
+}
+
+/// Fills `/etc/resolv.conf` and `/etc/hosts`.
+fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostConfig) {
+    let options = &spec.template.container;
+    let mut servers = texts(&options.dns);
+    let mut search = options.dns_search.clone();
+    let mut resolver_options = options.dns_opt.clone();
+    let mut hosts = texts(&options.extra_hosts);
+
+    if options.network_mode.is_none() {
+        // Warren's server refuses foreign names to a task with servers of its own, so Docker tries those next.
+        servers = [texts(&spec.dns.servers), servers].concat();
+        search = [spec.dns.search.clone(), search].concat();
+
+        // Setting any option overrides the host's. If the host's or ours included `ndots`, even `ndots:0`, Docker's
+        // resolver would stop forwarding names without a dot. This option is the default anyway.
+        if resolver_options.is_empty() && !spec.dns.servers.is_empty() {
+            resolver_options.push("attempts:2".to_owned());
+        }
+
+        // Applications bind to their own service name, and health checks call it, before the service has a ready task.
+        // A run, on the other hand, calls the service.
+        if !spec.labels.slot.is_run() {
+            hosts.push(format!("{}:{}", spec.labels.service, spec.address));
+        }
+
+        // Docker lists the hostname itself, after the FQDN. An earlier line with the same name would hide that.
+        if let Some(name) = hostname {
+            hosts.retain(|line| *line != format!("{name}:{}", spec.address));
+        }
+    }
+
+    host.dns = Some(servers);
+    host.dns_search = Some(search);
+    host.dns_options = Some(resolver_options);
+    host.extra_hosts = Some(hosts);
+}
+
+fn set_capabilities(options: &ContainerOptions, host: &mut HostConfig) {
+    let mut dropped = texts(&options.cap_drop);
+
+    // With raw sockets, a container can read its neighbours' traffic by ARP spoofing. A task in the node's network is
+    // trusted with that, and often needs them to discover devices.
+    let mut named = options.cap_add.iter().chain(&options.cap_drop);
+    let is_named = named.any(|capability| ["ALL", "NET_RAW"].contains(&capability.as_str()));
+    if !is_named && options.network_mode != Some(NetworkMode::Host) {
+        dropped.push("NET_RAW".to_owned());
+    }
+
+    host.cap_drop = Some(dropped);
+    host.cap_add = Some(texts(&options.cap_add));
+}
+
+fn set_logging(logging: Option<Logging>, host: &mut HostConfig) {
+    let Some(Logging { driver, options }) = logging else { return };
+    let log = host.log_config.get_or_insert_default();
+    let settings = log.config.get_or_insert_default();
+
+    // Unless it's given a size, Docker never rotates a JSON file. So the node's limit stays in that case.
+    if driver != Logging::DEFAULT_DRIVER || options.contains_key("max-size") {
+        settings.clear();
+    }
+    settings.extend(options);
+    log.typ = Some(driver);
+}
+
+fn ulimit(name: String, limit: Ulimit) -> ResourcesUlimits {
+    ResourcesUlimits { name: Some(name), soft: Some(limit.soft), hard: Some(limit.hard) }
+}
+
+fn device_mapping(device: Device) -> DeviceMapping {
+    DeviceMapping {
         path_on_host: Some(device.source),
         path_in_container: Some(device.target),
         cgroup_permissions: Some(device.permissions),
-    });
-    host.devices = Some(devices.collect());
-    host.device_requests = gpus.map(|gpus| vec![gpu_request(gpus)]);
+    }
 }
 
 /// The default hostname of a task with data. Docker's is the container's ID, but RabbitMQ and others file their data

@@ -171,9 +171,11 @@ pub(super) async fn sockets(
     let found = inspect().await?;
     let pid = pid_of(&found)?;
 
-    // gVisor and Kata Containers have network stacks of their own.
-    let runtime = found.host_config.and_then(|config| config.runtime).unwrap_or_default();
-    if runtime.contains("runsc") || runtime.contains("kata") {
+    // gVisor and Kata Containers have network stacks of their own, and in the node's network, most sockets are others'.
+    let config = found.host_config.unwrap_or_default();
+    let runtime = config.runtime.unwrap_or_default();
+    let is_in_node_network = config.network_mode.as_deref() == Some("host");
+    if runtime.contains("runsc") || runtime.contains("kata") || is_in_node_network {
         return Ok(None);
     }
 
