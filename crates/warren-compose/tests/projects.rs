@@ -254,3 +254,10 @@ fn only_options_that_reach_the_node_need_the_host_role() {
         assert!(!needs_role(keys), "{keys}");
     }
 }
+
+#[test]
+fn traefik_labels_are_accepted() {
+    let labels: Vec<_> =
+        (0..100).map(|index| format!("'tls.domains[{index}].main=a.example'")).collect();
+    assert_eq!(spec_with(&format!("labels: [{}]", labels.join(","))).template.labels.len(), 100);
+}

@@ -3,10 +3,10 @@
 
 use super::require::{Checked, at_least, at_most, require};
 use super::{
-    COMMAND_BYTES_MAX, CONSTRAINTS_MAX, CPU_LIMIT_MIN, ENV_NAME_BYTES_MAX, FieldError, FileKind,
-    HealthCheck, INTERVAL_MIN, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LabelKey, MEMORY_LIMIT_MIN,
-    MountKind, PATH_BYTES_MAX, PROBE_HEADERS_MAX, Probe, RESTART_DELAY_MIN, Resources,
-    RestartPolicy, SPAN_MAX, STOP_AFTER_MIN, ServiceSpec, Template, USER_BYTES_MAX,
+    COMMAND_BYTES_MAX, CONSTRAINTS_MAX, CONTAINER_LABELS_MAX, CPU_LIMIT_MIN, ENV_NAME_BYTES_MAX,
+    FieldError, FileKind, HealthCheck, INTERVAL_MIN, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LabelKey,
+    MEMORY_LIMIT_MIN, MountKind, PATH_BYTES_MAX, PROBE_HEADERS_MAX, Probe, RESTART_DELAY_MIN,
+    Resources, RestartPolicy, SPAN_MAX, STOP_AFTER_MIN, ServiceSpec, Template, USER_BYTES_MAX,
 };
 use crate::safe_text::{self, is_hidden};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ impl ServiceSpec {
         at_most("placement.constraints", self.placement.constraints.len(), CONSTRAINTS_MAX)?;
         at_most("placement.spread", self.placement.spread.len(), LABELS_MAX)?;
         check_labels("labels", &self.labels)?;
-        check_labels("container_labels", &self.template.labels)?;
+        check_container_labels(&self.template.labels)?;
         self.checked()
     }
 
@@ -94,6 +94,18 @@ impl Template {
 /// There are too many, a key has Warren's prefix, or a value is too long or has an invisible character.
 pub fn check_labels(field: &str, labels: &BTreeMap<LabelKey, String>) -> Checked {
     at_most(field, labels.len(), LABELS_MAX)?;
+    check_label_texts(field, labels)
+}
+
+/// A container may have more labels than a service, but they get no more space in total.
+fn check_container_labels(labels: &BTreeMap<LabelKey, String>) -> Checked {
+    let field = "container_labels";
+    at_most(field, labels.len(), CONTAINER_LABELS_MAX)?;
+    at_most(field, labels.values().map(String::len).sum(), LABELS_MAX * LABEL_VALUE_BYTES_MAX)?;
+    check_label_texts(field, labels)
+}
+
+fn check_label_texts(field: &str, labels: &BTreeMap<LabelKey, String>) -> Checked {
     for (key, value) in labels {
         let problem = if key.as_str().starts_with(OWN_LABEL_PREFIX) {
             format!("{key:?}: keys that begin with {OWN_LABEL_PREFIX:?} are reserved")

@@ -39,8 +39,10 @@ pub const TRUSTED_PROXIES_MAX: usize = 64;
 pub const MOUNTS_MAX: usize = 64;
 /// The maximum length of a per-task volume's name. The slot number is appended to it.
 pub const VOLUME_PER_TASK_BYTES_MAX: usize = 52;
-/// The maximum number of labels per service, container or node.
+/// The maximum number of labels per service or node.
 pub const LABELS_MAX: usize = 64;
+/// The maximum number of labels per container. Traefik's configuration alone can take a hundred.
+pub const CONTAINER_LABELS_MAX: usize = 512;
 /// The maximum length of a label's value.
 pub const LABEL_VALUE_BYTES_MAX: usize = 4096;
 /// The total size of the labels that a node sets itself, keys and values. Every manager stores the labels of all nodes.

@@ -182,13 +182,13 @@ name!(
     /// The key of a label. Only Warren sets keys that start with `warren.`. The API refuses them from users.
     LabelKey,
     "a label key",
-    "1 to 128 of a-z, A-Z, 0-9, '_', '.', '-' and '/', starting with a letter or digit",
+    "1 to 256 of a-z, A-Z, 0-9 and _.-/[]@:*+, starting with a letter or digit",
     |text| {
-        (1..=128).contains(&text.len())
+        (1..=256).contains(&text.len())
             && text.starts_with(|c: char| c.is_ascii_alphanumeric())
             && text
                 .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-' | b'/'))
+                .all(|b| b.is_ascii_alphanumeric() || b"_.-/[]@:*+".contains(&b))
     }
 );
 name!(
