@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
-use warren_compose::{Build, FileTree, FileType, Plan, Problem, Source};
+use warren_compose::{Build, Deployed, FileTree, FileType, Plan, Problem, Source};
 use warren_core::spec::FileKind;
 use warren_wire::v1;
 
@@ -107,6 +107,21 @@ pub fn warn_of_untracked(plan: &Plan) {
             ));
         }
     }
+}
+
+/// What the cluster has of an app, which may be nothing.
+pub async fn deployed(client: &Client, app: &str) -> Result<Deployed> {
+    let mut deployed = Deployed::default();
+
+    let volumes = client.volumes().list_volumes(patient(v1::ListVolumesRequest {})).await?;
+    deployed.volumes.extend(volumes.into_inner().volumes.into_iter().map(|volume| volume.name));
+
+    let services = client.services().list_services(patient(v1::ListServicesRequest {})).await?;
+    for service in services.into_inner().services.into_iter().filter(|service| service.app == app) {
+        let paths = service.spec.unwrap_or_default().mounts.into_iter().map(|mount| mount.bind);
+        deployed.binds.extend(paths.filter(|path| !path.is_empty()).map(PathBuf::from));
+    }
+    Ok(deployed)
 }
 
 /// Builds and pushes the images that a plan builds.

@@ -80,13 +80,13 @@ fn classify_directory(tree: &dyn FileTree, directory: &Path) -> PathKind {
 
     // One that can't be read may well be a database's.
     if !tree.list(directory).map_or(true, has_content) {
-        return PathKind::Missing;
+        return PathKind::EmptyDirectory;
     }
 
     // If the listing fails, packing the directory will say why.
     let is_tracked = tree.tracked_files(directory).map_or(true, has_content);
     if !is_tracked && !tree.all_files(directory).map_or(true, has_content) {
-        return PathKind::Missing;
+        return PathKind::EmptyDirectory;
     }
     PathKind::Directory { is_tracked }
 }

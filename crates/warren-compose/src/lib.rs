@@ -17,7 +17,9 @@ mod node;
 mod release;
 mod yaml;
 
-pub use convert::{Build, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert};
+pub use convert::{
+    Build, Deployed, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert,
+};
 pub use file_tree::{FileTree, FileType};
 pub use load::{Options, Project, load};
 pub use node::{Position, Problem};

@@ -1,12 +1,14 @@
 //! Turns a project into the request for a release. `warren deploy` and Git sources both go through here, and
 //! [`Inputs`] is all that may differ between them.
 
-use crate::convert::{Facts, Member, Plan, Source, Upload, convert};
+use crate::convert::paths::IN_PLACE;
+use crate::convert::{Deployed, Facts, Member, Plan, Source, Upload, convert};
 use crate::file_tree::{FileTree, classify};
 use crate::load::Project;
 use crate::node::{Position, Problem, relative_to};
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use warren_core::objects::secret::{CONFIG_BYTES_MAX, SECRET_BYTES_MAX};
 use warren_core::spec::FileKind;
 use warren_wire::v1;
@@ -24,6 +26,10 @@ pub struct Inputs<'a> {
     pub routes: &'a [(String, String)],
     /// See [`Facts::ignored`].
     pub ignored: &'a [String],
+    /// See [`Facts::in_place`].
+    pub in_place: bool,
+    /// See [`Facts::deployed`].
+    pub deployed: &'a Deployed,
     /// What happens to a service whose file names no number of replicas.
     pub unset_replicas: UnsetReplicas,
 }
@@ -56,6 +62,8 @@ pub fn release(project: &Project, inputs: &Inputs<'_>) -> Result<Release, Vec<Pr
         image: &|name| inputs.images.get(name).cloned().unwrap_or_default(),
         routes: inputs.routes,
         ignored: inputs.ignored,
+        in_place: inputs.in_place,
+        deployed: inputs.deployed,
     };
     let plan = convert(project, &facts)?;
 
@@ -72,7 +80,7 @@ pub fn release(project: &Project, inputs: &Inputs<'_>) -> Result<Release, Vec<Pr
                     Source::File(path) | Source::Directory(path) => {
                         format!("./{}", relative_to(path, &project.directory))
                     }
-                    Source::Text(_) => name.clone(),
+                    Source::EmptyDirectory | Source::Text(_) => name.clone(),
                 };
                 problems.push(Position::default().problem(&shown, error));
             }
@@ -100,6 +108,7 @@ fn read_upload(
 ) -> io::Result<Vec<u8>> {
     let content = match &upload.source {
         Source::Text(text) => text.clone().into_bytes(),
+        Source::EmptyDirectory => tree.pack(Path::new("/"), &[], &plan.mount_points(name))?,
         Source::File(file) => tree.read(file)?,
         Source::Directory(directory) => {
             // A config only has what Git tracks, because viewers can read it.
@@ -118,7 +127,8 @@ fn read_upload(
     };
     if content.len() > limit {
         return Err(io::Error::other(format!(
-            "it has {} KiB, and is uploaded as a {}, of at most {} KiB: put it in the image",
+            "it has {} KiB, and is uploaded as a {}, of at most {} KiB: put it in the image, \
+             or {IN_PLACE}",
             content.len().div_ceil(1024),
             upload.kind,
             limit / 1024

@@ -3,12 +3,16 @@
 use serde_json::json;
 use std::io::ErrorKind;
 use std::path::Path;
-use warren_compose::{Facts, Options, PathKind, Plan, Source, convert, load};
+use warren_compose::{Deployed, Facts, Options, PathKind, Plan, Source, convert, load};
 use warren_core::objects::app::Condition;
-use warren_core::spec::ServiceSpec;
+use warren_core::spec::{MountKind, ServiceSpec};
 
 /// Converts a project in `/srv/My_Shop`, or lists its problems.
 fn plan(yaml: &str, env: &str) -> Result<Plan, String> {
+    plan_after(&Deployed::default(), yaml, env)
+}
+
+fn plan_after(deployed: &Deployed, yaml: &str, env: &str) -> Result<Plan, String> {
     let read = |file: &Path| match file.to_str() {
         Some("/srv/My_Shop/compose.yaml") => Ok(yaml.to_owned()),
         Some("/srv/My_Shop/.env") => Ok(env.to_owned()),
@@ -17,12 +21,20 @@ fn plan(yaml: &str, env: &str) -> Result<Plan, String> {
     let path = &|path: &Path| match path.file_name().and_then(|name| name.to_str()) {
         Some("nginx.conf") => PathKind::File { is_executable: false, is_tracked: true },
         Some("pgdata") => PathKind::Directory { is_tracked: false },
+        Some("uploads") => PathKind::Directory { is_tracked: true },
         _ => PathKind::Missing,
     };
     let check = json!({ "Test": ["CMD", "redis-cli", "ping"], "Interval": 5_000_000_000_u64 });
     let redis = json!({ "Volumes": { "/data": {} }, "Healthcheck": check });
     let image = &|image: &str| if image == "redis" { redis.clone() } else { json!(null) };
-    let facts = Facts { path, image, routes: &[], ignored: &["cpu_quota".to_owned()] };
+    let facts = Facts {
+        path,
+        image,
+        routes: &[],
+        ignored: &["cpu_quota".to_owned()],
+        in_place: false,
+        deployed,
+    };
     let options = Options { directory: "/srv/My_Shop".into(), ..Options::default() };
     let plan = load(&options, &read).and_then(|project| convert(&project, &facts));
     plan.map_err(|problems| problems.iter().map(|problem| format!("{problem}\n")).collect())
@@ -260,4 +272,63 @@ fn traefik_labels_are_accepted() {
     let labels: Vec<_> =
         (0..100).map(|index| format!("'tls.domains[{index}].main=a.example'")).collect();
     assert_eq!(spec_with(&format!("labels: [{}]", labels.join(","))).template.labels.len(), 100);
+}
+
+/// A project whose services `a` and `b` have one mount each.
+fn mounting(a: &str, b: &str) -> String {
+    format!("services: {{a: {{image: a, volumes: ['{a}']}}, b: {{image: b, volumes: ['{b}']}}}}\n")
+}
+
+fn source_at(plan: &Plan, member: usize, target: &str) -> MountKind {
+    let mounts = &plan.members[member].spec.template.mounts;
+    mounts.iter().find(|mount| mount.target == target).expect("it's mounted").kind.clone()
+}
+
+/// The cluster after a plan has been released.
+fn released(plan: &Plan) -> Deployed {
+    let volumes = plan
+        .members
+        .iter()
+        .flat_map(|member| member.spec.template.volumes(warren_core::id::Slot(1)));
+    Deployed { volumes: volumes.map(String::from).collect(), ..Deployed::default() }
+}
+
+#[test]
+fn services_see_the_same_data_at_the_same_path() {
+    for (a, b, in_b) in [
+        ("./data:/db", "./data:/all:ro", "/all"),
+        ("./data/db:/db", "./data:/all", "/all/db"),
+        ("./data/db:/db", "./data:/all:ro", "/all/db"),
+        ("./data/db:/db:ro", "./data:/all", "/all/db"),
+        ("./uploads/x/db:/db", "./uploads:/all", "/all/x/db"),
+    ] {
+        let first = plan(&mounting(a, b), "").unwrap();
+        assert_eq!(source_at(&first, 0, "/db"), source_at(&first, 1, in_b), "{a} and {b}");
+
+        let second = plan_after(&released(&first), &mounting(a, b), "").unwrap();
+        assert_eq!(first.members[1].spec, second.members[1].spec, "{a} and {b}");
+    }
+}
+
+#[test]
+fn new_path_cannot_hide_part_of_an_existing_volume() {
+    let first = plan(&mounting("./data:/all", "./other:/db"), "").unwrap();
+    let error = plan_after(&released(&first), &mounting("./data:/all", "./data/db:/db:ro"), "")
+        .unwrap_err();
+    assert!(error.contains("./data/db is inside the volume"), "{error}");
+}
+
+#[test]
+fn path_stays_a_volume_or_in_place() {
+    let yaml = mounting("./uploads:/up", "./pgdata:/db");
+    let first =
+        plan(&format!("{yaml}x-warren: {{paths: {{./uploads: volume, ./pgdata: volume}}}}"), "")
+            .unwrap();
+    assert_eq!(first.left_behind, ["./pgdata"]);
+
+    let deployed = Deployed { binds: ["/srv/My_Shop/pgdata".into()].into(), ..released(&first) };
+    let second = plan_after(&deployed, &yaml, "").unwrap();
+    assert_eq!(source_at(&second, 0, "/up"), source_at(&first, 0, "/up"));
+    assert_eq!(source_at(&second, 1, "/db"), MountKind::Bind("/srv/My_Shop/pgdata".to_owned()));
+    assert!(second.left_behind.is_empty());
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use warren_compose::{Facts, Options, PathKind, Problem, Project};
+use warren_compose::{Deployed, Facts, Options, PathKind, Problem, Project};
 use warren_test::{say, skip, tree};
 
 /// The corpus's test data of Compose tools, as opposed to projects that people run.
@@ -165,7 +165,14 @@ fn real_projects_convert() {
     });
     let kinds: BTreeMap<_, _> = kinds.collect();
     let path = &|path: &Path| kinds.get(path).copied().unwrap_or(PathKind::Missing);
-    let facts = Facts { path, image: &|_| Value::Null, routes: &[], ignored: &[] };
+    let facts = Facts {
+        path,
+        image: &|_| Value::Null,
+        routes: &[],
+        ignored: &[],
+        in_place: false,
+        deployed: &Deployed::default(),
+    };
     let mut cases = lines(&corpus, "cases.txt");
     let (mut real, mut converted) = (0, 0);
     for case in cases.drain(..) {

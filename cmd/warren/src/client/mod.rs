@@ -152,6 +152,19 @@ impl ClientArgs {
         Ok(Client { connection, auth, age: None })
     }
 
+    /// The ID of the node on this machine, if commands go to its socket rather than through a login.
+    ///
+    /// # Errors
+    /// The saved logins or the data directory can't be read.
+    pub fn local_node(&self) -> Result<Option<String>> {
+        if self.chosen()?.is_some() {
+            return Ok(None);
+        }
+        let socket = self.socket();
+        let process = warren_node::running_process(socket.parent().unwrap_or(&socket))?;
+        Ok(process.and_then(|(_, run)| run).map(|run| run.node_id))
+    }
+
     /// The error if the data directory belongs to a running worker, which doesn't serve the API.
     fn worker(&self) -> Option<Error> {
         if self.socket.is_some() {

@@ -10,7 +10,7 @@ use crate::progress::{WaitArgs, all_faults, check_unchanged};
 use crate::{manifest, project, release};
 use clap::Args;
 use std::path::{Path, PathBuf};
-use warren_compose::{ImageConfigs, Inputs, Options, Release, UnsetReplicas};
+use warren_compose::{Deployed, ImageConfigs, Inputs, Options, Project, Release, UnsetReplicas};
 use warren_core::id::Slot;
 use warren_core::spec::{Analysis, FailureAction, Mode, MountKind, Order};
 use warren_wire::{convert, v1};
@@ -44,6 +44,10 @@ pub struct Deploy {
     /// Run the whole app on this node, in later releases too
     #[arg(long, value_name = "NODE")]
     on: Option<String>,
+    /// Mount relative paths such as ./data from this directory, as Compose does, in later releases too. Run it on the
+    /// manager that the app is to stay on
+    #[arg(long, conflicts_with = "on")]
+    in_place: bool,
     /// Route a hostname to a service, with the options of `service create --route` (repeatable)
     #[arg(long = "route", value_name = "SERVICE=HOST", value_parser = route)]
     routes: Vec<(String, String)>,
@@ -59,7 +63,7 @@ pub struct Deploy {
     /// For this release only: what to do when a rollout fails [default: rollback]
     #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction>())]
     failure_action: Option<FailureAction>,
-    /// Don't ask before interrupting a possible migration, or replacing a service's volume with another
+    /// Don't ask before interrupting a possible migration, or starting a service without its data
     #[arg(long, short)]
     yes: bool,
     /// Reason to record in the history
@@ -89,6 +93,7 @@ fn route(text: &str) -> Result<(String, String), String> {
 
 impl Run for Deploy {
     async fn run(self, client: &ClientArgs) -> Result {
+        let node_id = self.node(client)?;
         let (client, request, notes) = match &self.files[..] {
             [directory] if directory.is_dir() => {
                 let request = self.of_manifests(directory)?;
@@ -97,7 +102,7 @@ impl Run for Deploy {
             _ => Box::pin(self.of_compose(client)).await?,
         };
         let once = self.overrides();
-        let (node_id, reason) = (self.on.unwrap_or_default(), self.reason.unwrap_or_default());
+        let reason = self.reason.unwrap_or_default();
         let request = v1::ReleaseRequest { node_id, reason, once, prune: self.prune, ..request };
         let app = request.app.clone();
         let plan = client.apps().plan_release(change(request.clone())?).await?.into_inner();
@@ -149,6 +154,18 @@ impl Run for Deploy {
 }
 
 impl Deploy {
+    /// The node that the app is to be tied to. Empty if that stays as it is.
+    fn node(&self, client: &ClientArgs) -> Result<String> {
+        if !self.in_place {
+            return Ok(self.on.clone().unwrap_or_default());
+        }
+        let Some(id) = client.local_node()? else {
+            return Err(Error::usage("--in-place only works on a manager itself, without a login")
+                .hint("copy the project there, and run `sudo warren deploy --in-place` in its directory"));
+        };
+        Ok(format!("id:{id}"))
+    }
+
     fn overrides(&self) -> Option<v1::SafetyChecks> {
         let checks = v1::SafetyChecks {
             analysis: self.analysis.map(|mode| mode.to_string()).unwrap_or_default(),
@@ -161,10 +178,7 @@ impl Deploy {
         (checks != v1::SafetyChecks::default()).then_some(checks)
     }
 
-    async fn of_compose(
-        &self,
-        client: &ClientArgs,
-    ) -> Result<(Client, v1::ReleaseRequest, Vec<Note>)> {
+    fn load(&self) -> Result<Project> {
         let text = |word: std::ffi::OsString| word.into_string().ok();
         let options = Options {
             directory: std::env::current_dir()?,
@@ -179,12 +193,30 @@ impl Deploy {
         };
         let loaded = warren_compose::load(&options, &|file| std::fs::read_to_string(file))
             .map_err(project::invalid)?;
+
         let files =
             loaded.files.iter().map(|file| file.strip_prefix(&options.directory).unwrap_or(file));
         let files: Vec<_> = files.map(|file| file.to_string_lossy()).collect();
         if files.len() > 1 || output::is_verbose() {
             output::say(format_args!("Read {}", files.join(", ")));
         }
+        Ok(loaded)
+    }
+
+    async fn of_compose(
+        &self,
+        client: &ClientArgs,
+    ) -> Result<(Client, v1::ReleaseRequest, Vec<Note>)> {
+        let loaded = self.load()?;
+
+        // Without a cluster, the files can still be checked.
+        let connection = client.connect().await;
+        let deployed = match &connection {
+            Ok(client) => {
+                project::deployed(client, &warren_compose::app_name(&loaded.name)).await?
+            }
+            Err(_) => Deployed::default(),
+        };
 
         let convert = |images: &ImageConfigs| {
             let inputs = Inputs {
@@ -192,6 +224,8 @@ impl Deploy {
                 images,
                 routes: &self.routes,
                 ignored: &self.ignored,
+                in_place: self.in_place,
+                deployed: &deployed,
                 unset_replicas: UnsetReplicas::Keep,
             };
             warren_compose::release(&loaded, &inputs).map_err(project::invalid)
@@ -200,8 +234,19 @@ impl Deploy {
         // Mistakes in the files show before anything is built.
         let draft = convert(&ImageConfigs::new())?.plan;
         project::warn_of_untracked(&draft);
+        for warning in &draft.warnings {
+            output::say(format_args!("warning: {warning}"));
+        }
 
-        let client = client.connect().await?;
+        let client = connection?;
+        if !draft.left_behind.is_empty() {
+            output::say(format_args!(
+                "The files in {} aren't copied into the new volumes.",
+                draft.left_behind.join(", ")
+            ));
+            confirm(self.yes || self.dry_run, "Start without that data?")?;
+        }
+
         project::build(&client, &draft).await?;
         let Release { plan, request } = convert(&project::inspect(&client, &draft).await?)?;
 
@@ -240,7 +285,7 @@ impl Deploy {
     }
 }
 
-/// Asks before a service finds other data where its volume was. After a typo in the volume's name, a database starts
+/// Asks before a service loses sight of its data. After a typo in the volume's name, a database starts
 /// empty and passes every check.
 fn confirm_replaced_volumes(service: &v1::PlannedService, yes: bool) -> Result {
     if yes || service.old.is_none() || service.new.is_none() {
@@ -250,26 +295,30 @@ fn confirm_replaced_volumes(service: &v1::PlannedService, yes: bool) -> Result {
     let new = read_spec(service.new.clone())?.template;
 
     for mount in old.mounts.iter().filter(|mount| mount.holds_data()) {
-        let Some(successor) = new.mounts.iter().find(|other| other.target == mount.target) else {
-            continue;
+        let successor = new.mounts.iter().find(|other| other.target == mount.target);
+        let replacement = match successor.map(|successor| &successor.kind) {
+            Some(kind) if is_same_storage(&mount.kind, kind) => continue,
+            Some(kind) => describe_source(kind),
+            None if new.has_mount_at(&mount.target) => "uploaded files".to_owned(),
+            // It has only moved.
+            None if new.mounts.iter().any(|other| other.kind == mount.kind) => continue,
+            None => "nothing".to_owned(),
         };
 
-        // Replacing one directory of the host with another passes, since that's how people switch code or settings.
-        let keeps_volume = successor.kind.volume(Slot(1)) == mount.kind.volume(Slot(1));
-        if keeps_volume && !matches!(successor.kind, MountKind::Tmpfs { .. }) {
-            continue;
-        }
-
         output::say(format_args!(
-            "{} keeps its data in {}, but this release mounts {} at {}.",
+            "{} keeps its data in {}, but this release mounts {replacement} at {}.",
             service.name,
             describe_source(&mount.kind),
-            describe_source(&successor.kind),
             mount.target
         ));
         confirm(false, "Start it without that data?")?;
     }
     Ok(())
+}
+
+/// Replacing one directory of the host with another passes, since that's how people switch code or settings.
+fn is_same_storage(old: &MountKind, new: &MountKind) -> bool {
+    old.volume(Slot(1)) == new.volume(Slot(1)) && !matches!(new, MountKind::Tmpfs { .. })
 }
 
 fn describe_source(source: &MountKind) -> String {

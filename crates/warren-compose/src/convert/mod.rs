@@ -8,6 +8,7 @@ mod files;
 mod lifecycle;
 mod mounts;
 mod networks;
+pub(crate) mod paths;
 mod placement;
 mod ports;
 mod process;
@@ -20,7 +21,7 @@ use crate::load::Project;
 use crate::node::{Node, Problem, Value, child};
 use reader::ServiceReader;
 use serde_json::Value as Json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use warren_core::objects::app::Condition;
 use warren_core::spec::{FileKind, ServiceSpec};
@@ -31,8 +32,10 @@ const APP_BYTES_MAX: usize = 30;
 /// What a path in the project's directory is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PathKind {
-    /// Nothing, or an empty directory.
+    /// Nothing.
     Missing,
+    /// A directory without files, apart from placeholders such as `.gitkeep`.
+    EmptyDirectory,
     /// A regular file.
     File {
         /// Whether its owner may execute it.
@@ -57,6 +60,19 @@ pub struct Facts<'a> {
     pub routes: &'a [(String, String)],
     /// Keys such as `cpu_quota`, which get a note instead of being refused.
     pub ignored: &'a [String],
+    /// Whether the project's directory is on the app's node, and its paths are to be mounted from there.
+    pub in_place: bool,
+    /// What earlier releases have left in the cluster.
+    pub deployed: &'a Deployed,
+}
+
+/// The parts of the cluster's state that a conversion must preserve.
+#[derive(Clone, Debug, Default)]
+pub struct Deployed {
+    /// The names of existing volumes.
+    pub volumes: BTreeSet<String>,
+    /// The paths that the app's services mount from their node.
+    pub binds: BTreeSet<PathBuf>,
 }
 
 /// A project as Warren would run it.
@@ -70,6 +86,10 @@ pub struct Plan {
     pub uploads: BTreeMap<String, Upload>,
     /// Everything that won't behave as under Compose, sorted by position.
     pub notes: Vec<Problem>,
+    /// Notes that matter even if the release changes nothing.
+    pub warnings: Vec<Problem>,
+    /// The directories with untracked files that new, empty volumes replace, as in `./pgdata`.
+    pub left_behind: Vec<String>,
 }
 
 impl Plan {
@@ -143,6 +163,8 @@ pub enum Source {
     File(PathBuf),
     /// A directory, to be sent as an archive.
     Directory(PathBuf),
+    /// An archive without files.
+    EmptyDirectory,
     /// This text.
     Text(String),
 }
@@ -151,6 +173,7 @@ impl std::fmt::Debug for Source {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(path) | Self::Directory(path) => path.fmt(f),
+            Self::EmptyDirectory => f.write_str("empty directory"),
             Self::Text(_) => f.write_str("text"),
         }
     }
@@ -162,9 +185,15 @@ impl std::fmt::Debug for Source {
 /// Every key that Warren can't honour, sorted by position.
 pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem>> {
     let app = app_name(&project.name);
-    let mut converter =
-        Converter { project, facts, plan: Plan { app, ..Plan::default() }, errors: Vec::new() };
+    let mut converter = Converter {
+        project,
+        facts,
+        plan: Plan { app, ..Plan::default() },
+        paths: BTreeMap::new(),
+        errors: Vec::new(),
+    };
     converter.triage(&project.root, PROJECT, "");
+    converter.resolve_paths();
 
     let mut owners = BTreeMap::new();
     for (name, node) in project.root.entries("services") {
@@ -205,6 +234,8 @@ struct Converter<'a> {
     project: &'a Project,
     facts: &'a Facts<'a>,
     plan: Plan,
+    /// What the project's relative paths have become, except those that were refused.
+    paths: BTreeMap<&'a Path, paths::Storage>,
     errors: Vec<Problem>,
 }
 

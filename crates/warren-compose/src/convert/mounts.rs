@@ -1,12 +1,13 @@
 //! Converts `volumes` and `tmpfs`.
 
+use super::paths::Storage;
 use super::reader::{ServiceReader, push_unique};
-use super::{Converter, PathKind, Source, Upload, hash};
+use super::{Converter, hash};
 use crate::long_form::bytes;
-use crate::node::{Node, join, relative_to};
+use crate::node::Node;
 use std::path::Path;
 use warren_core::spec::{
-    FileKind, FileRef, Mode, Mount, MountKind, ServiceSpec, Template, VOLUME_PER_TASK_BYTES_MAX,
+    FileRef, MOUNTS_MAX, Mode, Mount, MountKind, ServiceSpec, Template, VOLUME_PER_TASK_BYTES_MAX,
     VolumeName,
 };
 use warren_core::units::Bytes;
@@ -55,6 +56,11 @@ impl ServiceReader<'_, '_> {
             }
         }
 
+        for node in
+            self.node.items("volumes").iter().filter(|node| node.get("x-relative").is_some())
+        {
+            self.add_nested_paths(node, template);
+        }
         if has_slots {
             self.add_image_volumes(template);
         }
@@ -117,64 +123,70 @@ impl ServiceReader<'_, '_> {
 
     /// Converts a relative path. If it's uploaded, it's added to the template's files, and there is no mount.
     fn project_path(&mut self, node: &Node, template: &mut Template) -> Option<MountKind> {
-        let source = Path::new(node.str_at("source")?);
-        let relative = node.str_at("x-relative")?;
-        let directory = &self.converter.project.directory;
-
-        // The name must not depend on where the project is checked out.
-        let shown = relative_to(source, directory);
-        let name = self.converter.name_for(&shown);
-
-        let choice =
-            self.root().entries("x-warren.paths").find(|(key, _)| join(directory, key) == source);
-        let choice = choice.and_then(|(_, choice)| choice.as_str()).unwrap_or_default();
-        if choice == "volume" {
-            return self.parse(node, "volumes", &name).map(MountKind::Volume);
-        } else if choice.starts_with('/') {
-            return Some(MountKind::Bind(choice.to_owned()));
-        }
-
-        let is_read_only = node.is_true("read_only");
-        let looks_like_file = source.extension().is_some_and(|extension| extension != "d");
-        let (source, is_tracked, mode) = match (self.converter.facts.path)(source) {
-            PathKind::File { is_executable, is_tracked } => {
-                (Source::File(source.into()), is_tracked, if is_executable { 0o555 } else { 0o444 })
-            }
-            PathKind::Directory { is_tracked }
-                if is_tracked || is_read_only || choice == "files" =>
-            {
-                (Source::Directory(source.into()), is_tracked, 0o555)
-            }
-            PathKind::Directory { .. } => {
-                let message = format!(
-                    "{relative} has files that aren't in Git, and may be a live database: add \
-                     `x-warren: {{paths: {{./{shown}: volume}}}}`, with `volume`, `files` or a path on the node"
-                );
-                self.refuse(node, "volumes", message);
-                return None;
-            }
-            PathKind::Missing if is_read_only || looks_like_file => {
-                self.refuse(node, "volumes", format!("{relative} doesn't exist: create it"));
-                return None;
-            }
-            PathKind::Missing => {
-                self.note(
-                    node,
-                    "volumes",
-                    format!("{relative} becomes the volume {name}, which starts empty"),
-                );
-                return self.parse(node, "volumes", &name).map(MountKind::Volume);
-            }
+        let storage = self.converter.paths.get(Path::new(node.str_at("source")?))?.clone();
+        let Storage::Upload { name, upload, mode } = storage else {
+            return self.data_source(node, &storage);
         };
 
-        if !is_read_only {
-            self.note(node, "volumes", format!("{relative} is uploaded, so it's read-only"));
-        }
-        let kind = if is_tracked { FileKind::Config } else { FileKind::Secret };
-        let file =
-            self.upload(node, "volumes", name, Upload { kind, source }, node.str_at("target")?)?;
+        let file = self.upload(node, "volumes", name, upload, node.str_at("target")?)?;
         push_unique(&mut template.files, FileRef { mode, ..file });
         None
+    }
+
+    /// `None` for an upload.
+    fn data_source(&mut self, at: &Node, storage: &Storage) -> Option<MountKind> {
+        match storage {
+            Storage::Volume(name) => self.parse(at, "volumes", name).map(MountKind::Volume),
+            Storage::Bind(path) => Some(MountKind::Bind(path.to_string_lossy().into_owned())),
+            Storage::Upload { .. } => None,
+        }
+    }
+
+    /// Under Compose, a backup job that mounts `./data` sees what a database writes to `./data/db`. Here that's stored
+    /// elsewhere, so it needs a mount of its own.
+    fn add_nested_paths(&mut self, node: &Node, template: &mut Template) {
+        let source = Path::new(node.str_at("source").unwrap_or_default());
+        let Some(outer) = self.converter.paths.get(source).cloned() else { return };
+
+        // One more than the limit is enough for the spec to be refused.
+        let following = self.converter.paths.range::<&Path, _>(source..).skip(1);
+        let nested: Vec<_> = following
+            .map_while(|(path, storage)| {
+                Some((path.strip_prefix(source).ok()?.to_owned(), storage.clone()))
+            })
+            .filter(|(inner, storage)| is_stored_apart(&outer, inner, storage))
+            .take((MOUNTS_MAX + 1).saturating_sub(template.mounts.len()))
+            .collect();
+
+        for (inner, storage) in nested {
+            let target =
+                format!("{}/{}", node.str_at("target").unwrap_or_default(), inner.display());
+            if template.has_mount_at(&target) {
+                continue;
+            }
+
+            // Docker can't create a mount point in a read-only mount. An upload comes with the ones that it needs.
+            let is_upload = matches!(outer, Storage::Upload { .. });
+            if node.is_true("read_only") && !is_upload {
+                let message = format!(
+                    "{target} is stored separately, and can't be added to a read-only mount: remove `:ro`"
+                );
+                self.refuse(node, "volumes", message);
+            } else if let Some(kind) = self.data_source(node, &storage) {
+                template
+                    .mounts
+                    .push(Mount { read_only: is_upload, ..self.mount(node, kind, &target) });
+            }
+        }
+    }
+}
+
+/// Whether the path `inner` below a directory has data that the directory's own storage lacks.
+fn is_stored_apart(outer: &Storage, inner: &Path, storage: &Storage) -> bool {
+    match (outer, storage) {
+        (_, Storage::Upload { .. }) => false,
+        (Storage::Bind(directory), Storage::Bind(path)) => directory.join(inner) != *path,
+        _ => true,
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use warren_compose::{ImageConfigs, Project};
+use warren_compose::{Deployed, ImageConfigs, Project};
 use warren_core::command::Command;
 use warren_core::objects::source::{Declaration, Source, SourceChange};
 use warren_core::spec::{AppName, Template};
@@ -203,7 +203,9 @@ impl Api {
             };
         let convert = |images: ImageConfigs| {
             let project = Arc::clone(&project);
-            with_tree(&repository, move |tree| tree.release(&project, &images))
+            let volumes = self.state().volumes().map(|volume| volume.name.to_string()).collect();
+            let deployed = Deployed { volumes, ..Deployed::default() };
+            with_tree(&repository, move |tree| tree.release(&project, &images, &deployed))
         };
 
         let draft = match convert(ImageConfigs::new()).await? {

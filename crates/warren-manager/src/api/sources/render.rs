@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use tokio::runtime::Handle;
 use warren_compose::{
-    FileTree, FileType, ImageConfigs, Inputs, Options, Problem, Project, Release, UnsetReplicas,
+    Deployed, FileTree, FileType, ImageConfigs, Inputs, Options, Problem, Project, Release,
+    UnsetReplicas,
 };
 use warren_core::objects::source::Source;
 use warren_manifest::ManifestFile;
@@ -98,12 +99,15 @@ impl<'r> Tree<'r> {
         &self,
         project: &Project,
         images: &ImageConfigs,
+        deployed: &Deployed,
     ) -> Result<Release, String> {
         let inputs = Inputs {
             tree: self,
             images,
             routes: &[],
             ignored: &[],
+            in_place: false,
+            deployed,
             unset_replicas: UnsetReplicas::One,
         };
         let release = warren_compose::release(project, &inputs).map_err(joined)?;
