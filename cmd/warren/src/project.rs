@@ -121,6 +121,14 @@ pub async fn deployed(client: &Client, app: &str) -> Result<Deployed> {
         let paths = service.spec.unwrap_or_default().mounts.into_iter().map(|mount| mount.bind);
         deployed.binds.extend(paths.filter(|path| !path.is_empty()).map(PathBuf::from));
     }
+
+    let apps = client.apps().list_apps(patient(v1::ListAppsRequest {})).await?.into_inner().apps;
+    for added in
+        apps.into_iter().filter(|found| found.name == app).flat_map(|found| found.added_routes)
+    {
+        let route = added.route.parse().map_err(|why: String| Error::new(Exit::Failed, why))?;
+        deployed.routes.entry(added.service).or_default().push(route);
+    }
     Ok(deployed)
 }
 

@@ -148,6 +148,7 @@ fn render(member: &Member, unset_replicas: UnsetReplicas) -> v1::Member {
         spec: Some(spec),
         after: after.collect(),
         runs: member.runs,
+        added_routes: member.added_routes.clone(),
         external_volumes: member.external_volumes.clone(),
     }
 }

@@ -332,3 +332,20 @@ fn path_stays_a_volume_or_in_place() {
     assert_eq!(source_at(&second, 1, "/db"), MountKind::Bind("/srv/My_Shop/pgdata".to_owned()));
     assert!(second.left_behind.is_empty());
 }
+
+#[test]
+fn route_from_a_flag_stays_until_the_file_takes_it_over() {
+    let routes =
+        [("my-shop-web".to_owned(), vec!["shop.example,tls=auto".parse().unwrap()])].into();
+    let deployed = Deployed { routes, ..Deployed::default() };
+
+    for (in_file, all, added) in
+        [("", 1, 1), ("b.example", 2, 1), ("shop.example", 1, 0), ("{host: shop.example}", 1, 0)]
+    {
+        let yaml = format!(
+            "services: {{web: {{image: a, expose: [80], x-warren: {{routes: [{in_file}]}}}}}}"
+        );
+        let web = &plan_after(&deployed, &yaml, "").unwrap().members[0];
+        assert_eq!((web.spec.routes.len(), web.added_routes.len()), (all, added), "{in_file}");
+    }
+}

@@ -240,7 +240,7 @@ impl Log {
         let member = |name, after| {
             let mut spec = *spec(name, "pg:17");
             (spec.publish, spec.routes) = (Vec::new(), Vec::new());
-            Member { spec, after, runs: false, keeps_replicas: true, external_volumes: Vec::new() }
+            Member { after, keeps_replicas: true, ..Member::new(spec) }
         };
         let after_db = vec![(parse("shop-db"), Condition::Ready)];
         let members = vec![member("shop-db", Vec::new()), member("shop-web", after_db)];
@@ -323,13 +323,7 @@ impl Log {
         self.ok(of(SourceChange::Set { settings, adopt: false }));
         let (commit, digest, hashes) =
             ("4f2a91c".into(), "aa".into(), [(parse("blog"), ["bb".into(), "bb".into()])].into());
-        let member = Member {
-            spec: *spec("blog", "blog:1"),
-            after: Vec::new(),
-            runs: false,
-            keeps_replicas: false,
-            external_volumes: Vec::new(),
-        };
+        let member = Member::new(*spec("blog", "blog:1"));
         let (seq, declaration) =
             (self.state.sources().next().unwrap().seq, Declaration { commit, hashes, digest });
         let sync = of(SourceChange::Sync {

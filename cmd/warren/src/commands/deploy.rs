@@ -12,7 +12,7 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use warren_compose::{Deployed, ImageConfigs, Inputs, Options, Project, Release, UnsetReplicas};
 use warren_core::id::Slot;
-use warren_core::spec::{Analysis, FailureAction, Mode, MountKind, Order};
+use warren_core::spec::{Analysis, FailureAction, IngressRoute, Mode, MountKind, Order};
 use warren_wire::{convert, v1};
 
 /// Run a compose project as one app, or release its next version
@@ -48,9 +48,12 @@ pub struct Deploy {
     /// manager that the app is to stay on
     #[arg(long, conflicts_with = "on")]
     in_place: bool,
-    /// Route a hostname to a service, with the options of `service create --route` (repeatable)
+    /// Route a hostname to a service, in later releases too, with the options of `service create --route` (repeatable)
     #[arg(long = "route", value_name = "SERVICE=HOST", value_parser = route)]
     routes: Vec<(String, String)>,
+    /// Remove a route that an earlier --route added (repeatable)
+    #[arg(long = "route-rm", value_name = "HOST[/PATH]")]
+    removed_routes: Vec<IngressRoute>,
     /// Compose key that Warren should ignore instead of refusing it (repeatable)
     #[arg(long = "ignore", value_name = "KEY")]
     ignored: Vec<String>,
@@ -87,7 +90,7 @@ type Note = (Option<String>, String);
 fn route(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(service, _)| !service.contains(','));
     let (service, route) = parts.ok_or("write SERVICE=HOST, as in web=shop.example,tls=auto")?;
-    route.parse::<warren_core::spec::IngressRoute>()?;
+    route.parse::<IngressRoute>()?;
     Ok((service.to_owned(), route.to_owned()))
 }
 
@@ -203,6 +206,29 @@ impl Deploy {
         Ok(loaded)
     }
 
+    /// What this release keeps of the earlier ones.
+    async fn deployed(&self, client: &Client, loaded: &Project) -> Result<Deployed> {
+        let mut deployed =
+            project::deployed(client, &warren_compose::app_name(&loaded.name)).await?;
+
+        for removed in &self.removed_routes {
+            let is_meant = |route: &IngressRoute| route.is_at(&removed.host, &removed.path);
+            if !deployed.routes.values().flatten().any(is_meant) {
+                return Err(Error::usage(format!(
+                    "--route-rm: no --route has added {}",
+                    removed.place()
+                ))
+                .hint(
+                    "see `warren route ls`; if the route is in the compose file, delete it there",
+                ));
+            }
+            for routes in deployed.routes.values_mut() {
+                routes.retain(|route| !is_meant(route));
+            }
+        }
+        Ok(deployed)
+    }
+
     async fn of_compose(
         &self,
         client: &ClientArgs,
@@ -212,9 +238,7 @@ impl Deploy {
         // Without a cluster, the files can still be checked.
         let connection = client.connect().await;
         let deployed = match &connection {
-            Ok(client) => {
-                project::deployed(client, &warren_compose::app_name(&loaded.name)).await?
-            }
+            Ok(client) => self.deployed(client, &loaded).await?,
             Err(_) => Deployed::default(),
         };
 

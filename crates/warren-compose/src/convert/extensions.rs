@@ -7,7 +7,7 @@ use super::ports::apply_named_protocols;
 use super::reader::{ServiceReader, push_unique};
 use crate::node::{Node, Value};
 use serde_json::Value as Json;
-use warren_core::spec::{FieldError, ServiceSpec};
+use warren_core::spec::{FieldError, IngressRoute, ServiceSpec};
 
 /// The manifest keys that `x-warren` may set.
 const EXTENSIONS: &[&str] = &[
@@ -100,12 +100,48 @@ impl ServiceReader<'_, '_> {
         for route in self.node.items("x-warren.routes") {
             push_unique(&mut routes, route.to_json());
         }
-        for (service, route) in self.converter.facts.routes {
-            if service == self.name {
-                push_unique(&mut routes, route.as_str().into());
-            }
+        for route in self.added_routes() {
+            push_unique(&mut routes, route.into());
         }
         routes
+    }
+
+    /// The routes from `--route`, in this deploy or an earlier one.
+    pub(super) fn added_routes(&self) -> Vec<String> {
+        let facts = self.converter.facts;
+        let given = facts.routes.iter().filter(|(service, _)| service == self.name);
+        let mut routes: Vec<_> = given.map(|(_, route)| route.clone()).collect();
+
+        let earlier = facts.deployed.routes.get(&self.converter.service_name(self.name));
+        for route in earlier.into_iter().flatten() {
+            if !self.is_declared(route) {
+                routes.push(route.to_string());
+            }
+        }
+
+        // Otherwise, repeating only some of the flags would be a change.
+        routes.sort_by_cached_key(|route| place_of(route));
+        routes
+    }
+
+    /// Whether the files or a flag now have a route with the same hostname and path, for any service.
+    fn is_declared(&self, route: &IngressRoute) -> bool {
+        let of_flags = self.converter.facts.routes.iter().map(|(_, text)| text.clone());
+        let entries = self
+            .root()
+            .entries("services")
+            .flat_map(|(_, service)| service.items("x-warren.routes"));
+        let of_files = entries.filter_map(|entry| {
+            entry.text().or_else(|| {
+                Some(format!(
+                    "{}{}",
+                    entry.str_at("host")?,
+                    entry.str_at("path").unwrap_or_default()
+                ))
+            })
+        });
+
+        of_flags.chain(of_files).any(|text| place_of(&text) == Some(route.place()))
     }
 
     fn overlay(&mut self, manifest: &mut Json, key: &str, node: &Node) {
@@ -153,4 +189,9 @@ impl ServiceReader<'_, '_> {
             self.note(node, "", NOTE);
         }
     }
+}
+
+/// The hostname and path of a route, if it's valid.
+fn place_of(route: &str) -> Option<String> {
+    Some(route.parse::<IngressRoute>().ok()?.place())
 }

@@ -24,7 +24,7 @@ use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use warren_core::objects::app::Condition;
-use warren_core::spec::{FileKind, ServiceSpec};
+use warren_core::spec::{FileKind, IngressRoute, ServiceSpec};
 
 /// The maximum length of an app's name, which leaves room for those of its services in a DNS label.
 const APP_BYTES_MAX: usize = 30;
@@ -73,6 +73,8 @@ pub struct Deployed {
     pub volumes: BTreeSet<String>,
     /// The paths that the app's services mount from their node.
     pub binds: BTreeSet<PathBuf>,
+    /// The routes that earlier deploys got from `--route`, by the name of their service in the cluster.
+    pub routes: BTreeMap<String, Vec<IngressRoute>>,
 }
 
 /// A project as Warren would run it.
@@ -126,6 +128,8 @@ pub struct Member {
     pub after: Vec<(String, Condition)>,
     /// The names of the volumes that the project marks as `external`.
     pub external_volumes: Vec<String>,
+    /// Its routes that aren't in the files, in the form of `--route`.
+    pub added_routes: Vec<String>,
     /// How to build its image, if it has no ready one.
     pub build: Option<Build>,
 }

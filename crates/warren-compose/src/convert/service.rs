@@ -42,6 +42,7 @@ impl<'a> ServiceReader<'_, 'a> {
             runs: spec.mode == Mode::Job && (spec.job.schedule.is_none() || self.is_awaited()),
             after: self.start_conditions(),
             external_volumes: self.converter.external_volumes(),
+            added_routes: self.added_routes(),
             build: self.converter.build(self.node),
             spec,
         })

@@ -3,7 +3,8 @@
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
 use crate::spec::{
-    AppName, HostName, PublishedPort, SafetyChecks, ServiceName, ServiceSpec, VolumeName,
+    AppName, HostName, IngressRoute, PublishedPort, SafetyChecks, ServiceName, ServiceSpec,
+    VolumeName,
 };
 use crate::time::{ClusterTime, WallTime};
 use crate::variants::unknown_variant;
@@ -46,6 +47,9 @@ pub struct Member {
     /// Volumes that the app doesn't own, and that aren't deleted with it. Those that it mounts must exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub external_volumes: Vec<VolumeName>,
+    /// The routes of its spec that came from `--route`, as they were given. Clients repeat them in the next release.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_routes: Vec<IngressRoute>,
 }
 
 /// When a dependency counts.
@@ -282,6 +286,7 @@ impl Release {
                 let spec = ServiceSpec { mode, advance: new.spec.advance, ..old.spec.clone() };
                 spec == new.spec
                     && old.after == new.after
+                    && old.added_routes == new.added_routes
                     && old.external_volumes == new.external_volumes
             })
         };
@@ -330,6 +335,19 @@ impl Release {
 }
 
 impl Member {
+    /// A member without dependencies, which sets its number of replicas.
+    #[must_use]
+    pub const fn new(spec: ServiceSpec) -> Self {
+        Self {
+            spec,
+            after: Vec::new(),
+            runs: false,
+            keeps_replicas: false,
+            external_volumes: Vec::new(),
+            added_routes: Vec::new(),
+        }
+    }
+
     /// Whether it waits for the service `name`.
     #[must_use]
     pub fn depends_on(&self, name: &ServiceName) -> bool {

@@ -8,6 +8,8 @@ use crate::access::Principal;
 use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_core::State;
@@ -18,7 +20,7 @@ use warren_core::objects::source::{Declaration, SourceChange};
 use warren_core::scheduler::check_constraints;
 use warren_core::spec::{
     AppName, FileKind, FileName, FileVersion, HostName, Mode, Mount, MountKind, NetworkMode,
-    ServiceSpec, Template, VolumeName,
+    ROUTES_MAX, ServiceSpec, Template, VolumeName,
 };
 use warren_wire::convert::{file, text, words};
 use warren_wire::status::{ApiError, Code};
@@ -373,11 +375,21 @@ fn parse(member: &v1::Member, versions: &Versions) -> Result<Member, ApiError> {
             spec,
             after,
             external_volumes,
+            added_routes: parse_list("added_routes", &member.added_routes, ROUTES_MAX)?,
             runs: member.runs,
             keeps_replicas: given.replicas.is_none(),
         })
     };
     parsed().map_err(|error| of_member(&given.name, error))
+}
+
+fn parse_list<T: FromStr<Err: Display>>(
+    field: &'static str,
+    texts: &[String],
+    limit: usize,
+) -> Result<Vec<T>, ApiError> {
+    Rejection::limit(field, texts.len(), limit)?;
+    texts.iter().map(|item| Ok(text(field, item)?)).collect()
 }
 
 /// Returns the names sorted, and each only once.

@@ -16,11 +16,10 @@ pub(crate) fn member(mut manifest: Value, image: u32, after: &[(&str, Condition)
     let runs = manifest["mode"] == "job";
     let after = after.iter().map(|(name, condition)| (name.parse().unwrap(), *condition)).collect();
     Member {
-        spec: warren_manifest::parse(manifest).unwrap(),
         after,
         runs,
         keeps_replicas: true,
-        external_volumes: Vec::new(),
+        ..Member::new(warren_manifest::parse(manifest).unwrap())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Sources, image_name};
 use crate::v1;
-use warren_core::objects::app::{App, Progress, Release, Step};
+use warren_core::objects::app::{App, Outcome, Progress, Release, Step};
 use warren_core::spec::{IngressRoute, RouteTls};
 use warren_core::time::millis;
 
@@ -31,9 +31,33 @@ impl Sources<'_> {
             releases: app.releases[skipped..].iter().map(|release| self.release(release)).collect(),
             services: services.iter().map(|service| service.spec.name.to_string()).collect(),
             volumes: volumes.iter().map(ToString::to_string).collect(),
+            added_routes: self.added_routes(app),
             other_volumes: other_volumes.map(ToString::to_string).collect(),
             urls: routes.iter().filter(|route| route.rules.redirect.is_none()).map(url).collect(),
         }
+    }
+
+    /// The routes from `--route`, without those that somebody has since removed from their service.
+    fn added_routes(&self, app: &App) -> Vec<v1::AddedRoute> {
+        let Some(last) = app.releases.last() else { return Vec::new() };
+        let was_applied = last.outcome() == Some(Outcome::Succeeded);
+
+        let mut routes = Vec::new();
+        for member in last.steps.iter().map(|step| &step.member) {
+            let service = self.state.service_named(&member.spec.name);
+            for route in &member.added_routes {
+                let is_missing = service.is_some_and(|service| {
+                    !service.spec.routes.iter().any(|own| own.is_at(&route.host, &route.path))
+                });
+                if !(was_applied && is_missing) {
+                    routes.push(v1::AddedRoute {
+                        service: member.spec.name.to_string(),
+                        route: route.to_string(),
+                    });
+                }
+            }
+        }
+        routes
     }
 
     /// What the release of an app is waiting for.
