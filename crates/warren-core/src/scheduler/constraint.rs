@@ -4,7 +4,7 @@ use crate::objects::node::Node;
 use crate::spec::{Constraint, FieldError, ServiceSpec, Subject};
 
 /// Whether a node meets a constraint.
-pub(super) fn is_met(constraint: &Constraint, node: &Node) -> bool {
+pub(crate) fn is_met(constraint: &Constraint, node: &Node) -> bool {
     let id;
     let role;
     let value = match &constraint.subject {

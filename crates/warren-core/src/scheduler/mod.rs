@@ -13,6 +13,7 @@ mod score;
 
 pub use capabilities::{Capability, check_capabilities};
 pub use constraint::check_constraints;
+pub(crate) use constraint::is_met;
 pub use filter::{Explain, Obstacle};
 pub(crate) use image_fit::ImageFit;
 pub(crate) use node_info::NodeSet;
@@ -211,7 +212,7 @@ pub(crate) fn eligible_nodes(state: &State, spec: &ServiceSpec) -> BTreeSet<Node
     let mut eligible = BTreeSet::new();
     for node in state.nodes().filter(|node| node.is_open()) {
         let suits_image = image.allows(node) || serving.contains(&node.id);
-        if suits_image && constraints.iter().all(|rule| constraint::is_met(rule, node)) {
+        if suits_image && constraints.iter().all(|rule| is_met(rule, node)) {
             eligible.insert(node.id);
         }
     }

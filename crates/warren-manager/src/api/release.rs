@@ -451,6 +451,7 @@ fn pin_to_node(
         node = Some(only.facts.hostname.clone());
     }
     if let Some(node) = &node {
+        check_move(state, app, node)?;
         let constraint: warren_core::spec::Constraint =
             text("node_id", &format!("node.hostname=={node}"))?;
         members
@@ -458,6 +459,28 @@ fn pin_to_node(
             .for_each(|member| member.spec.placement.constraints.push(constraint.clone()));
     }
     Ok(node)
+}
+
+/// Refuses to move an app away from the node whose directories it writes to. They would be created anew, empty.
+fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiError> {
+    let Some(from) = state.app(app).ok().and_then(|app| app.node.as_ref()) else { return Ok(()) };
+    if from == to {
+        return Ok(());
+    }
+
+    for mount in state.services_of(app).flat_map(|service| &service.spec.template.mounts) {
+        if let MountKind::Bind(path) = &mount.kind
+            && mount.holds_data()
+        {
+            let message =
+                format!("{app} keeps data in {path} on {from}, which doesn't move to {to}");
+            let hint = format!(
+                "run `warren app rm {app}`, which keeps the data, copy it to {to}, and deploy again"
+            );
+            return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 fn try_on(state: &mut State, command: Command) -> Result<Applied, Rejection> {

@@ -10,6 +10,7 @@ use crate::objects::event::EventKind;
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::Task;
 use crate::objects::volume::{RecordedSize, VOLUMES_MAX, Volume, VolumeChange};
+use crate::scheduler::is_met;
 use crate::spec::{FieldError, Mode, MountKind, ServiceName, ServiceSpec, VolumeName};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
@@ -174,6 +175,29 @@ impl State {
                     ));
                 }
                 (_, home) => found = found.or(home),
+            }
+        }
+        self.check_constraints_allow_volumes(spec)
+    }
+
+    /// Refuses constraints that exclude the node of a volume. The running task would stay, but have no successor.
+    fn check_constraints_allow_volumes(&self, spec: &ServiceSpec) -> Result<(), FieldError> {
+        let constraints = &spec.placement.constraints;
+        let Some(replicas) = spec.mode.replicas() else { return Ok(()) };
+        if constraints.is_empty() {
+            return Ok(());
+        }
+
+        for name in (1..=replicas.max(1)).flat_map(|slot| spec.template.volumes(Slot(slot))) {
+            let Some(node) = self.volume(&name).and_then(|volume| self.node(volume.node?)) else {
+                continue;
+            };
+            if let Some(unmet) = constraints.iter().find(|constraint| !is_met(constraint, node)) {
+                let host = &node.facts.hostname;
+                let problem = format!(
+                    "volume {name} is on {host}, which {unmet} rules out. Volumes don't move, so keep it on {host}"
+                );
+                return Err(FieldError::new("placement.constraints", problem));
             }
         }
         Ok(())
