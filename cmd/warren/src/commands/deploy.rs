@@ -421,6 +421,10 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
         page += &format!("  {sign} {name:width$}  {what}\n");
         page.extend(details.iter().map(|line| format!("      {line}\n")));
     }
+
+    for (volume, node) in &plan.new_volumes {
+        page += &format!("  + volume {volume} on {node}\n");
+    }
     Ok(page)
 }
 

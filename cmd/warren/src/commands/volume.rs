@@ -23,7 +23,7 @@ run_subcommand!(Volume: Create, Ls, Inspect, Rm, Forget);
 
 /// Choose the node of a volume before a service uses it
 ///
-/// Without this, a volume belongs to the node where Warren starts the first task that mounts it. If the node already
+/// Without this, a volume belongs to the node that its release, or else its first task, chooses. If the node already
 /// has a Docker volume of this name with the label `warren.volume`, the tasks get its data.
 ///
 /// If a volume is missing, or its node was removed from the cluster, use this command to say where you have restored

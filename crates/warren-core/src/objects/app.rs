@@ -1,10 +1,10 @@
 //! Apps: services that are released and rolled back together (ADR-034).
 
-use crate::id::{RevisionNumber, RolloutId};
+use crate::id::{NodeId, RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
 use crate::spec::{
-    AppName, HostName, IngressRoute, PublishedPort, SafetyChecks, ServiceName, ServiceSpec,
-    VolumeName,
+    AppName, HostName, IngressRoute, Mode, Mount, MountKind, PublishedPort, SafetyChecks,
+    ServiceName, ServiceSpec, VolumeName,
 };
 use crate::time::{ClusterTime, WallTime};
 use crate::variants::unknown_variant;
@@ -50,6 +50,9 @@ pub struct Member {
     /// The routes of its spec that came from `--route`, as they were given. Clients repeat them in the next release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added_routes: Vec<IngressRoute>,
+    /// The node for its new volumes, as [`choose_homes`](crate::scheduler::choose_homes) proposes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<NodeId>,
 }
 
 /// When a dependency counts.
@@ -344,8 +347,32 @@ impl Member {
             runs: false,
             keeps_replicas: false,
             external_volumes: Vec::new(),
+            home: None,
             added_routes: Vec::new(),
         }
+    }
+
+    /// Whether both look like members of one replicated store, such as etcd: they have the same image and separate
+    /// data, and neither waits for the other.
+    #[must_use]
+    pub fn is_peer_of(&self, other: &Self) -> bool {
+        let is_independent = |one: &Self, other: &Self| {
+            let is_shared = |mount: &Mount| {
+                other.spec.template.mounts.iter().any(|theirs| theirs.kind == mount.kind)
+            };
+            // A web server and its worker each get a per-task volume if their image has a `VOLUME`.
+            let is_own = |mount: &Mount| {
+                mount.holds_data()
+                    && !matches!(mount.kind, MountKind::VolumePerTask(_))
+                    && !is_shared(mount)
+            };
+            one.spec.mode != Mode::Job
+                && !one.depends_on(&other.spec.name)
+                && one.spec.template.mounts.iter().any(is_own)
+        };
+        self.spec.template.image == other.spec.template.image
+            && is_independent(self, other)
+            && is_independent(other, self)
     }
 
     /// Whether it waits for the service `name`.

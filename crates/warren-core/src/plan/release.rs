@@ -66,6 +66,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
             blockers.push(blocker);
             let next = match step.progress {
                 Progress::Pending | Progress::Stopped => {
+                    let hold = hold.clone().or_else(|| self.await_peer(step, &transitions));
                     self.start(index, blocker, hold.as_deref())
                 }
                 Progress::Updating => self.updating(index, hold.as_deref()),
@@ -117,6 +118,34 @@ impl<'a> ReleasePlanner<'_, 'a> {
         let any = self.planner.state.services_of(&self.app.name).next()?;
         self.planner.wake(baseline::awaited_until(self.planner, any)?);
         Some("waiting for the smoke test of the running version, for comparison".to_owned())
+    }
+
+    /// Holds a step while one of its peers changes, so that they keep their quorum. `planned` are the transitions of
+    /// this round. A peer that isn't ready has nothing to lose, and the others may need it to become ready themselves.
+    fn await_peer(&self, step: &Step, planned: &[Transition]) -> Option<String> {
+        let serves = |step: &Step| {
+            self.service(step)
+                .is_some_and(|service| self.tasks(&service).iter().any(TaskView::is_serving))
+        };
+        if !serves(step) {
+            return None;
+        }
+
+        let (_, peer) = self.release.steps.iter().enumerate().find(|(index, other)| {
+            let is_changing = other.progress == Progress::Updating
+                || planned.contains(&Transition::Step(*index, Progress::Updating));
+            // One that's down goes first. With the same dependencies, it can't be waiting for this step.
+            let goes_first = other.progress == Progress::Pending
+                && other.member.after == step.member.after
+                && !serves(other);
+            (is_changing || goes_first)
+                && other.before.is_some()
+                && other.member.is_peer_of(&step.member)
+        })?;
+        Some(format!(
+            "waiting for {}, because peers are updated one at a time",
+            peer.member.spec.name
+        ))
     }
 
     fn start(
@@ -293,14 +322,13 @@ impl<'a> ReleasePlanner<'_, 'a> {
         let mut transitions = Vec::new();
         for (index, step) in steps.iter().enumerate().rev() {
             let name = &step.member.spec.name;
-            let is_needed = |(other, busy): (&Step, &bool)| *busy && other.member.depends_on(name);
+            let is_needed = |(other, busy): (&Step, &bool)| {
+                *busy && (other.member.depends_on(name) || other.member.is_peer_of(&step.member))
+            };
             let waits = steps.iter().zip(&is_busy).any(is_needed);
             is_busy[index] = waits || is_open(step);
             if is_open(step) && waits {
-                self.wait(
-                    step,
-                    "waiting for the rollback of the services that depend on it".to_owned(),
-                );
+                self.wait(step, "waiting for the rollback of its dependents and peers".to_owned());
             } else if is_open(step) {
                 transitions.extend(self.revert(index, failed));
             }

@@ -6,6 +6,7 @@
 mod capabilities;
 mod constraint;
 mod filter;
+mod homes;
 mod image_fit;
 mod node_info;
 mod rebalance;
@@ -15,6 +16,8 @@ pub use capabilities::{Capability, check_capabilities};
 pub use constraint::check_constraints;
 pub(crate) use constraint::is_met;
 pub use filter::{Explain, Obstacle};
+pub use homes::choose_homes;
+pub(crate) use homes::linked;
 pub(crate) use image_fit::ImageFit;
 pub(crate) use node_info::NodeSet;
 pub use rebalance::{Improvement, MOVES_MAX, Rebalance, Relocation, SkipReason, rebalance};

@@ -70,6 +70,11 @@ impl<'a> NodeSet<'a> {
         Self { nodes: nodes.map(info).collect() }
     }
 
+    /// A copy with just the node at `index`.
+    pub(crate) fn only(&self, index: usize) -> Self {
+        Self { nodes: vec![self.nodes[index].clone()] }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }

@@ -128,7 +128,13 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         }
         services.extend(release.removed.iter().map(|name| planned(name, "remove", None)));
     }
+
+    let created = state.volumes().filter(|volume| before.volume(&volume.name).is_none());
+    let new_volumes =
+        created.filter_map(|volume| Some((volume.name.to_string(), state.host(volume.node?))));
+
     Ok(v1::PlanReleaseResponse {
+        new_volumes: new_volumes.collect(),
         number: result.number,
         changed: result.changed,
         services,

@@ -17,7 +17,7 @@ use warren_core::command::{Applied, Command, Entry, Rejection};
 use warren_core::objects::app::{APP_LABEL, AppChange, MEMBERS_MAX, Member, Progress};
 use warren_core::objects::secret::NewVersion;
 use warren_core::objects::source::{Declaration, SourceChange};
-use warren_core::scheduler::check_constraints;
+use warren_core::scheduler::{check_constraints, choose_homes};
 use warren_core::spec::{
     AppName, FileKind, FileName, FileVersion, HostName, Mode, Mount, MountKind, NetworkMode,
     ROUTES_MAX, ServiceSpec, Template, VolumeName,
@@ -67,7 +67,7 @@ impl Api {
         Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;
         let is_own = principal.scope().is_none_or(|scope| scope.has_app(app.as_str()));
         scoped::require(is_own, format_args!("deploy {app}"))?;
-        self.look().await?;
+        let look = self.look().await?;
         let before = self.state();
         let mut state = State::clone(&before);
         let (mut uploads, mut versions) = (Vec::new(), Versions::new());
@@ -99,6 +99,8 @@ impl Api {
             }
         }
         let warnings = self.check_data(&state, &app, &request.project, &members).await?;
+        choose_homes(&state, look.sources().observed, &mut members);
+
         let (prune, reason) = (request.prune, request.reason);
         let (name, by) = (app.clone(), principal.actor());
         let release = match commit {
@@ -376,6 +378,7 @@ fn parse(member: &v1::Member, versions: &Versions) -> Result<Member, ApiError> {
             after,
             external_volumes,
             added_routes: parse_list("added_routes", &member.added_routes, ROUTES_MAX)?,
+            home: None,
             runs: member.runs,
             keeps_replicas: given.replicas.is_none(),
         })

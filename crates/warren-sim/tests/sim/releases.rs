@@ -5,9 +5,11 @@ use crate::managers::draw_plain;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use warren_core::command::{Applied, Command, Rejection};
-use warren_core::id::RevisionNumber;
+use warren_core::id::{RevisionNumber, TaskId};
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome, Progress, Release};
 use warren_core::objects::service::Actor;
+use warren_core::observed::Observed;
+use warren_core::scheduler::choose_homes;
 use warren_core::split_mix::SplitMix;
 use warren_sim::{Behaviour, Cluster};
 
@@ -211,4 +213,41 @@ fn release_that_only_scales_up_waits_for_the_new_tasks() {
     members[0] = Member { keeps_replicas: false, ..member(web, 1, &[]) };
     cluster.request(deploy(members)).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::RolledBack);
+}
+
+fn with_volume(name: &str, image: &str, tag: u32) -> Member {
+    let mounts = json!([{ "volume": name, "target": "/data" }]);
+    member(json!({ "name": name, "image": image, "mounts": mounts }), tag, &[])
+}
+
+/// The running tasks of a service.
+fn running(cluster: &Cluster, name: &str) -> Vec<TaskId> {
+    let state = cluster.state();
+    let service = state.service_named(&name.parse().unwrap()).unwrap();
+    state.tasks_of(service.id).filter(|task| task.serves()).map(|task| task.id).collect()
+}
+
+#[test]
+fn data_stays_together_but_peers_are_spread_and_keep_their_quorum() {
+    const PEERS: [&str; 3] = ["etcd1", "etcd2", "etcd3"];
+    let mut cluster = Cluster::with_managers(3, 4, 1);
+    let release = |cluster: &mut Cluster, tag| {
+        let mut members = vec![with_volume("db", "pg", 1), with_volume("web", "shop", 1)];
+        members.extend(PEERS.map(|name| with_volume(name, "etcd", tag)));
+        choose_homes(cluster.state(), &Observed::default(), &mut members);
+        cluster.request(deploy(members)).unwrap();
+    };
+
+    release(&mut cluster, 1);
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    let home = |name: &str| cluster.state().volume(&name.parse().unwrap()).unwrap().node;
+    assert_eq!(home("db"), home("web"));
+    assert_eq!(BTreeSet::from(PEERS.map(home)).len(), 3);
+
+    release(&mut cluster, 2);
+    for _ in 0..3_000 {
+        cluster.advance(secs(1) / 10);
+        assert!(PEERS.iter().flat_map(|name| running(&cluster, name)).count() >= 2);
+    }
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
 }

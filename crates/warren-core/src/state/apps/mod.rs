@@ -280,7 +280,7 @@ impl State {
         self.check_volumes(name, &release)?;
 
         self.disown_external_volumes(name, &release);
-        self.create_linked_volumes(now, name, &release);
+        self.place_new_volumes(now, name, &release);
         self.begin_release_baselines(now, name, &release);
         self.end_probations(now, name, release.number);
 

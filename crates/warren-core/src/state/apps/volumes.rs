@@ -1,13 +1,12 @@
 //! The volumes of a release: whose they are, and which node gets the new ones.
 
 use crate::command::Rejection;
-use crate::id::Slot;
-use crate::objects::app::Release;
+use crate::id::{NodeId, Slot};
+use crate::objects::app::{Member, Release};
 use crate::objects::service::Actor;
-use crate::scheduler::eligible_nodes;
+use crate::scheduler::{eligible_nodes, linked};
 use crate::spec::{AppName, Mode, Mount, MountKind, ServiceName, ServiceSpec, VolumeName};
 use crate::state::{Now, State};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl AppName {
@@ -83,29 +82,37 @@ impl State {
         }
     }
 
-    /// Creates the volumes that several services link on one node. Left to their first tasks, they could land on
-    /// different nodes, and a service with both could never start.
-    pub(super) fn create_linked_volumes(&mut self, now: Now, app: &AppName, release: &Release) {
-        let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
-        for (volumes, users) in linked(&specs).into_iter().filter(|(_, users)| users.len() > 1) {
-            let home = volumes.iter().find_map(|name| self.volume(name)?.node).or_else(|| {
-                let eligible: Vec<_> =
-                    users.iter().map(|user| eligible_nodes(self, user)).collect();
-                let nodes = self.nodes().filter(|node| node.facts.has_containers());
-                let fit = nodes.filter(|node| eligible.iter().all(|ids| ids.contains(&node.id)));
-                fit.map(|node| node.id).min_by_key(|node| self.tasks_on(*node).count())
-            });
-            if home.is_none() {
-                continue;
-            }
+    /// Gives the release's new volumes their nodes. Left to their first tasks, two volumes could land on different
+    /// nodes, and a service with both could never start.
+    pub(super) fn place_new_volumes(&mut self, now: Now, app: &AppName, release: &Release) {
+        for group in linked(self, release.steps.iter().map(|step| &step.member)) {
+            let users: Vec<_> =
+                group.members.iter().map(|index| &release.steps[*index].member).collect();
+            let Some(home) = group.home(self).or_else(|| self.new_home(&users)) else { continue };
 
-            for name in &volumes {
+            for name in &group.volumes {
                 if self.volume(name).is_none() {
-                    self.add_volume(now, name, home, Some(users[0].name.clone()), Actor::warren());
+                    let creator = Some(users[0].spec.name.clone());
+                    self.add_volume(now, name, Some(home), creator, Actor::warren());
                     self.set_owner(name, Some(app.clone()));
                 }
             }
         }
+    }
+
+    /// The node that was proposed for the volumes of `users`, unless it has turned out not to suit their images.
+    fn new_home(&self, users: &[&Member]) -> Option<NodeId> {
+        let eligible: Vec<_> = users.iter().map(|user| eligible_nodes(self, &user.spec)).collect();
+        let suits_all = |node: &NodeId| eligible.iter().all(|nodes| nodes.contains(node));
+
+        // A service that shares no volume can wait until the scheduler finds room for it.
+        let proposed = users.iter().filter_map(|user| user.home).find(suits_all);
+        if proposed.is_some() || users.len() == 1 {
+            return proposed;
+        }
+
+        let nodes = self.nodes().filter(|node| node.facts.has_containers()).map(|node| node.id);
+        nodes.filter(suits_all).min_by_key(|node| self.tasks_on(*node).count())
     }
 
     fn set_owner(&mut self, name: &VolumeName, app: Option<AppName>) {
@@ -160,21 +167,4 @@ fn written(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 
 fn writes_to(spec: &ServiceSpec, mount: &Mount) -> bool {
     written(spec).any(|own| own.kind == mount.kind)
-}
-
-/// The connected components of services and the named volumes that they mount.
-fn linked<'s>(specs: &[&'s ServiceSpec]) -> Vec<(BTreeSet<VolumeName>, Vec<&'s ServiceSpec>)> {
-    let mut groups: Vec<(BTreeSet<_>, Vec<_>)> = Vec::new();
-    for spec in specs {
-        let mounts = spec.template.mounts.iter();
-        let named = mounts.filter(|mount| matches!(mount.kind, MountKind::Volume(_)));
-        let own: BTreeSet<_> = named.filter_map(|mount| mount.kind.volume(Slot(1))).collect();
-        let (mut volumes, mut users) = (own.clone(), vec![*spec]);
-        for (more, others) in groups.extract_if(.., |(volumes, _)| !volumes.is_disjoint(&own)) {
-            volumes.extend(more);
-            users.extend(others);
-        }
-        groups.push((volumes, users));
-    }
-    groups
 }
