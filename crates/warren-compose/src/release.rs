@@ -147,6 +147,8 @@ fn render(member: &Member, unset_replicas: UnsetReplicas) -> v1::Member {
     v1::Member {
         spec: Some(spec),
         after: after.collect(),
+        optional: member.optional.clone(),
+        restarts_with: member.restarts_with.clone(),
         runs: member.runs,
         added_routes: member.added_routes.clone(),
         external_volumes: member.external_volumes.clone(),

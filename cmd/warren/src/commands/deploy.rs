@@ -386,6 +386,7 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
         let (mut details, name) = (Vec::new(), &service.name);
         let (sign, what) = match (service.action.as_str(), old?, new?) {
             ("run", _, _) => ('~', "runs again".to_owned()),
+            ("restart", _, _) => ('~', "starts again".to_owned()),
             ("orphan", _, _) => ('!', "is no longer in the files, but keeps running".to_owned()),
             ("create", _, Some(new)) => {
                 let ports = new.publish.iter().map(|port| format!(", publishes {port}"));

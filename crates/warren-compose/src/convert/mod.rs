@@ -126,6 +126,10 @@ pub struct Member {
     pub runs: bool,
     /// The members that a release waits for before it rolls this one out.
     pub after: Vec<(String, Condition)>,
+    /// Those of them with `required: false`.
+    pub optional: Vec<String>,
+    /// Those of them with `restart: true`.
+    pub restarts_with: Vec<String>,
     /// The names of the volumes that the project marks as `external`.
     pub external_volumes: Vec<String>,
     /// Its routes that aren't in the files, in the form of `--route`.

@@ -36,11 +36,22 @@ impl<'a> ServiceReader<'_, 'a> {
         self.set_update_order(&mut spec);
         let spec = self.with_extensions(&spec, has_replicas)?;
 
+        let optional = self.dependencies().find(|(_, dependency)| is_optional(dependency));
+        if let Some((name, node)) = optional {
+            self.note(
+                node,
+                "depends_on",
+                format!("{name} is optional, but if its update fails, so does the release"),
+            );
+        }
+
         Some(Member {
             key: self.path(""),
             has_replicas,
             runs: spec.mode == Mode::Job && (spec.job.schedule.is_none() || self.is_awaited()),
             after: self.start_conditions(),
+            optional: self.dependencies_where(is_optional),
+            restarts_with: self.dependencies_where(|dependency| dependency.is_true("restart")),
             external_volumes: self.converter.external_volumes(),
             added_routes: self.added_routes(),
             build: self.converter.build(self.node),
@@ -61,6 +72,12 @@ impl<'a> ServiceReader<'_, 'a> {
         self.node
             .entries("depends_on")
             .filter(|(name, _)| self.converter.declared("services", name).is_some())
+    }
+
+    /// The names in the cluster of the dependencies that match.
+    fn dependencies_where(&self, is_match: fn(&Node) -> bool) -> Vec<String> {
+        let matching = self.dependencies().filter(|(_, dependency)| is_match(dependency));
+        matching.map(|(name, _)| self.converter.service_name(name)).collect()
     }
 
     fn start_conditions(&self) -> Vec<(String, Condition)> {
@@ -90,4 +107,8 @@ fn condition_of(dependency: &Node) -> Condition {
         Some("service_completed_successfully") => Condition::Completed,
         Some(_) | None => Condition::Started,
     }
+}
+
+fn is_optional(dependency: &Node) -> bool {
+    dependency.get("required").is_some() && !dependency.is_true("required")
 }

@@ -53,6 +53,12 @@ pub struct Member {
     /// The node for its new volumes, as [`choose_homes`](crate::scheduler::choose_homes) proposes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<NodeId>,
+    /// The dependencies that it doesn't wait for unless the release changes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub optional: Vec<ServiceName>,
+    /// The dependencies whose update restarts it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restarts_with: Vec<ServiceName>,
 }
 
 /// When a dependency counts.
@@ -123,6 +129,9 @@ pub struct Step {
     pub is_applied: bool,
     /// Whether a job has changed the service's mounts while it was stopped for a new image.
     pub is_converted: bool,
+    /// Whether the service gets new tasks although its template stays.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restart: bool,
     /// How far it is.
     pub progress: Progress,
     /// Since when.
@@ -347,6 +356,8 @@ impl Member {
             runs: false,
             keeps_replicas: false,
             external_volumes: Vec::new(),
+            restarts_with: Vec::new(),
+            optional: Vec::new(),
             home: None,
             added_routes: Vec::new(),
         }

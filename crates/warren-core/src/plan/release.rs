@@ -57,6 +57,10 @@ impl<'a> ReleasePlanner<'_, 'a> {
         for (index, step) in steps.iter().enumerate() {
             let blocker = step.member.after.iter().find_map(|(name, condition)| {
                 let (other, dependency) = self.release.step(name)?;
+                if dependency.progress == Progress::Unchanged && step.member.optional.contains(name)
+                {
+                    return None;
+                }
                 let passed_on =
                     blockers[other].filter(|_| dependency.progress == Progress::Unchanged);
                 passed_on.or_else(|| {
@@ -187,6 +191,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
             (self.tasks(&service), dependency.revision.unwrap_or(service.current));
         let meets = |task: &TaskView<'_>| match condition {
             _ if task.revision != revision => false,
+            _ if dependency.is_restart && task.round != service.round => false,
             _ if is_done(&service, revision, task) => task.phase == TaskPhase::Completed,
             Condition::Started => task.serves(),
             Condition::Ready | Condition::Completed => task.is_serving(),
@@ -219,9 +224,17 @@ impl<'a> ReleasePlanner<'_, 'a> {
             let why = "its previous version doesn't become ready either".to_owned();
             return Some(Transition::Fail(index, why));
         }
-        if service.is_settled() && self.is_growing(step, &service) {
+        if service.is_settled() && self.awaits_new_tasks(step, &service) {
             let since = step.since.max(self.planner.observed.since);
-            if self.has_passed(since.after(service.spec.update.healthy_deadline)) {
+
+            // New replicas start together, but a restart may replace one task at a time.
+            let update = &service.spec.update;
+            let mut allowed = update.healthy_deadline;
+            if step.is_restart {
+                allowed = (allowed + update.min_ready + update.delay)
+                    .saturating_mul(self.planner.wanted(&service).count());
+            }
+            if self.has_passed(since.after(allowed)) {
                 return Some(Transition::Fail(
                     index,
                     "its new tasks didn't become ready".to_owned(),
@@ -240,16 +253,19 @@ impl<'a> ReleasePlanner<'_, 'a> {
         has_failed.then(|| Transition::Fail(index, end.reason.clone()))
     }
 
-    /// Whether a step only adds replicas, so that no rollout watches them, and some aren't ready yet.
-    fn is_growing(&self, step: &Step, service: &Service) -> bool {
+    /// Whether a step only adds or restarts tasks, so that no rollout watches them, and some aren't ready yet.
+    fn awaits_new_tasks(&self, step: &Step, service: &Service) -> bool {
         let before = step.before.as_ref().and_then(|before| before.mode.replicas());
         let is_ready = |task: &TaskView<'_>| {
             task.revision == service.current
+                && task.round == service.round
                 && (task.is_serving() || task.phase == TaskPhase::Completed)
         };
+        let adds_replicas =
+            service.spec.autoscale.is_none() && before < step.member.spec.mode.replicas();
+
         !step.changes_template()
-            && service.spec.autoscale.is_none()
-            && before < step.member.spec.mode.replicas()
+            && (adds_replicas || step.is_restart)
             && count(self.tasks(service), is_ready) < self.planner.wanted(service).count()
     }
 

@@ -118,6 +118,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
                 None => "create",
                 Some(old) if old.spec == *new && is_begun => "none",
                 Some(old) if old.spec == *new && step.member.runs => "run",
+                Some(old) if old.spec == *new && step.is_restart => "restart",
                 Some(old) if is_begun && old.is_settled() && new.advance != Advance::Finished => {
                     "advance-later"
                 }

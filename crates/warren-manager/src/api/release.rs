@@ -378,6 +378,8 @@ fn parse(member: &v1::Member, versions: &Versions) -> Result<Member, ApiError> {
             after,
             external_volumes,
             added_routes: parse_list("added_routes", &member.added_routes, ROUTES_MAX)?,
+            optional: parse_list("optional", &member.optional, MEMBERS_MAX)?,
+            restarts_with: parse_list("restarts_with", &member.restarts_with, MEMBERS_MAX)?,
             home: None,
             runs: member.runs,
             keeps_replicas: given.replicas.is_none(),

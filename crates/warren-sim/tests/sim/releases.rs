@@ -251,3 +251,25 @@ fn data_stays_together_but_peers_are_spread_and_keep_their_quorum() {
     }
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
 }
+
+#[test]
+fn dependent_restarts_with_its_database_only_if_it_asks_to() {
+    let members = |tag| {
+        let dependent = |name: &str| {
+            member(json!({ "name": name, "image": name }), 1, &[("db", Condition::Ready)])
+        };
+        let web = Member { restarts_with: vec!["db".parse().unwrap()], ..dependent("web") };
+        vec![with_volume("db", "pg", tag), web, dependent("worker")]
+    };
+    let mut cluster = Cluster::with_managers(3, 4, 1);
+    let mut tasks_after = |tag| {
+        cluster.request(deploy(members(tag))).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+        ["web", "worker"].map(|name| running(&cluster, name).into_iter().max())
+    };
+
+    let [web, worker] = tasks_after(1);
+    let updated = tasks_after(2);
+    assert!(updated[0] > web && updated[1] == worker);
+    assert_eq!(tasks_after(2), updated);
+}

@@ -192,6 +192,18 @@ impl State {
                         service => state.put_service(now, app, service, update),
                     }
                 })?;
+                if step.is_restart
+                    && let Some(old) = service.filter(|old| old.is_settled())
+                {
+                    self.service_mut(old.id)?.round += 1;
+                    self.service_changed(
+                        now,
+                        old.id,
+                        release.by.clone(),
+                        ServiceChange::Restarted,
+                    )?;
+                }
+
                 let service = self.service_named(&step.member.spec.name);
                 step.revision = service.map(|service| service.current);
                 step.rollout = service.and_then(|service| Some(service.rollout.as_ref()?.id));

@@ -149,7 +149,12 @@ impl State {
                 check_new_targets(&service, &member.spec)?;
             }
 
-            let step = self.draft_step(now, name, member, last.map(Arc::as_ref))?;
+            let mut step = self.draft_step(now, name, member, last.map(Arc::as_ref))?;
+            if follows_restart(&step, &steps) {
+                step.is_restart = true;
+                step.progress = Progress::Pending;
+            }
+
             let spec = &step.member.spec;
             let tried = trial.with_handover(now, name, spec, |trial| trial.try_member(now, spec));
             tried.map_err(|why| Rejection::InMember {
@@ -223,6 +228,7 @@ impl State {
             member,
             once,
             before,
+            is_restart: false,
             is_applied: unfinished.is_some(),
             is_converted: service.is_some_and(|service| self.is_converted_by_job(service)),
             progress: if is_same { Progress::Unchanged } else { Progress::Pending },
@@ -348,6 +354,15 @@ impl State {
     pub(super) fn record_app(&mut self, now: Now, name: &AppName, by: Actor, change: AppEvent) {
         self.record(now, EventKind::App { name: name.clone(), by, change });
     }
+}
+
+/// Whether a service that would keep its tasks must restart, because one of the `earlier` steps replaces a dependency.
+fn follows_restart(step: &Step, earlier: &[Step]) -> bool {
+    let mut named =
+        earlier.iter().filter(|other| step.member.restarts_with.contains(&other.member.spec.name));
+    !step.changes_template()
+        && step.member.spec.mode != Mode::Job
+        && named.any(|other| other.changes_template() || other.is_restart)
 }
 
 /// The spec of a service, without the rollout that's in progress.
