@@ -349,3 +349,17 @@ fn route_from_a_flag_stays_until_the_file_takes_it_over() {
         assert_eq!((web.spec.routes.len(), web.added_routes.len()), (all, added), "{in_file}");
     }
 }
+
+#[test]
+fn job_is_retried_only_if_the_file_says_so() {
+    for (restart, retries) in
+        [("''", None), ("'no'", None), ("on-failure", Some(10)), ("'on-failure:3'", Some(3))]
+    {
+        let job = spec_with(&format!(
+            "restart: {restart}, x-warren: {{schedule: '@daily', timeout: 3h}}"
+        ))
+        .job;
+        assert_eq!(job.retries, retries, "{restart}");
+        assert_eq!(job.timeout.unwrap().as_secs(), 3 * 3600);
+    }
+}

@@ -23,6 +23,7 @@ const EXTENSIONS: &[&str] = &[
     "placement",
     "address",
     "schedule",
+    "timeout",
 ];
 
 /// Manifest fields, each with a compose key of another name that it may come from. They give errors their line.

@@ -2,8 +2,8 @@
 
 use super::reader::ServiceReader;
 use warren_core::spec::{
-    Mode, NetworkMode, Order, Quantity, Ratio, RestartCondition, ServiceSpec, UpdateSettings,
-    profile,
+    Mode, NetworkMode, Order, Quantity, RETRIES_MAX, Ratio, RestartCondition, ServiceSpec,
+    UpdateSettings, profile,
 };
 
 const START_FIRST: &str =
@@ -40,15 +40,17 @@ impl ServiceReader<'_, '_> {
 
         let attempts =
             attempts.parse().ok().or_else(|| self.count("deploy.restart_policy.max_attempts"));
-        if let Some(attempts) = attempts {
-            policy.attempts = attempts;
-            if spec.mode != Mode::Job {
-                self.note(
-                    self.node,
-                    "",
-                    "never gives up: after its restart attempts, a new task replaces it",
-                );
+        if spec.mode == Mode::Job {
+            if !condition.is_empty() && policy.condition != RestartCondition::Never {
+                spec.job.retries = Some(self.job_retries(attempts));
             }
+        } else if let Some(attempts) = attempts {
+            policy.attempts = attempts;
+            self.note(
+                self.node,
+                "",
+                "never gives up: after its restart attempts, a new task replaces it",
+            );
         }
 
         // In Swarm, zero stands for the default.
@@ -60,6 +62,15 @@ impl ServiceReader<'_, '_> {
         if let Some(window) = positive("deploy.restart_policy.window") {
             policy.window = window;
         }
+    }
+
+    /// Without a number, or with 0, Docker tries for ever. A release has to end.
+    fn job_retries(&mut self, attempts: Option<u32>) -> u32 {
+        if let Some(attempts @ 1..=RETRIES_MAX) = attempts {
+            return attempts;
+        }
+        self.note(self.node, "", format!("is a job, so it's retried at most {RETRIES_MAX} times"));
+        RETRIES_MAX
     }
 
     pub(super) fn update_settings(&mut self) -> UpdateSettings {

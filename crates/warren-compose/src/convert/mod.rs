@@ -23,11 +23,15 @@ use reader::ServiceReader;
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use warren_core::objects::app::Condition;
 use warren_core::spec::{FileKind, IngressRoute, ServiceSpec};
 
 /// The maximum length of an app's name, which leaves room for those of its services in a DNS label.
 const APP_BYTES_MAX: usize = 30;
+
+/// Compose waits for ever for a migration. Killing one is worse than waiting, so this only ends those that hang.
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// What a path in the project's directory is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

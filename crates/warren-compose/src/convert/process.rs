@@ -1,7 +1,7 @@
 //! Converts what a service runs: its command, its environment and its `pre_start` steps.
 
 use super::reader::ServiceReader;
-use super::{Source, Upload};
+use super::{MIGRATION_TIMEOUT, Source, Upload};
 use crate::node::Node;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -84,6 +84,7 @@ impl ServiceReader<'_, '_> {
             env: variables.collect(),
             user: step.str_at("user").map(str::to_owned),
             working_dir: step.str_at("working_dir").map(str::to_owned),
+            timeout: Some(MIGRATION_TIMEOUT),
             ..RunSpec::default()
         }
     }

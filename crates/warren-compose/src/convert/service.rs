@@ -1,7 +1,7 @@
 //! Converts one service, by filling its spec one group of keys at a time.
 
-use super::Member;
 use super::reader::ServiceReader;
+use super::{MIGRATION_TIMEOUT, Member};
 use crate::node::Node;
 use warren_core::objects::app::Condition;
 use warren_core::spec::{Image, Mode, ServiceSpec};
@@ -20,6 +20,9 @@ impl<'a> ServiceReader<'_, 'a> {
         spec.placement = self.placement();
         spec.update = self.update_settings();
         self.set_restart_policy(&mut spec);
+        if spec.mode == Mode::Job && self.is_awaited() {
+            spec.job.timeout = Some(MIGRATION_TIMEOUT);
+        }
 
         spec.template.labels = self.map("labels");
         spec.template.container = self.container_options();

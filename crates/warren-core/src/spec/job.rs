@@ -16,7 +16,7 @@ pub const RUN_TIMEOUT: Duration = seconds::<3600>();
 /// The maximum number of `pre_start` steps.
 const PRE_START_MAX: usize = 8;
 /// The maximum number of retries of a run.
-const RETRIES_MAX: u32 = 10;
+pub const RETRIES_MAX: u32 = 10;
 /// The bounds of `catch_up`. The lower one outlasts an election, and the upper one limits the search for the latest
 /// time.
 const CATCH_UP: (Duration, Duration) = (seconds::<10>(), seconds::<{ 7 * 24 * 3600 }>());

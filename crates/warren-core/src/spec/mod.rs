@@ -78,7 +78,7 @@ pub use hook::{
 pub use ingress::{
     AddressMode, HTTP_PORT, HTTPS_PORT, IngressRoute, RouteHost, RouteRules, RouteTls,
 };
-pub use job::{JobSettings, Overlap, RUN_TIMEOUT, Schedule};
+pub use job::{JobSettings, Overlap, RETRIES_MAX, RUN_TIMEOUT, Schedule};
 pub use limits::*;
 pub use manifest::{Manifest, ModeName, RolloutSections};
 pub use metric::{
