@@ -62,7 +62,12 @@ pub fn document(value: &impl Serialize) -> Value {
 /// The shortest document that [`parse`] reads as `spec`: it leaves out defaults, and the image's digest.
 #[must_use]
 pub fn without_defaults(spec: &ServiceSpec) -> Value {
-    let mut document = document(spec);
+    let mut spec = spec.clone();
+    for step in &mut spec.template.pre_start {
+        step.pinned = None;
+    }
+
+    let mut document = document(&spec);
     let inherited = defaults::of_profile(&document);
     defaults::prune(Shape::service(), &mut document, Some(&inherited));
     if let Some(keys) = document.as_object_mut() {

@@ -67,6 +67,7 @@ impl Run for RunCommand {
         let client = client.connect().await?;
         let spec = RunSpec {
             image: None,
+            pinned: None,
             command: self.entrypoint.into_iter().collect(),
             args: self.command,
             env: self.env.into_iter().collect(),

@@ -131,9 +131,11 @@ pub struct Subject<'a> {
 impl<'a> Subject<'a> {
     /// The images of a template, including those of its `pre_start` steps.
     pub fn all(template: &'a Template) -> impl Iterator<Item = Self> {
-        let steps = template.pre_start.iter().filter_map(|step| step.image.as_ref());
+        let steps = template.pre_start.iter().filter_map(|step| {
+            Some(Self { image: step.image.as_ref()?, pinned: step.pinned.as_ref() })
+        });
         let own = Self { image: &template.image, pinned: template.pinned.as_ref() };
-        std::iter::once(own).chain(steps.map(|image| Self { image, pinned: None }))
+        std::iter::once(own).chain(steps)
     }
 
     /// The digest in a registry that nodes will run, as in `sha256:…`.
@@ -171,8 +173,8 @@ impl ImagePolicy {
                 Err(format!("no rule matches {name}, and the default is deny"))
             }
             Some(rule) if !rule.allow && subject.digest().is_none() => Err(format!(
-                "the rule {} needs a signature, and it isn't pinned to a digest in its registry: push it, leave \
-                 --skip-resolve out, and write NAME@sha256:… in a pre_start step or a run",
+                "the rule {} needs a signature, and it isn't pinned to a digest in its registry: push it, and \
+                 don't pass --skip-resolve",
                 rule.pattern
             )),
             rule => Ok(rule.filter(|rule| !rule.allow)),

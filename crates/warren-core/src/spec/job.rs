@@ -106,13 +106,20 @@ impl RunSpec {
             (template.command, template.args) = (self.command.clone(), self.args.clone());
         }
         if let Some(image) = &self.image {
-            (template.image, template.pinned) = (image.clone(), None);
+            template.image = image.clone();
+            template.pinned.clone_from(&self.pinned);
         }
         template.env.extend(self.env.clone());
         for file in &mut template.files {
             file.env.take_if(|name| self.env.contains_key(name));
         }
         template
+    }
+
+    /// A template with nothing but the run's own image, if it has one.
+    #[must_use]
+    pub fn image_template(&self) -> Option<Template> {
+        Some(Template { pinned: self.pinned.clone(), ..Template::new(self.image.clone()?) })
     }
 
     fn has_command(&self) -> bool {

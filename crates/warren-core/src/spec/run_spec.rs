@@ -1,7 +1,7 @@
 //! The settings of a one-off command.
 
-use super::Image;
 use super::form::{As, is_unset};
+use super::{Image, PinnedImage};
 use crate::units::Span;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,9 @@ pub struct RunSpec {
     /// Another image. By default, the service's.
     #[serde(skip_serializing_if = "is_unset")]
     pub image: Option<Image>,
+    /// The digest that `image` resolved to. Warren sets it, and ignores it in a manifest.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub pinned: Option<PinnedImage>,
     /// Replaces the image's entrypoint. If you set `command`, `args` or `image`, the service's `command` and `args`
     /// don't apply.
     #[serde(skip_serializing_if = "is_unset")]

@@ -5,7 +5,8 @@ use super::form::{As, is_unset, keyed};
 use crate::id::Slot;
 use crate::spec::{
     COMMAND_BYTES_MAX, ContainerOptions, ENV_BYTES_MAX, FieldError, FileRef, HealthCheck, Image,
-    LabelKey, MOUNTS_MAX, Mount, MountKind, PORTS_MAX, Port, Resources, RunSpec, VolumeName,
+    LabelKey, MOUNTS_MAX, Mount, MountKind, PORTS_MAX, PinnedImage, Port, Resources, RunSpec,
+    VolumeName,
 };
 use crate::units::Span;
 use crate::variants::unknown_variant;
@@ -28,26 +29,6 @@ pub enum PullPolicy {
     Always,
     /// Never. The image must already be on the node.
     Never,
-}
-
-/// The exact image, so that every task runs the same bytes. It is `name@sha256:…` if a registry has the image, and
-/// otherwise `sha256:…`: an image ID or the hash of an executable.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct PinnedImage(pub String);
-
-impl PinnedImage {
-    /// Parses the response of a node. `None` if it does not name an exact image. Container engines put it into URLs.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        let is_exact = text.starts_with("sha256:") || text.contains("@sha256:");
-        (is_exact && Image::parse(text).is_ok()).then(|| Self(text.to_owned()))
-    }
-}
-
-impl fmt::Display for PinnedImage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 /// A POSIX signal by its number, 1 to 64.
@@ -257,6 +238,15 @@ impl Template {
             other.mounts.iter().any(|theirs| theirs.holds_data() && theirs.kind == ours.kind)
         };
         self.mounts.iter().filter(|mount| mount.holds_data()).any(is_shared)
+    }
+
+    /// Replaces all digests with those of `known`. A `pre_start` step gets none if its image is new.
+    pub fn copy_pins(&mut self, known: &Self) {
+        self.pinned.clone_from(&known.pinned);
+        for step in &mut self.pre_start {
+            let same = known.pre_start.iter().find(|old| old.image == step.image);
+            step.pinned = same.and_then(|old| old.pinned.clone());
+        }
     }
 
     /// Whether both run the same image, under whatever name.

@@ -3,7 +3,7 @@
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::objects::image::{IMAGES_MAX, PushedImage};
-use crate::spec::{Image, PinnedImage, ServiceName, Template};
+use crate::spec::{Image, PinnedImage, RunSpec, ServiceName, Template};
 use crate::time::millis;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,11 +52,29 @@ impl State {
     /// The images that a rollout or a rollback may still need, each with a service that uses it.
     #[must_use]
     pub fn used_images(&self) -> BTreeSet<(PinnedImage, &ServiceName)> {
-        let pushed = self.kept_templates().filter(|(template, _)| template.image.is_pushed());
-        let pinned = |template: &Template| {
-            template.pinned.clone().or_else(|| Some(self.image_of(template)?.pinned()))
+        let mut used = BTreeSet::new();
+        let mut add = |template: &Template, service| {
+            let pinned =
+                template.pinned.clone().or_else(|| Some(self.image_of(template)?.pinned()));
+            if template.image.is_pushed()
+                && let Some(pinned) = pinned
+            {
+                used.insert((pinned, service));
+            }
         };
-        pushed.filter_map(|(template, name)| Some((pinned(template)?, name))).collect()
+
+        for (template, service) in self.kept_templates() {
+            add(template, service);
+            for image in template.pre_start.iter().filter_map(RunSpec::image_template) {
+                add(&image, service);
+            }
+        }
+        for service in self.services() {
+            for image in service.runs.live().filter_map(|run| run.spec.image_template()) {
+                add(&image, &service.spec.name);
+            }
+        }
+        used
     }
 
     /// Records an image, and forgets those that have expired.

@@ -8,7 +8,7 @@ use crate::objects::run::{Cause, RUNS_KEPT, RUNS_LIVE_MAX, Run, RunChange, RunEn
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::{Desired, StopReason, Task};
 use crate::rollout::Rollout;
-use crate::spec::{Mode, Overlap, RunSpec, Template};
+use crate::spec::{Mode, Overlap, RunSpec};
 use crate::time::WallTime;
 use crate::units::counted;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ impl State {
                 if revision != service.revision_for_runs() {
                     return Err(Rejection::Stale(format!("{name} has a new version: try again")));
                 }
-                if let Some(image) = &spec.image {
-                    self.admit(None, &Template::new(image.clone()))?;
+                if let Some(image) = spec.image_template() {
+                    self.admit(None, &image)?;
                 }
                 let commands =
                     service.runs.live().filter(|run| matches!(run.cause, Cause::Command(_)));

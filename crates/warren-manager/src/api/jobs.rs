@@ -3,7 +3,7 @@
 use super::actor::actor;
 use super::admission::Origin;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
+use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult, lookup};
 use crate::wall_clock::wall_now;
 use tonic::Request;
 use v1::jobs_server::Jobs;
@@ -15,7 +15,7 @@ use warren_core::objects::service::Service;
 use warren_core::objects::task::TaskPhase;
 use warren_core::report::WaitReason;
 use warren_core::scheduler::check_capabilities;
-use warren_core::spec::{Mode, RunSpec, ServiceSpec, Template};
+use warren_core::spec::{Mode, RunSpec, ServiceSpec};
 use warren_core::time::millis;
 use warren_wire::convert::spec::{read, render};
 use warren_wire::status::{ApiError, Code};
@@ -73,7 +73,7 @@ impl Jobs for Api {
         };
         self.write(
             "StartRun",
-            CALL_TIMEOUT,
+            RESOLVE_CALL_TIMEOUT,
             request,
             |asked, author| self.start(asked, author),
             show,
@@ -134,7 +134,7 @@ impl Api {
         let service = lookup::service(&state, &service_id)?;
         let revision = service.revision_for_runs();
         let base = service.revisions.get(&revision).ok_or(Rejection::NoService(service.id))?;
-        let spec: RunSpec = read(&spec)?;
+        let mut spec = RunSpec { pinned: None, ..read(&spec)? };
         spec.check(&base.template).map_err(|error| error.within("spec"))?;
         let attach = attach.map(|v1::Attach { tty, stdin }| Attach { tty, stdin });
         let template = spec.attached_template(&base.template, attach);
@@ -143,8 +143,12 @@ impl Api {
         let origin = Origin::Run { service: &service, revision, image: spec.image.as_ref() };
         self.admit(&author.principal, &state, origin, None, &whole)?;
         check_capabilities(&whole, state.nodes().map(AsRef::as_ref))?;
-        if let Some(image) = spec.image.clone() {
-            self.check_policy(Some(&service), &Template::new(image)).await?;
+
+        if let Some(image) = &spec.image {
+            spec.pinned = Some(self.resolve("spec.image", image, base.template.pull).await?);
+        }
+        if let Some(image) = spec.image_template() {
+            self.check_policy(Some(&service), &image).await?;
         }
 
         let change = RunChange::Command { revision, spec: Box::new(spec), attach, by };

@@ -284,6 +284,11 @@ impl Api {
             });
             same.for_each(|template| template.pinned = Some(pinned.clone()));
         }
+
+        for Member { spec, .. } in members {
+            let resolved = self.resolve_steps(&mut spec.template).await;
+            resolved.map_err(|error| of_member(spec.name.as_str(), error))?;
+        }
         Ok(())
     }
 
@@ -414,7 +419,8 @@ fn keep_pins(state: &State, spec: &mut ServiceSpec) {
     let Some(service) = state.service_named(&spec.name) else { return };
     let kept = service.revisions.values().rev().map(|revision| &revision.template);
     let is_same = |old: &&Template| {
-        let mut new = Template { pinned: old.pinned.clone(), ..spec.template.clone() };
+        let mut new = spec.template.clone();
+        new.copy_pins(old);
         new.files
             .iter_mut()
             .zip(&old.files)

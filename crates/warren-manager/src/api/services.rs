@@ -23,7 +23,7 @@ use warren_core::objects::service::Service;
 use warren_core::rollout::preview;
 use warren_core::scheduler;
 use warren_core::spec::{
-    Image, Mode, PinnedImage, PullPolicy, REPLICAS_MAX, SPAN_MAX, ServiceSpec,
+    Image, Mode, PinnedImage, PullPolicy, REPLICAS_MAX, SPAN_MAX, ServiceSpec, Template,
 };
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
@@ -275,6 +275,7 @@ impl Api {
             let (image, pull) = (spec.template.image.clone(), spec.template.pull);
             let field = "spec.image";
             spec.template.pinned = Some(self.resolve(field, &image, pull).await?);
+            self.resolve_steps(&mut spec.template).await?;
         }
         Ok(spec)
     }
@@ -349,6 +350,11 @@ impl Api {
         let field = if named { "image" } else { "spec.image" };
         let mut spec = self.draft(principal, state, service, request)?;
         if let Some(wanted) = update::resolution(&service.spec, &spec, named) {
+            // A new version must not run the old version's migration under the same tag.
+            for step in &mut spec.template.pre_start {
+                step.pinned = None;
+            }
+
             if request.skip_resolve {
                 spec.template.pinned = None;
             } else if let Some((_, pinned)) = resolved.0.as_ref().filter(|(key, _)| *key == wanted)
@@ -360,6 +366,10 @@ impl Api {
                 resolved.0 = Some((wanted, pinned));
             }
         }
+        if spec.template != service.spec.template && !request.skip_resolve {
+            self.resolve_steps(&mut spec.template).await?;
+        }
+
         // Without a rollout, one-off checks would make an unchanged spec look changed.
         spec.update.once = spec.update.once.filter(|_| spec.template != service.spec.template);
         Ok(spec)
@@ -419,6 +429,19 @@ impl Api {
             return self.commit(&author, Command::Autoscale { service, change }).await;
         }
         self.commit(&author, Command::ScaleService { service, expect, replicas, by }).await
+    }
+
+    /// Pins the images that `pre_start` steps name. Call it after the template's own image is pinned.
+    pub(super) async fn resolve_steps(&self, template: &mut Template) -> Result<(), ApiError> {
+        for step in &mut template.pre_start {
+            let Some(image) = &step.image else { continue };
+            if *image == template.image {
+                step.pinned.clone_from(&template.pinned);
+            } else if step.pinned.is_none() {
+                step.pinned = Some(self.resolve("spec.pre_start", image, template.pull).await?);
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn resolve(

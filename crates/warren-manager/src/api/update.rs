@@ -37,7 +37,7 @@ pub(super) fn overlay(
         Some(spec) => patched(current, spec, &request.update_mask).map_err(|e| e.within("spec"))?,
         None => current.clone(),
     };
-    next.template.pinned.clone_from(&current.template.pinned);
+    next.template.copy_pins(&current.template);
     if !request.image.is_empty() {
         next.template.image = text("image", &request.image)?;
     }
@@ -77,6 +77,9 @@ pub(super) fn check_seen(
 pub(super) fn parse(wanted: &v1::ServiceSpec) -> Result<ServiceSpec, FieldError> {
     let mut spec = warren_manifest::parse(document(wanted))?;
     spec.template.pinned = None;
+    for step in &mut spec.template.pre_start {
+        step.pinned = None;
+    }
     restore_keys(&mut spec.update.hooks, &[])?;
     Ok(spec)
 }
