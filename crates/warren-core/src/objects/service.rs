@@ -258,9 +258,21 @@ impl Service {
         (is_back && last > replicas && self.spec.autoscale.is_none()).then_some(last)
     }
 
-    /// Adapts a new spec to the service: with `autoscale`, it keeps the current number of tasks.
+    /// Adapts a new spec to the service: with `autoscale`, it keeps the current number of tasks. Lists that were
+    /// only reordered keep their order, so that tidying a file doesn't restart a database.
     pub fn adapt(&self, spec: &mut ServiceSpec) {
         spec.keep_replicas(self.spec.mode.replicas(), self.scaling.fixed_until.is_some());
+
+        let current = &self.spec;
+        keep_order(&mut spec.publish, &current.publish);
+        keep_order(&mut spec.template.ports, &current.template.ports);
+        keep_order(&mut spec.template.mounts, &current.template.mounts);
+        keep_order(&mut spec.template.files, &current.template.files);
+
+        let options = &mut spec.template.container;
+        keep_order(&mut options.cap_add, &current.template.container.cap_add);
+        keep_order(&mut options.cap_drop, &current.template.container.cap_drop);
+        keep_order(&mut options.devices, &current.template.container.devices);
     }
 
     /// What the tasks of `revision` run. Absent if the revision is no longer kept.
@@ -350,5 +362,12 @@ impl Service {
         let scales = self.spec.autoscale.as_ref().is_some_and(Autoscale::needs_counts);
         let is_compared = self.measured().is_some() || self.baseline.is_some();
         scales || self.analysed().is_some() || (self.spec.is_proxied() && is_compared)
+    }
+}
+
+fn keep_order<T: Clone + PartialEq>(new: &mut [T], old: &[T]) {
+    let has_all = |list: &[T], items: &[T]| items.iter().all(|item| list.contains(item));
+    if new.len() == old.len() && has_all(new, old) && has_all(old, new) {
+        new.clone_from_slice(old);
     }
 }

@@ -417,6 +417,8 @@ fn parse_external_volumes(names: &[String]) -> Result<Vec<VolumeName>, ApiError>
 /// only updates the services that it changes, and a revert needs no registry.
 fn keep_pins(state: &State, spec: &mut ServiceSpec) {
     let Some(service) = state.service_named(&spec.name) else { return };
+    service.adapt(spec);
+
     let kept = service.revisions.values().rev().map(|revision| &revision.template);
     let is_same = |old: &&Template| {
         let mut new = spec.template.clone();

@@ -273,3 +273,20 @@ fn dependent_restarts_with_its_database_only_if_it_asks_to() {
     assert!(updated[0] > web && updated[1] == worker);
     assert_eq!(tasks_after(2), updated);
 }
+
+#[test]
+fn reordering_mounts_and_ports_is_no_change() {
+    let mounts =
+        json!([{ "volume": "one", "target": "/one" }, { "volume": "two", "target": "/two" }]);
+    let ports = json!([{ "container": 1 }, { "container": 2 }]);
+    let mut db =
+        member(json!({ "name": "db", "image": "pg", "mounts": mounts, "ports": ports }), 1, &[]);
+    let mut cluster = Cluster::with_managers(3, 4, 1);
+    cluster.request(deploy(vec![db.clone()])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    db.spec.template.mounts.reverse();
+    db.spec.template.ports.reverse();
+    cluster.request(deploy(vec![db])).unwrap();
+    assert_eq!(last(&cluster).number, 1);
+}
