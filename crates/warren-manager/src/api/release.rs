@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Entry, Rejection};
+use warren_core::id::Slot;
 use warren_core::objects::app::{APP_LABEL, AppChange, MEMBERS_MAX, Member, Progress};
 use warren_core::objects::secret::NewVersion;
 use warren_core::objects::source::{Declaration, SourceChange};
@@ -256,6 +257,7 @@ impl Api {
         let current = state.service_named(&spec.name).filter(|it| it.app.as_ref() == Some(app));
         self.admit(principal, state, origin, current.map(AsRef::as_ref), spec)?;
         check_capabilities(state, spec)?;
+        check_runtime(state, spec)?;
         check_constraints(spec, &state.nodes().map(AsRef::as_ref).collect::<Vec<_>>())?;
         state.check_mounts(spec)?;
         state.check_ports_in(app, spec)?;
@@ -339,6 +341,21 @@ impl Api {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
         }
     }
+}
+
+/// Refuses what a cluster would accept, but then never start.
+fn check_runtime(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
+    if spec.network.is_scoped() && !state.nodes().any(|node| node.facts.has_containers()) {
+        let message = "an app's own network needs Docker, but all nodes have the process runtime";
+        return Err(ApiError::new(Code::FailedPrecondition, message).hint("add a node with Docker"));
+    }
+    if let Some(name) = spec.template.volumes(Slot(1)).find(|name| name.as_str().len() < 2) {
+        let problem = format!(
+            "Docker can't create the volume {name}: give it a name of two or more characters"
+        );
+        return Err(ApiError::field("mounts", problem));
+    }
+    Ok(())
 }
 
 /// A source only changes its own app, so it can't replace a secret or a config that came from elsewhere.
