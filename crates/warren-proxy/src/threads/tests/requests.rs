@@ -281,3 +281,26 @@ async fn chunked_response_loses_its_content_length() {
     assert!(response.ends_with("\r\n\r\n2\r\nok\r\n0\r\n\r\n"), "{response}");
     assert!(!response.contains("content-length"), "{response}");
 }
+
+#[tokio::test]
+async fn repeated_framing_header_is_sent_once() {
+    for (name, value, body) in
+        [("content-length", "2", "ok"), ("transfer-encoding", "chunked", "2\r\nok\r\n0\r\n\r\n")]
+    {
+        let engine = Engine::start("http", &patient_limits());
+        let at = task(move |mut stream| async move {
+            read_until(&mut stream, "\r\n\r\n").await;
+            let response =
+                format!("HTTP/1.1 200 OK\r\n{name}: {value}\r\n{name}: {value}\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        });
+        engine.route_to(&[(1, at.await)], &[]);
+
+        let response = engine.ask(GET).await;
+        assert_eq!(response.matches(name).count(), 1, "{response}");
+        assert!(
+            response.contains(&format!("{name}: {value}\r\n")) && response.ends_with(body),
+            "{response}"
+        );
+    }
+}

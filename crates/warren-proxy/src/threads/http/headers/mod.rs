@@ -180,15 +180,37 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, may_upgrade: bool) {
     for name in &named {
         headers.remove(name);
     }
-    if headers.contains_key(header::TRANSFER_ENCODING) {
-        // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, section 6.3), and hyper won't send a response with
-        // both.
-        headers.remove(header::CONTENT_LENGTH);
-    }
+    normalize_framing(headers);
     if let Some(protocol) = protocol {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol);
     }
+}
+
+/// Leaves one header that says where the body ends. A framework and its server sometimes both add theirs.
+fn normalize_framing(headers: &mut HeaderMap) {
+    let mut name = header::CONTENT_LENGTH;
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, section 6.3), and hyper won't send a response with
+        // both.
+        headers.remove(header::CONTENT_LENGTH);
+        name = header::TRANSFER_ENCODING;
+    }
+
+    if list_items(headers, &name).nth(1).is_none() {
+        return;
+    }
+    let mut items: Vec<_> = list_items(headers, &name).collect();
+    items.dedup_by(|one, other| one.eq_ignore_ascii_case(other));
+    if let Ok(value) = HeaderValue::from_bytes(&items.join(&b", "[..])) {
+        headers.insert(name, value);
+    }
+}
+
+/// The comma-separated items in all lines of a header.
+fn list_items<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h [u8]> {
+    let lines = headers.get_all(name).into_iter();
+    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
 /// The protocols requested in `Upgrade`. A list that includes HTTP/2 is ignored, because requests on the upgraded
