@@ -81,6 +81,7 @@ const CORE: &[&str] = &[
     "jiff",
     "humantime",
     "schemars",
+    "idna",
     "imbl",
     "ipnet",
     "regex",

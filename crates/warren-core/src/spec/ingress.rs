@@ -28,12 +28,16 @@ const DEFAULT_PORT_NAME: &str = "http";
 pub struct RouteHost(String);
 
 impl RouteHost {
-    /// Parses a hostname. It is converted to lower case.
+    /// Parses a hostname. It is converted to lower case, and an international one to Punycode, as browsers do.
     ///
     /// # Errors
     /// The text, and how to write a hostname.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let host = text.to_ascii_lowercase();
+        let host = if text.is_ascii() {
+            text.to_ascii_lowercase()
+        } else {
+            idna::domain_to_ascii(text).unwrap_or_default()
+        };
         let name = host.strip_prefix("*.").unwrap_or(&host);
         match HostName::parse(name) {
             Ok(_) => Ok(Self(host)),

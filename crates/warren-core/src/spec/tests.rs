@@ -495,3 +495,9 @@ fn invalid_traffic_rules_are_rejected_with_a_hint() {
     }
     assert!(RuleSource::header("x canary").unwrap_err().contains("write it as in x-canary"));
 }
+
+#[test]
+fn international_hostname_becomes_punycode() {
+    let host = RouteHost::parse("*.München.example").unwrap();
+    assert_eq!(host.as_str(), "*.xn--mnchen-3ya.example");
+}
