@@ -135,5 +135,11 @@ pub(crate) fn fitting(text: &[u8], host: &RouteHost) -> Result<SiteCertificate, 
     if host.is_catch_all() || certificate.covers(host.as_str()) {
         return Ok(certificate);
     }
+    if certificate.names().is_empty() {
+        return Err(format!(
+            "the certificate has no subject alternative name, and browsers ignore its common name: \
+             get one with subjectAltName=DNS:{host}"
+        ));
+    }
     Err(format!("the certificate is for {}, not for {host}", certificate.names()))
 }

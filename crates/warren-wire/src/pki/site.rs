@@ -9,6 +9,9 @@ use rustls::sign::CertifiedKey;
 use std::fmt;
 use zeroize::Zeroizing;
 
+const UNSUPPORTED_KEY: &str = "its private key is damaged, or of an unsupported type: use ECDSA with P-256 or \
+    P-384, RSA with 2048 to 4096 bits, or Ed25519";
+
 /// A website's certificate chain and private key.
 pub struct SiteCertificate {
     /// The leaf certificate, followed by its issuers (PEM).
@@ -42,6 +45,12 @@ impl SiteCertificate {
             parts.into_iter().partition(|part| part.tag() == "CERTIFICATE");
         let key = others.iter().find(|part| part.tag().ends_with("PRIVATE KEY"));
         let key = key.ok_or_else(|| refuse(&"there is no private key (PEM) beside it"))?;
+        if key.tag().starts_with("ENCRYPTED") || key.headers().get("DEK-Info").is_some() {
+            return Err(refuse(
+                &"its private key has a passphrase: `openssl pkey -in FILE` prints it without one",
+            ));
+        }
+
         let site = chain.first().ok_or_else(|| refuse(&"there is none in the text (PEM)"))?;
         let (names, validity) = (names_of(site.contents())?, validity_of(site.contents())?);
         let issuer = issuer_of(site.contents());
@@ -54,6 +63,7 @@ impl SiteCertificate {
                 rustls::Error::InconsistentKeys(_) => {
                     refuse(&"the private key does not belong to the first certificate in the text")
                 }
+                rustls::Error::General(_) => refuse(&UNSUPPORTED_KEY),
                 error => refuse(&error),
             },
         )?;
