@@ -263,12 +263,42 @@ fn parsed() -> Result<Cli> {
         match (error.kind(), error.get(ContextKind::InvalidSubcommand)) {
             (ErrorKind::InvalidUtf8, _) => Err(not_text(&words)),
             (_, Some(ContextValue::String(wrong))) => {
-                Err(misplaced(wrong, &words).unwrap_or_else(|| error.exit()))
+                Err(misplaced(wrong, &words).unwrap_or_else(|| without_guesses(error).exit()))
             }
-            _ => error.exit(),
+            _ => without_guesses(error).exit(),
         }
     })?;
     Ok(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+}
+
+/// Keeps only those of clap's suggestions that fix a typo or complete a word. It finds `--monitor` similar to
+/// `--network`.
+fn without_guesses(mut error: clap::Error) -> clap::Error {
+    for (typed, suggested) in [
+        (ContextKind::InvalidArg, ContextKind::SuggestedArg),
+        (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
+    ] {
+        let typed = error.get(typed).map(ToString::to_string).unwrap_or_default();
+        let typed = typed.trim_start_matches('-');
+        let mut names = match error.remove(suggested) {
+            Some(ContextValue::String(name)) => vec![name],
+            Some(ContextValue::Strings(names)) => names,
+            _ => continue,
+        };
+
+        names.retain(|name| {
+            let name = name.trim_start_matches('-');
+            name.starts_with(typed)
+                || crate::client::suggest(typed, std::iter::once(name)).is_some()
+        });
+        if !names.is_empty() {
+            error.insert(suggested, ContextValue::Strings(names));
+        } else {
+            // The usage line has the suggestion in it too.
+            error.remove(ContextKind::Usage);
+        }
+    }
+    error
 }
 
 /// The error for a misplaced subcommand, such as `logs` instead of `service logs`.
@@ -278,11 +308,14 @@ fn misplaced(wrong: &str, words: &[OsString]) -> Option<Error> {
     let verbs = nouns.filter_map(|noun| Some((noun, noun.find_subcommand(wrong)?)));
     // Many nouns share their verbs with `service`, which people mean most often.
     let (noun, verb) = verbs.min_by_key(|(noun, _)| noun.get_name() != "service")?;
-    // Whoever types `route rm web` doesn't want to delete the service.
-    let before = words.iter().take_while(|word| *word != wrong).last()?;
-    if verb.get_name() == "rm" && before != "job" && tree.find_subcommand(before).is_some() {
+
+    // Another noun changes the meaning: `cluster backup` is no `volume backup`. Only a job really is a service.
+    let mut before = words.iter().skip(1).take_while(|word| *word != wrong);
+    let typed_noun = before.find_map(|word| tree.find_subcommand(word));
+    if typed_noun.is_some_and(|typed| typed.get_name() != "job" || noun.get_name() != "service") {
         return None;
     }
+
     let rest = words.iter().skip_while(|word| *word != wrong).skip(1);
     let rest: String = rest.map(|word| format!(" {}", word.to_string_lossy())).collect();
     let right = format!("warren {} {}{rest}", noun.get_name(), verb.get_name());
@@ -428,12 +461,23 @@ mod tests {
             ("warren job rm dump", "use `warren service rm dump`"),
             ("warren ls", "use `warren service ls`"),
             ("warren remove web", "use `warren service rm web`"),
-            ("warren service drain n1", "use `warren node drain n1`"),
+            ("warren drain n1", "use `warren node drain n1`"),
         ] {
             assert_eq!(right(line).as_deref(), Some(hint), "{line}");
         }
         assert_eq!(right("warren web"), None);
         assert_eq!(right("warren route rm web"), None);
+        assert_eq!(right("warren volume backup data"), None);
+    }
+
+    #[test]
+    fn only_typos_get_a_similar_flag() {
+        let message = |flag| {
+            let words = ["warren", "service", "create", "web", flag];
+            without_guesses(tree().try_get_matches_from(words).unwrap_err()).to_string()
+        };
+        assert!(message("--replcas").contains("exists: '--replicas'"));
+        assert!(!message("--network").contains("--monitor"));
     }
 
     #[test]

@@ -136,6 +136,7 @@ fn text(shown: &Shown) -> String {
         ("created", output::moment(shown.made_unix_ms)),
         ("by version", shown.version.clone()),
         ("contains", holds.unwrap_or_default()),
+        ("lacks", "the data in volumes and bind mounts, and pushed images".to_owned()),
     ])
 }
 
