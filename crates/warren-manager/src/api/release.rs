@@ -4,7 +4,7 @@ use super::admission::Origin;
 use super::services::check_capabilities;
 use super::update::safety_checks;
 use super::{Api, dashboard, files, lookup, scoped, update};
-use crate::access::Principal;
+use crate::access::{Permission, Principal};
 use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,7 @@ impl Api {
                     Some(safety_checks(spec, once).map_err(|error| error.within("once"))?);
             }
         }
-        let warnings = self.check_data(&state, &app, &request.project, &members).await?;
+        let warnings = self.check_data(principal, &state, &app, &request.project, &members).await?;
         choose_homes(&state, look.sources().observed, &mut members);
 
         let (prune, reason) = (request.prune, request.reason);
@@ -298,6 +298,7 @@ impl Api {
     /// warning for each node that couldn't be asked.
     async fn check_data(
         &self,
+        principal: &Principal,
         state: &State,
         app: &AppName,
         project: &str,
@@ -330,16 +331,38 @@ impl Api {
                 warnings.push(format!("{node} didn't say whether it has data of {app} already"));
                 continue;
             };
-            problems.extend(found.iter().map(|found| match found.strip_prefix("volume ") {
-                Some(name) => format!("{node} already has a volume {name}. To use its data, run `warren volume create {name} --node {node} --adopt`"),
-                None => format!("{node} still has the {found} of this project, with data. Move anything that isn't in a named volume into one, then run `docker compose down` there"),
-            }));
+            for item in &found {
+                if item.starts_with("volume ") && !principal.may(Permission::Host) {
+                    // Advice to stop Compose would take the site down, with no way for this caller to bring it up.
+                    let message = format!(
+                        "{node} already has a {item}, and adopting it needs the role `host`"
+                    );
+                    let hint =
+                        "leave everything running, and ask an administrator to do this deploy";
+                    return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
+                }
+                problems.push(advice_on_data(&node, item));
+            }
         }
         if problems.is_empty() {
             Ok(warnings)
         } else {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
         }
+    }
+}
+
+/// `found` is `volume NAME` or `container NAME`.
+fn advice_on_data(node: &str, found: &str) -> String {
+    match found.strip_prefix("volume ") {
+        Some(name) => format!(
+            "{node} already has a volume {name}. To use its data, run \
+             `warren volume create {name} --node {node} --adopt`"
+        ),
+        None => format!(
+            "{node} still has the {found} of this project, with data. Move anything that's in an \
+             anonymous volume into a named one, then run `docker compose down` there"
+        ),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `warren node drain`
 
-use crate::client::{Client, ClientArgs, patient, request};
-use crate::commands::Run;
+use crate::client::{Client, ClientArgs, of_node, patient, request};
+use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use clap::Args;
@@ -31,6 +31,9 @@ pub struct Drain {
     /// Move all remaining tasks after this time, even those that their services cannot spare
     #[arg(long, value_name = "TIME", value_parser = crate::flags::parse::duration)]
     deadline: Option<Duration>,
+    /// Don't ask before stopping tasks whose volumes are on the node
+    #[arg(long, short)]
+    yes: bool,
     /// Wait until the node has no tasks
     #[arg(long, short)]
     wait: bool,
@@ -43,6 +46,8 @@ pub struct Drain {
 impl Run for Drain {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        confirm_downtime(&client, &self.name, self.yes).await?;
+
         let node = super::set_availability(&client, &self.name, "drain", self.deadline).await?;
         match super::drain_left(&node) {
             None => output::say(format_args!("{} takes no new tasks", node.hostname)),
@@ -54,7 +59,6 @@ impl Run for Drain {
                 ));
             }
         }
-        warn_about_volumes(&client, &node).await;
         if !self.wait {
             return Ok(());
         }
@@ -82,11 +86,24 @@ impl Run for Drain {
     }
 }
 
-/// Names the tasks that cannot start elsewhere. If that is unknown, the node is drained anyway.
-async fn warn_about_volumes(client: &Client, node: &v1::Node) {
-    let asked = request(v1::ListVolumesRequest {});
-    let Ok(response) = client.volumes().list_volumes(asked).await else { return };
-    let volumes = response.into_inner().volumes;
+/// Asks before stopping tasks that cannot start elsewhere.
+async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
+    let asked = request(v1::GetNodeRequest { node_id: name.to_owned() });
+    let node = client
+        .nodes()
+        .get_node(asked)
+        .await
+        .map_err(of_node)?
+        .into_inner()
+        .node
+        .unwrap_or_default();
+
+    let volumes = client
+        .volumes()
+        .list_volumes(request(v1::ListVolumesRequest {}))
+        .await?
+        .into_inner()
+        .volumes;
     let on_node = volumes.iter().filter(|volume| volume.node_id == node.id);
     let tasks: BTreeSet<&str> = on_node.flat_map(|v| &v.tasks).map(String::as_str).collect();
     if !tasks.is_empty() {
@@ -94,7 +111,9 @@ async fn warn_about_volumes(client: &Client, node: &v1::Node) {
         output::say(format_args!(
             "{host} has the volumes of {tasks}. These tasks stop, and start again after `warren node activate {host}`"
         ));
+        confirm(yes || node.availability == "drain", "Drain it anyway?")?;
     }
+    Ok(())
 }
 
 async fn drained(client: &Client, node: &str, left: &mut u32) -> Result<(), Option<Error>> {
