@@ -273,15 +273,10 @@ fn labels(assignment: &Assignment, membership: &Membership) -> Labels {
     }
 }
 
+/// There's no percentage, because the engine only reports a layer's size once it has begun to download it.
 fn progress_text(progress: PullProgress) -> String {
-    let mib = |bytes: u64| bytes / (1024 * 1024);
-    match progress.bytes {
-        0 => format!("pulling, {} of {} layers", progress.layers_done, progress.layers),
-        all => {
-            let percent = progress.bytes_done.saturating_mul(100) / all;
-            format!("pulling {percent}% of {} MiB", mib(all))
-        }
-    }
+    let PullProgress { layers_done, layers, bytes_done, .. } = progress;
+    format!("pulling, {layers_done} of {layers} layers, {} MiB so far", bytes_done >> 20)
 }
 
 async fn call<T>(

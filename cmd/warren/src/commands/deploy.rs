@@ -12,7 +12,10 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use warren_compose::{Deployed, ImageConfigs, Inputs, Options, Project, Release, UnsetReplicas};
 use warren_core::id::Slot;
-use warren_core::spec::{Analysis, FailureAction, IngressRoute, Mode, MountKind, Order};
+use warren_core::spec::{
+    ALL_VARIABLES, Analysis, FailureAction, FileRef, IngressRoute, Mode, MountKind, Order,
+    ServiceSpec,
+};
 use warren_wire::{convert, v1};
 
 /// Run a compose project as one app, or release its next version
@@ -394,8 +397,7 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
                 ('+', format!("{}{}", new.template.image, ports.chain(routes).collect::<String>()))
             }
             (_, Some(old), Some(new)) => {
-                let lines = diff::changes(Some(&old), &new)?;
-                details.extend(diff::text(&lines).lines().map(str::to_owned));
+                details = changed_settings(&old, &new)?;
                 let is_kept = |name: &_| new.template.volumes(Slot(1)).any(|kept| kept == *name);
                 let left = old.template.volumes(Slot(1)).filter(|name| !is_kept(name));
                 details.extend(
@@ -429,8 +431,32 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
     Ok(page)
 }
 
+/// The lines that say what differs. Users edit files, so a file's version number would mean nothing to them.
+fn changed_settings(old: &ServiceSpec, new: &ServiceSpec) -> Result<Vec<String>> {
+    let mut old = old.clone();
+    let mut lines = Vec::new();
+    for file in &mut old.template.files {
+        let is_same = |other: &&FileRef| other.name == file.name && other.target == file.target;
+        let Some(next) = new.template.files.iter().find(is_same) else { continue };
+        if next.version == file.version {
+            continue;
+        }
+
+        file.version = next.version;
+        if file.env.as_deref() == Some(ALL_VARIABLES) {
+            lines.push("variables from .env, env_file or the shell have changed".to_owned());
+        } else {
+            lines.push(format!("new content for {}", file.target));
+        }
+    }
+
+    let difference = diff::text(&diff::changes(Some(&old), new)?);
+    lines.extend(difference.lines().map(str::to_owned));
+    Ok(lines)
+}
+
 /// How an update affects clients, and how it's judged.
-fn how(old: &warren_core::spec::ServiceSpec, new: &warren_core::spec::ServiceSpec) -> String {
+fn how(old: &ServiceSpec, new: &ServiceSpec) -> String {
     if old.template == new.template {
         return if old == new { "tries again" } else { "new settings, same tasks" }.to_owned();
     }

@@ -59,6 +59,7 @@ pub fn stage(rollout: &v1::Rollout) -> Option<String> {
         }
         "updating" if rollout.from_revision == 0 => "waiting for stable tasks".to_owned(),
         "updating" => "replacing tasks".to_owned(),
+        "holding" | "gating" if rollout.steps == 0 => format!("checking v{new}"),
         "holding" | "gating" => {
             let (weight, step, steps) = (rollout.weight_per_mille(), rollout.step, rollout.steps);
             format!("{} of the traffic to v{new} (step {step} of {steps})", share(weight))

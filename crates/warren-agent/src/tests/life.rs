@@ -194,7 +194,7 @@ async fn pull_is_canceled_when_the_task_is_stopped() {
     let (_manager, _agent, mut session) = machine.up().await;
     session.snapshot(1, &[task(1, 5)], None).await;
     let pulling = session
-        .until_status(1, "progress is reported", |status| status.detail.contains("50%"))
+        .until_status(1, "progress is reported", |status| status.detail.contains("MiB so far"))
         .await;
     assert_eq!(pulling.phase, "preparing");
     session.change(1, &[task(1, 5)], &[with(task(1, 5), Want::Stop)]).await;
@@ -213,7 +213,7 @@ async fn a_task_restarts_while_the_images_of_others_are_pulled() {
     machine.sim.change(|world| world.pull_hangs = true);
     session.change(1, &tasks[..1], &tasks).await;
     // This is the last task that fits within the start limit.
-    session.until_status(9, "its image is pulled", |task| task.detail.contains("50%")).await;
+    session.until_status(9, "its image is pulled", |task| task.detail.contains("MiB so far")).await;
     machine.sim.crash(1, 1, true);
     machine.sim.until("it runs again", |world| world.starts[&TaskId(1)] == 2).await;
 }

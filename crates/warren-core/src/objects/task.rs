@@ -127,7 +127,7 @@ impl fmt::Display for Incident {
             Self::OutOfMemory { kills } => {
                 write!(
                     f,
-                    "ran out of memory ({} so far); raise --memory",
+                    "ran out of memory ({} so far); raise its memory limit",
                     counted(*kills, "OOM kill")
                 )
             }

@@ -168,6 +168,11 @@ fn near<'a>(text: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
         .filter_map(|name| {
             let slips = strsim::osa_distance(text, name);
             let begins = text.len() >= 2 && name.starts_with(text);
+
+            // `db` is what the compose file calls `blog-db`.
+            if name.strip_suffix(text).is_some_and(|app| app.ends_with('-')) {
+                return Some((0, name));
+            }
             (slips <= slips_max || begins).then_some((slips, name))
         })
         .collect();
