@@ -39,7 +39,7 @@ enum Command {
     Dashboard(dashboard::Dashboard),
     Top(top::Top),
     Deploy(Box<deploy::Deploy>),
-    /// List, roll back and delete apps
+    /// List, stop, roll back and delete apps
     #[command(subcommand)]
     App(app::App),
     /// Deploy apps from Git branches

@@ -41,7 +41,7 @@ pub struct WaitArgs {
 }
 
 /// How long a command waits for tasks by default.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl WaitArgs {
     /// The arguments for several waits, one after the other, that begin now. `--wait-timeout` limits all of them
@@ -345,6 +345,7 @@ fn standing(seen: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
     let may_recover = restarted().next().is_some() && restarted().all(v1::Task::ready);
     match service.status.as_str() {
         "completed" => GoalStatus::Reached,
+        "stopped" => GoalStatus::Stuck("its app was stopped".into()),
         _ if is_job(service) => GoalStatus::Reached,
         "failed" => GoalStatus::Stuck(format!("it failed and will not restart: {}", why(seen))),
         "crash-looping" if may_recover => GoalStatus::OnTheWay,

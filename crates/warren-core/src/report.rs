@@ -44,6 +44,8 @@ pub enum ServiceStatus {
     Pending,
     /// Tasks fail repeatedly.
     CrashLooping,
+    /// It was stopped with its app. Its last tasks may still be exiting.
+    Stopped,
     /// The service is being deleted.
     Deleting,
 }

@@ -1,6 +1,7 @@
 //! `warren app`
 
 use crate::client::{Client, ClientArgs, change, request};
+use crate::commands::app_lifecycle::{Restart, Start, Stop};
 use crate::commands::service::ps;
 use crate::commands::{Run, confirm, confirm_interruption};
 use crate::error::{Error, Exit, Result};
@@ -10,19 +11,22 @@ use crate::{release, runs, task_output};
 use clap::{Args, Subcommand};
 use warren_wire::v1;
 
-/// List, roll back and delete apps
+/// List, stop, roll back and delete apps
 #[derive(Subcommand, Debug)]
 pub enum App {
     #[command(visible_alias = "list")]
     Ls(Ls),
     Ps(Ps),
     Logs(Logs),
+    Stop(Stop),
+    Start(Start),
+    Restart(Restart),
     History(History),
     Rollback(Rollback),
     Rm(Rm),
 }
 
-run_subcommand!(App: Ls, Ps, Logs, History, Rollback, Rm);
+run_subcommand!(App: Ls, Ps, Logs, Stop, Start, Restart, History, Rollback, Rm);
 
 /// List apps with their last release
 #[derive(Args, Debug)]
@@ -40,7 +44,12 @@ impl Run for Ls {
                 let last = app.releases.pop().unwrap_or_default();
                 let (count, at) =
                     (app.services.len().to_string(), output::moment(last.started_unix_ms));
-                vec![app.name, count, last.number.to_string(), last.status, at, app.urls.join(", ")]
+                let status = match app.stopped.len() {
+                    0 => last.status,
+                    stopped if stopped == app.services.len() => "stopped".to_owned(),
+                    _ => "partly-stopped".to_owned(),
+                };
+                vec![app.name, count, last.number.to_string(), status, at, app.urls.join(", ")]
             });
             output::table(&["NAME", "SERVICES", "RELEASE", "STATUS", "STARTED", "URL"], rows)
         })

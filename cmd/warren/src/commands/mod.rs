@@ -23,6 +23,7 @@ macro_rules! examples {
 
 pub mod analysis;
 pub mod app;
+pub mod app_lifecycle;
 pub mod apply;
 pub mod audit;
 pub mod certificate;

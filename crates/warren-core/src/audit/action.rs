@@ -443,6 +443,10 @@ fn of_app(name: &AppName, change: &AppChange, by: &Actor) -> Option<AuditAction>
                 .with(format!("end number={release} outcome={outcome}"))
         }
         AppChange::Advance { .. } => return None,
+        AppChange::SetStopped { services, stopped } => {
+            let action = if *stopped { "app stop" } else { "app start" };
+            AuditAction::new(by, action, name).with(format!("services={}", services.len()))
+        }
         AppChange::Remove => AuditAction::new(by, "app rm", name),
     })
 }

@@ -20,8 +20,9 @@ pub fn due(state: &State, now: WallTime) -> Vec<Command> {
 
 fn due_of(service: &Service, now: WallTime) -> Option<RunChange> {
     let (schedule, after) = (service.spec.job.schedule.as_ref()?, service.runs.scheduled);
+    let is_off = service.deleting || service.stopped || service.runs.paused_by.is_some();
     // Times are whole minutes.
-    if service.deleting || service.runs.paused_by.is_some() || now.0 / 60_000 <= after.0 / 60_000 {
+    if is_off || now.0 / 60_000 <= after.0 / 60_000 {
         return None;
     }
     let calendar = schedule.calendar().ok()?;
@@ -37,7 +38,11 @@ fn due_of(service: &Service, now: WallTime) -> Option<RunChange> {
 /// The next times at which a job will run, if it has a schedule that isn't paused.
 #[must_use]
 pub fn upcoming(service: &Service, now: WallTime, count: usize) -> Vec<WallTime> {
-    let schedule = service.spec.job.schedule.as_ref().filter(|_| service.runs.paused_by.is_none());
+    if service.stopped || service.runs.paused_by.is_some() {
+        return Vec::new();
+    }
+
+    let schedule = service.spec.job.schedule.as_ref();
     let calendar = schedule.and_then(|schedule| schedule.calendar().ok());
     calendar.iter().flat_map(|it| it.after(service.runs.scheduled.max(now)).take(count)).collect()
 }

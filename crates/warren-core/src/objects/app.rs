@@ -219,6 +219,13 @@ pub enum AppChange {
         /// What happens.
         to: Transition,
     },
+    /// Stops or starts some of its services. Their specs stay.
+    SetStopped {
+        /// The services.
+        services: Vec<ServiceName>,
+        /// Whether they stop.
+        stopped: bool,
+    },
     /// Deletes the app and its services. Volumes stay.
     Remove,
 }

@@ -233,6 +233,10 @@ pub enum ServiceChange {
     Verified(String),
     /// Its tasks will be replaced by identical ones.
     Restarted,
+    /// It was stopped with its app.
+    Stopped,
+    /// It was started again.
+    Started,
     /// This number of tasks will move to other nodes.
     Moved(u32),
     /// Its deletion started.
@@ -376,6 +380,8 @@ impl ServiceChange {
                 let tasks = counted(*count, "task");
                 write!(f, "{by} moves {tasks} of service {name} to other nodes")
             }
+            Self::Stopped => write!(f, "service {name} stopped by {by}"),
+            Self::Started => write!(f, "service {name} started by {by}"),
             Self::Restarted => write!(f, "service {name} restarted by {by}"),
             Self::Deleted => write!(f, "service {name} deleted by {by}"),
             Self::Removed => write!(f, "service {name} is gone"),

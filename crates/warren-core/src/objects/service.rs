@@ -161,8 +161,11 @@ pub struct Service {
     pub queued: Option<Box<QueuedUpdate>>,
     /// The freeze of this service's rollouts, if any.
     pub frozen: Option<Freeze>,
-    /// Counts the calls of `service restart`. Tasks of an earlier round are replaced.
+    /// Counts its restarts, and its starts after `app stop`. Tasks of an earlier round are replaced.
     pub round: u32,
+    /// Whether `warren app stop` has stopped it. It then has no tasks, whatever its spec says.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// Whether it is being deleted.
     pub deleting: bool,
     /// The slots whose tasks fail, by revision.

@@ -27,7 +27,7 @@ pub(super) fn plan(
     };
     let advice = planner.observed.advice.get(&service.id);
     let change = match (until, advice) {
-        _ if service.deleting => return,
+        _ if service.deleting || service.stopped => return,
         (Some(until), _) if until > planner.now => {
             planner.wake(until);
             return wait(format!("is off, because a user has fixed the count at {has}"));

@@ -23,6 +23,8 @@ const LISTEN: Duration = Duration::from_secs(15);
 pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &[TaskView<'a>]) {
     let mut report = if service.deleting {
         delete(planner, service, tasks)
+    } else if service.stopped {
+        stop(planner, service, tasks)
     } else if let Some(until) = blind_until(planner, tasks) {
         listen(planner, service, tasks, until)
     } else if let Some(live) = service.active_rollout() {
@@ -138,6 +140,14 @@ fn rest<'a>(
     report
 }
 
+fn stop(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) -> ServiceReport {
+    let mut report = ServiceReport::default();
+    let wanted = tasks.iter().filter(|task| task.is_wanted()).map(|task| task.id).collect();
+    planner.drain(service, wanted, StopReason::Requested);
+    planner.stop_drained(tasks, &mut report);
+    report
+}
+
 fn delete(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) -> ServiceReport {
     let mut report = ServiceReport::default();
     let wanted = tasks.iter().filter(|t| t.is_wanted()).map(|t| t.id).collect();
@@ -178,6 +188,8 @@ fn status(
     let is_failing = short && (tasks.iter().any(crashing) || service.failures.keys().any(is_down));
     if service.deleting {
         ServiceStatus::Deleting
+    } else if service.stopped {
+        ServiceStatus::Stopped
     } else if is_failing || is_recovering {
         ServiceStatus::CrashLooping
     } else if updating || tasks.iter().any(old) {

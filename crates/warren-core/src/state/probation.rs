@@ -163,10 +163,10 @@ impl State {
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::Alerted { text });
     }
 
-    /// Ends the probations in an app, because the release with this number begins.
-    pub(super) fn end_probations(&mut self, now: Now, app: &AppName, number: u32) {
+    /// Ends the probations in an app, because `cause` begins.
+    pub(super) fn end_probations(&mut self, now: Now, app: &AppName, cause: &str) {
         for id in self.probations_in(app) {
-            let reason = format!("{PROBATION_CUT_SHORT} by release {number}");
+            let reason = format!("{PROBATION_CUT_SHORT} by {cause}");
             self.end_rollout(now, id, Outcome::Completed, reason, &Actor::warren());
         }
     }

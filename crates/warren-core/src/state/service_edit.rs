@@ -29,6 +29,15 @@ impl State {
         if service.deleting {
             return Err(Rejection::Deleting(service.spec.name.clone()));
         }
+        // Without tasks, a rollout would accept any version.
+        if service.stopped
+            && let Some(app) = &service.app
+        {
+            let name = &service.spec.name;
+            return Err(Rejection::NotNow(format!(
+                "{name} is stopped: run `warren app start {app}` first"
+            )));
+        }
         match expect {
             Some(expected) if expected != service.generation => Err(Rejection::Conflict {
                 name: service.spec.name.clone(),

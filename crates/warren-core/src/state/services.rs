@@ -310,6 +310,7 @@ fn new_service(id: ServiceId, spec: ServiceSpec, now: Now, by: &Actor) -> Servic
         queued: None,
         frozen: None,
         round: 0,
+        stopped: false,
         deleting: false,
         failures: BTreeMap::new(),
         split: Split::default(),

@@ -195,6 +195,13 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let name = &source.name;
+        // Whoever has stopped it may be restoring its files.
+        if self.services_of(name).any(|service| service.stopped && !service.deleting) {
+            return Err(Rejection::NotNow(format!(
+                "{name} is stopped, so commits wait for `warren app start {name}`"
+            )));
+        }
+
         let mut release = self.draft(now, name, members.clone(), None, by.clone())?;
         // `git revert` of a release is a rollback: it's fast, and runs no migration again. That's not so if it has a
         // ceiling, or if the release before had been rolled back by hand, so that something else ran in its place.

@@ -1,13 +1,13 @@
 //! Calls that release, roll back, show and delete apps.
 
 use super::actor::principal;
-use super::release::{Prepared, response};
+use super::release::{Prepared, parse_list, response};
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult};
 use tonic::Request;
 use v1::apps_server::Apps;
 use warren_core::command::Command;
-use warren_core::objects::app::{AppChange, Progress, Step};
+use warren_core::objects::app::{AppChange, MEMBERS_MAX, Progress, Step};
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{spec, text};
 use warren_wire::status::ApiError;
@@ -51,6 +51,24 @@ impl Apps for Api {
         };
         let show = |written: &Written| Ok(response(&written.applied));
         self.write("RollbackApp", CALL_TIMEOUT, request, make, show).await
+    }
+
+    async fn set_stopped(
+        &self,
+        request: Request<v1::SetStoppedRequest>,
+    ) -> RpcResult<v1::SetStoppedResponse> {
+        let make = |asked: v1::SetStoppedRequest, author: Author| async move {
+            let name = self.app_named(&asked.app).await?;
+            let services = parse_list("services", &asked.services, MEMBERS_MAX)?;
+            for service in self.state().services_of(&name) {
+                self.may_change(&author.principal, service)?;
+            }
+
+            let change = AppChange::SetStopped { services, stopped: asked.stopped };
+            self.commit(&author, Command::ChangeApp { name, change, by: author.by.clone() }).await
+        };
+        let show = |_: &Written| Ok(v1::SetStoppedResponse {});
+        self.write("SetStopped", CALL_TIMEOUT, request, make, show).await
     }
 
     async fn delete_app(

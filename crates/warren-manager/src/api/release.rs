@@ -433,7 +433,7 @@ fn parse(member: &v1::Member, versions: &Versions) -> Result<Member, ApiError> {
     parsed().map_err(|error| of_member(&given.name, error))
 }
 
-fn parse_list<T: FromStr<Err: Display>>(
+pub(super) fn parse_list<T: FromStr<Err: Display>>(
     field: &'static str,
     texts: &[String],
     limit: usize,

@@ -290,3 +290,27 @@ fn reordering_mounts_and_ports_is_no_change() {
     cluster.request(deploy(vec![db])).unwrap();
     assert_eq!(last(&cluster).number, 1);
 }
+
+#[test]
+fn stopped_app_has_no_tasks_until_it_is_started_or_released() {
+    let services = ["db", "migrate", "web", "worker"];
+    let set_stopped = |stopped| {
+        let services = services.map(|name| name.parse().unwrap()).into();
+        change(AppChange::SetStopped { services, stopped })
+    };
+    let counts = |cluster: &Cluster| services.map(|name| running(cluster, name).len());
+
+    let mut cluster = live(1);
+    for start in [set_stopped(false), deploy(shop(1, 1)), deploy(shop(2, 2)), set_stopped(false)] {
+        cluster.request(set_stopped(true)).unwrap();
+        cluster.advance(secs(600));
+        assert_eq!(cluster.broken(), None);
+        assert_eq!(counts(&cluster), [0; 4]);
+
+        cluster.request(start).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+        cluster.advance(secs(60));
+        assert_eq!(counts(&cluster), [1, 0, 2, 1]);
+    }
+    assert_eq!(images(&cluster), ["pg:2", "shop:2", "shop:2"]);
+}

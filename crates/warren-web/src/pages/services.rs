@@ -63,6 +63,7 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     let (word, class) = match service.status.as_str() {
         "running" => ("Running", "fine"),
         "completed" => ("Completed", "fine"),
+        "stopped" => ("Stopped", "ended"),
         "idle" => ("Idle", "ended"),
         "updating" => ("Updating", "running"),
         "deleting" => ("Deleting", "running"),

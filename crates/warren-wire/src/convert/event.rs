@@ -89,6 +89,8 @@ fn service_action(change: &ServiceChange) -> String {
         ServiceChange::Verified(_) => "image-verified",
         ServiceChange::Declared(..) => "declared",
         ServiceChange::Autoscaled { .. } => "autoscaled",
+        ServiceChange::Stopped => "stopped",
+        ServiceChange::Started => "started",
         ServiceChange::Restarted => "restarted",
         ServiceChange::Moved(_) => "rebalanced",
         ServiceChange::Deleted => "deleted",

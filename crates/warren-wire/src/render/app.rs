@@ -24,6 +24,7 @@ impl Sources<'_> {
             let is_plain = of_host.all(|it| matches!(it.tls, RouteTls::Inherit | RouteTls::Off));
             format!("http{}://{}", if is_plain { "" } else { "s" }, route.place())
         };
+        let stopped = services.iter().filter(|service| service.stopped);
         let skipped = app.releases.len().saturating_sub(releases);
         v1::App {
             name: app.name.to_string(),
@@ -31,6 +32,7 @@ impl Sources<'_> {
             releases: app.releases[skipped..].iter().map(|release| self.release(release)).collect(),
             services: services.iter().map(|service| service.spec.name.to_string()).collect(),
             volumes: volumes.iter().map(ToString::to_string).collect(),
+            stopped: stopped.map(|service| service.spec.name.to_string()).collect(),
             added_routes: self.added_routes(app),
             other_volumes: other_volumes.map(ToString::to_string).collect(),
             urls: routes.iter().filter(|route| route.rules.redirect.is_none()).map(url).collect(),
@@ -100,6 +102,8 @@ impl Sources<'_> {
             let spec = &step.member.spec;
             let wait = self.report.releases.get(&spec.name);
             let wait = wait.filter(|_| release.end.is_none() && step.progress != Progress::Kept);
+            let required =
+                step.member.after.iter().filter(|(name, _)| !step.member.optional.contains(name));
             v1::ReleaseStep {
                 service: spec.name.to_string(),
                 progress: step.progress.to_string(),
@@ -113,6 +117,9 @@ impl Sources<'_> {
                 revision: step.revision.map_or(0, |number| number.0),
                 rollout_id: step.rollout.map(|id| id.to_string()).unwrap_or_default(),
                 run: step.run.unwrap_or_default(),
+                after: required
+                    .map(|(name, condition)| (name.to_string(), condition.to_string()))
+                    .collect(),
             }
         };
         v1::Release {

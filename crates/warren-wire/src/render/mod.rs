@@ -97,6 +97,9 @@ impl Sources<'_> {
 
     /// The status in one word. A follower can only derive some statuses.
     fn status(&self, service: &Service, report: &ServiceReport) -> String {
+        if service.stopped && !service.deleting {
+            return ServiceStatus::Stopped.to_string();
+        }
         if service.spec.mode == Mode::Job && report.status == ServiceStatus::Running {
             return if service.runs.live().next().is_some() { "running" } else { "idle" }
                 .to_owned();

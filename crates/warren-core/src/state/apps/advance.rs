@@ -169,7 +169,20 @@ impl State {
         step: &mut Step,
         to: Progress,
     ) -> Result<(), Rejection> {
-        let (service, by) = (self.own_service(app, &step.member.spec.name), release.by.clone());
+        let by = release.by.clone();
+
+        // Like `docker compose up`, a release starts what was stopped, each service when it's its turn.
+        // `Progress::Stopped` is something else: scaled down for a migration.
+        let is_its_turn =
+            matches!(to, Progress::Stopped | Progress::Updating) && release.failure.is_none();
+        if is_its_turn
+            && let Some(service) = self.own_service(app, &step.member.spec.name)
+            && service.stopped
+        {
+            self.start_service(now, &service, &by)?;
+        }
+
+        let service = self.own_service(app, &step.member.spec.name);
         let cause = format!("release {} of {app}", release.number);
 
         match (to, service) {
@@ -178,37 +191,7 @@ impl State {
             {
                 return Err(Rejection::Stale(format!("{cause} has failed")));
             }
-            (Progress::Updating, service) => {
-                let mut update =
-                    Update { spec: step.member.spec.clone(), by, cause, freeze_override: None };
-                update.spec.update.once = step.once;
-                self.with_handover(now, app, &step.member.spec, |state| {
-                    match service.as_deref() {
-                        Some(old)
-                            if release.restores.is_some() && has_accepted(old, &update.spec) =>
-                        {
-                            state.revert_to(now, old, &update.spec, update.by, update.cause)
-                        }
-                        service => state.put_service(now, app, service, update),
-                    }
-                })?;
-                if step.is_restart
-                    && let Some(old) = service.filter(|old| old.is_settled())
-                {
-                    self.service_mut(old.id)?.round += 1;
-                    self.service_changed(
-                        now,
-                        old.id,
-                        release.by.clone(),
-                        ServiceChange::Restarted,
-                    )?;
-                }
-
-                let service = self.service_named(&step.member.spec.name);
-                step.revision = service.map(|service| service.current);
-                step.rollout = service.and_then(|service| Some(service.rollout.as_ref()?.id));
-                step.is_applied = true;
-            }
+            (Progress::Updating, _) => self.apply_member(now, app, release, step, cause)?,
             (Progress::Stopped, Some(service)) => {
                 // Its next spec, whether new or old, brings the autoscaler back.
                 self.service_mut(service.id)?.spec.autoscale = None;
@@ -241,6 +224,41 @@ impl State {
                 _,
             ) => {}
         }
+        Ok(())
+    }
+
+    /// Gives a service the spec of its step.
+    fn apply_member(
+        &mut self,
+        now: Now,
+        app: &AppName,
+        release: &Release,
+        step: &mut Step,
+        cause: String,
+    ) -> Result<(), Rejection> {
+        let service = self.own_service(app, &step.member.spec.name);
+        let by = release.by.clone();
+
+        let mut update =
+            Update { spec: step.member.spec.clone(), by, cause, freeze_override: None };
+        update.spec.update.once = step.once;
+        self.with_handover(now, app, &step.member.spec, |state| match service.as_deref() {
+            Some(old) if release.restores.is_some() && has_accepted(old, &update.spec) => {
+                state.revert_to(now, old, &update.spec, update.by, update.cause)
+            }
+            service => state.put_service(now, app, service, update),
+        })?;
+        if step.is_restart
+            && let Some(old) = service.filter(|old| old.is_settled())
+        {
+            self.service_mut(old.id)?.round += 1;
+            self.service_changed(now, old.id, release.by.clone(), ServiceChange::Restarted)?;
+        }
+
+        let service = self.service_named(&step.member.spec.name);
+        step.revision = service.map(|service| service.current);
+        step.rollout = service.and_then(|service| Some(service.rollout.as_ref()?.id));
+        step.is_applied = true;
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 mod advance;
 mod handover;
+mod stop;
 mod volumes;
 
 use super::ports::check_new_targets;
@@ -57,6 +58,9 @@ impl State {
             AppChange::Rollback { to, force } => self.roll_back_app(now, name, to, force, by),
             AppChange::Advance { release, seq, to } => {
                 self.advance_release(now, name, release, seq, to)
+            }
+            AppChange::SetStopped { services, stopped } => {
+                self.set_stopped(now, name, &services, stopped, &by)
             }
             AppChange::Remove => {
                 self.app(name)?;
@@ -223,12 +227,16 @@ impl State {
         let is_same = service.is_some_and(|it| {
             it.spec == ServiceSpec { advance: it.spec.advance, ..member.spec.clone() }
                 && it.is_settled()
+                && !it.stopped
+        });
+        let is_restart = service.is_some_and(|service| {
+            service.stopped && service.spec.template == member.spec.template
         });
         Ok(Step {
             member,
             once,
             before,
-            is_restart: false,
+            is_restart,
             is_applied: unfinished.is_some(),
             is_converted: service.is_some_and(|service| self.is_converted_by_job(service)),
             progress: if is_same { Progress::Unchanged } else { Progress::Pending },
@@ -288,7 +296,7 @@ impl State {
         self.disown_external_volumes(name, &release);
         self.place_new_volumes(now, name, &release);
         self.begin_release_baselines(now, name, &release);
-        self.end_probations(now, name, release.number);
+        self.end_probations(now, name, &format!("release {}", release.number));
 
         if self.app(name).is_ok_and(|app| app.live().is_some()) {
             self.end_release(now, name, Outcome::Superseded);

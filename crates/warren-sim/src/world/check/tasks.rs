@@ -91,7 +91,7 @@ impl World {
         reason: StopReason,
     ) -> Checked {
         let Some(found) = before.service(service) else { return Ok(()) };
-        if found.deleting {
+        if found.deleting || found.stopped {
             return Ok(());
         }
         if !matches!(reason, StopReason::Overdue | StopReason::VolumeStays) {
