@@ -37,6 +37,8 @@ enum Kind {
 fn subject(command: &[&str]) -> Option<Kind> {
     Some(match command {
         [.., "create" | "add"] | ["rollout", "profile", ..] | ["context", "export"] => return None,
+        // Its arguments complete as paths.
+        ["service", "cp"] => return None,
         ["why"] | ["service", "logs" | "exec"] => Kind::Task,
         ["rollout", "pause" | "resume" | "promote" | "approve" | "abort"] => Kind::Rollout,
         ["events" | "rebalance" | "run"]

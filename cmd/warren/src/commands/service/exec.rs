@@ -15,10 +15,10 @@ use warren_wire::v1::exec_request::Message as Asked;
 use warren_wire::v1::exec_response::Message as Received;
 
 /// The maximum number of input bytes in one message. The API accepts no more.
-const INPUT_BYTES_MAX: usize = 64 * 1024;
+pub const INPUT_BYTES_MAX: usize = 64 * 1024;
 
 /// Number of input messages that may wait to be sent. Standard input is read no faster than the command reads it.
-const INPUT_QUEUE: usize = 4;
+pub const INPUT_QUEUE: usize = 4;
 
 /// Run a command in a running task
 ///

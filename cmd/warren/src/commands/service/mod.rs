@@ -1,6 +1,7 @@
 //! `warren service`. Each large command has a file of its own.
 
 pub mod canary;
+pub mod cp;
 pub mod create;
 pub mod diff;
 pub mod exec;
@@ -38,6 +39,7 @@ pub enum Service {
     Rm(Rm),
     Logs(logs::Logs),
     Exec(exec::Exec),
+    Cp(cp::Cp),
     Traffic(traffic::Traffic),
     Rollback(rollback::Rollback),
     /// Show and promote the canary of a service
@@ -49,8 +51,8 @@ pub enum Service {
 }
 
 run_subcommand!(
-    Service: Create, Update, Scale, Restart, Ls, Ps, Inspect, Rm, Logs, Exec, Traffic, Rollback,
-    Canary, History, Versions, Diff
+    Service: Create, Update, Scale, Restart, Ls, Ps, Inspect, Rm, Logs, Exec, Cp, Traffic,
+    Rollback, Canary, History, Versions, Diff
 );
 
 /// Restart all tasks of a service, a few at a time
