@@ -268,7 +268,13 @@ fn parsed() -> Result<Cli> {
             _ => without_guesses(error).exit(),
         }
     })?;
-    Ok(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+
+    let read = |matches: &_| Cli::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    let cli = read(&matches);
+    Ok(match crate::short_names::expanding(tree, &matches, &cli.client) {
+        Some(tree) => read(&tree.get_matches()),
+        None => cli,
+    })
 }
 
 /// Keeps only those of clap's suggestions that fix a typo or complete a word. It finds `--monitor` similar to

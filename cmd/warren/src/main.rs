@@ -19,6 +19,7 @@ mod push;
 mod release;
 mod rollout;
 mod runs;
+mod short_names;
 mod task_output;
 mod top;
 

@@ -27,6 +27,13 @@ pub fn invalid(problems: Vec<Problem>) -> Error {
     Error::usage(problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\nerror: "))
 }
 
+/// The variables of this process, without those that aren't UTF-8.
+pub fn environment() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
 /// The files of this machine.
 pub struct LocalFiles;
 

@@ -18,7 +18,7 @@ mod release;
 mod yaml;
 
 pub use convert::{
-    Build, Deployed, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert,
+    Build, Deployed, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert, service_name,
 };
 pub use file_tree::{FileTree, FileType};
 pub use load::{Options, Project, load};

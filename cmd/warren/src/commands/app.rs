@@ -7,6 +7,7 @@ use crate::commands::{Run, confirm, confirm_interruption};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use crate::progress::{self, Goal, WaitArgs};
+use crate::short_names::AppArg;
 use crate::{release, runs, task_output};
 use clap::{Args, Subcommand};
 use warren_wire::v1;
@@ -60,16 +61,17 @@ impl Run for Ls {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app ps shop"))]
 pub struct Ps {
-    /// Name of the app
-    name: String,
+    #[command(flatten)]
+    app: AppArg,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl Run for Ps {
     async fn run(self, client: &ClientArgs) -> Result {
+        let name = self.app.name()?;
         let (client, mut tasks) = (client.connect().await?, Vec::new());
-        for service_id in release::get(&client, &self.name).await?.services {
+        for service_id in release::get(&client, &name).await?.services {
             let asked =
                 v1::ListTasksRequest { service_id, include_runs: true, ..Default::default() };
             tasks.extend(client.tasks().list_tasks(request(asked)).await?.into_inner().tasks);
@@ -83,8 +85,8 @@ impl Run for Ps {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app logs shop --tail 20 --follow"))]
 pub struct Logs {
-    /// Name of the app
-    name: String,
+    #[command(flatten)]
+    app: AppArg,
     /// Keep showing new lines
     #[arg(long, short)]
     follow: bool,
@@ -96,8 +98,9 @@ pub struct Logs {
 impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
         use futures::StreamExt as _;
+        let name = self.app.name()?;
         let client = client.connect().await?;
-        let services = release::get(&client, &self.name).await?.services;
+        let services = release::get(&client, &name).await?.services;
         // Without --follow, one service after the other is easier to read.
         let at_once = if self.follow { services.len().max(1) } else { 1 };
         let logs = services.into_iter().map(|service_id| {
@@ -132,15 +135,16 @@ impl Run for Logs {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app history shop"))]
 pub struct History {
-    /// Name of the app
-    name: String,
+    #[command(flatten)]
+    app: AppArg,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 impl Run for History {
     async fn run(self, client: &ClientArgs) -> Result {
-        let app = release::get(&client.connect().await?, &self.name).await?;
+        let name = self.app.name()?;
+        let app = release::get(&client.connect().await?, &name).await?;
         output::print(self.output.output, &app.releases, |releases| {
             let rows = releases.iter().cloned().map(|release| {
                 let changed = release.steps.iter().filter(|step| step.progress != "unchanged");
@@ -171,8 +175,8 @@ impl Run for History {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app rollback shop", "warren app rollback shop --to 17"))]
 pub struct Rollback {
-    /// Name of the app
-    name: String,
+    #[command(flatten)]
+    app: AppArg,
     /// Release to return to [default: the one that succeeded before the current one]
     #[arg(long, value_name = "RELEASE")]
     to: Option<u32>,
@@ -185,13 +189,13 @@ pub struct Rollback {
 
 impl Run for Rollback {
     async fn run(self, client: &ClientArgs) -> Result {
+        let name = self.app.name()?;
         let client = client.connect().await?;
-        for service in release::get(&client, &self.name).await?.services {
+        for service in release::get(&client, &name).await?.services {
             confirm_interruption(&client, &service, self.yes).await?;
         }
 
-        let mut asked =
-            v1::RollbackAppRequest { app: self.name.clone(), to: self.to, force: self.yes };
+        let mut asked = v1::RollbackAppRequest { app: name.clone(), to: self.to, force: self.yes };
         let started = match client.apps().rollback_app(change(asked.clone())?).await {
             Err(status) if status.message().contains("would get an older image") => {
                 output::say(Error::from(status).message);
@@ -205,11 +209,11 @@ impl Run for Rollback {
         if !changed {
             let message =
                 format!("nothing was rolled back: that release is the same as release {number}");
-            let hint = format!("choose one from `warren app history {}` with --to", self.name);
+            let hint = format!("choose one from `warren app history {name}` with --to");
             return Err(Error::new(Exit::Failed, message).hint(hint));
         }
-        output::say(format_args!("Rolling back {}, release {number}", self.name));
-        release::follow(&client, &self.name, number, &self.wait).await
+        output::say(format_args!("Rolling back {name}, release {number}"));
+        release::follow(&client, &name, number, &self.wait).await
     }
 }
 

@@ -5,6 +5,7 @@ use crate::client::{Client, ClientArgs, change, of_service};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::progress::{self, Goal, WaitArgs};
+use crate::short_names::AppArg;
 use crate::{output, release};
 use clap::Args;
 use std::collections::BTreeMap;
@@ -23,16 +24,17 @@ type Dependencies = BTreeMap<String, String>;
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app stop shop"))]
 pub struct Stop {
-    /// Name of the app
-    name: String,
+    #[command(flatten)]
+    app: AppArg,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
 impl Run for Stop {
     async fn run(self, client: &ClientArgs) -> Result {
+        let name = self.app.name()?;
         let client = client.connect().await?;
-        let app = release::get(&client, &self.name).await?;
+        let app = release::get(&client, &name).await?;
         if self.wait.detach {
             return set_stopped(&client, &app, &app.services, true).await;
         }
@@ -60,16 +62,17 @@ impl Run for Stop {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app start shop"))]
 pub struct Start {
-    /// Name of the app
-    name: String,
+    #[command(flatten)]
+    app: AppArg,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
 impl Run for Start {
     async fn run(self, client: &ClientArgs) -> Result {
+        let name = self.app.name()?;
         let client = client.connect().await?;
-        let app = release::get(&client, &self.name).await?;
+        let app = release::get(&client, &name).await?;
         start(&client, &app, &self.wait.together()).await
     }
 }
@@ -80,16 +83,17 @@ impl Run for Start {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app restart shop"))]
 pub struct Restart {
-    /// Name of the app
-    name: String,
+    #[command(flatten)]
+    app: AppArg,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
 impl Run for Restart {
     async fn run(self, client: &ClientArgs) -> Result {
+        let name = self.app.name()?;
         let client = client.connect().await?;
-        let app = release::get(&client, &self.name).await?;
+        let app = release::get(&client, &name).await?;
 
         let wait = self.wait.together();
         if !app.stopped.is_empty() {

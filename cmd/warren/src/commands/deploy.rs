@@ -24,7 +24,7 @@ use warren_wire::{convert, v1};
 /// The cluster then updates the services in the order of `depends_on`, and runs migrations. If anything fails, the
 /// app returns to its previous release, and the exit code is 6. The release continues if this command is interrupted.
 ///
-/// The service `web` of the app `shop` is called `shop-web` in other commands.
+/// The service `web` of the app `shop` is called `shop-web`. In the project's directory, commands accept `web` too.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren deploy --dry-run",
@@ -185,16 +185,13 @@ impl Deploy {
     }
 
     fn load(&self) -> Result<Project> {
-        let text = |word: std::ffi::OsString| word.into_string().ok();
         let options = Options {
             directory: std::env::current_dir()?,
             files: self.files.clone(),
             env_files: self.env_files.clone(),
             profiles: self.profiles.clone(),
             name: self.app.clone(),
-            environment: std::env::vars_os()
-                .filter_map(|(name, value)| text(name).zip(text(value)))
-                .collect(),
+            environment: project::environment(),
             allow_unset: false,
         };
         let loaded = warren_compose::load(&options, &|file| std::fs::read_to_string(file))

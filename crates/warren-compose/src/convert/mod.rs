@@ -242,6 +242,12 @@ pub fn app_name(project: &str) -> String {
     label(&format!("{}{project}", if is_odd { "app-" } else { "" }), APP_BYTES_MAX)
 }
 
+/// The name in the cluster of a service in an app's compose file.
+#[must_use]
+pub fn service_name(app: &str, service: &str) -> String {
+    label(&format!("{app}-{service}"), 63)
+}
+
 struct Converter<'a> {
     project: &'a Project,
     facts: &'a Facts<'a>,
@@ -319,7 +325,7 @@ impl<'a> Converter<'a> {
     }
 
     fn service_name(&self, service: &str) -> String {
-        label(&format!("{}-{service}", self.plan.app), 63)
+        service_name(&self.plan.app, service)
     }
 }
 

@@ -59,6 +59,11 @@ pub struct Project {
 }
 
 impl Project {
+    /// The names of its enabled services.
+    pub fn services(&self) -> impl Iterator<Item = &str> {
+        self.root.entries("services").map(|(name, _)| name.as_str())
+    }
+
     /// The project in the shape of `docker compose config`, with sizes in bytes and durations in milliseconds.
     #[must_use]
     pub fn to_json(&self) -> serde_json::Value {

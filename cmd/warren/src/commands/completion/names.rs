@@ -167,7 +167,14 @@ async fn services(client: &ClientArgs, want: fn(&v1::Service) -> bool) -> Result
     let mut services = client.connect().await?.services();
     let response = services.list_services(v1::ListServicesRequest {}).await?.into_inner();
     let wanted = response.services.into_iter().filter(want);
-    Ok(wanted.filter_map(|service| Some(service.spec?.name)).collect())
+    let mut names: Vec<_> = wanted.filter_map(|service| Some(service.spec?.name)).collect();
+
+    for (short, full) in crate::short_names::of_project() {
+        if names.contains(&full) && !names.contains(&short) {
+            names.push(short);
+        }
+    }
+    Ok(names)
 }
 
 async fn tasks(client: &ClientArgs, service: &str) -> Result<Vec<String>> {
