@@ -1,5 +1,6 @@
 //! Third-party software, run the way people run it.
 
+mod compose;
 mod deploy;
 mod docker_run;
 mod engines;
