@@ -219,6 +219,8 @@ pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem
         }
     }
 
+    ports::bypass_proxy_between_peers(&mut converter.plan.members);
+
     for (name, _) in facts.routes {
         if converter.declared("services", name).is_none() {
             let message = format!("the project has no service {name}");

@@ -1,9 +1,11 @@
 //! Converts `ports` and `expose`.
 
+use super::Member;
 use super::reader::{ServiceReader, push_unique};
 use crate::node::Node;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use warren_core::objects::app;
 use warren_core::spec::{
     AppProtocol, Port, PortName, Protocol, PublishedPort, ServiceSpec, TargetPort, Template,
 };
@@ -120,7 +122,7 @@ impl ServiceReader<'_, '_> {
         for container in candidates {
             let is_host_port = template.ports.iter().any(|port| port.container == container);
             if !is_host_port && (is_routed || http_ports.contains(&container)) {
-                let name = PortName::parse(&format!("http-{container}")).ok();
+                let name = http_name(container);
                 template.ports.push(Port { name, container, protocol: Protocol::Tcp, host: None });
             }
         }
@@ -136,6 +138,36 @@ pub(super) fn apply_named_protocols(spec: &mut ServiceSpec) {
             port.app = Some(named);
         }
     }
+}
+
+/// Takes the proxy out of the traffic between peers. It only forwards to ready tasks, but MinIO's members, for example,
+/// have to reach each other on their HTTP port before any is ready. The kernel forwards unnamed ports regardless.
+pub(super) fn bypass_proxy_between_peers(members: &mut [Member]) {
+    // This bounds the quadratic comparison below. The cluster refuses a larger app.
+    let in_release: Vec<_> = members.iter().take(app::MEMBERS_MAX).map(as_release_member).collect();
+
+    for (member, own) in members.iter_mut().zip(&in_release) {
+        if !in_release.iter().any(|other| other.is_peer_of(own)) {
+            continue;
+        }
+
+        // This fails if a route or a setting needs the name.
+        let mut spec = member.spec.clone();
+        spec.template.ports.retain(|port| port.name != http_name(port.container));
+        if let Ok(spec) = spec.checked() {
+            member.spec = spec;
+        }
+    }
+}
+
+fn as_release_member(member: &Member) -> app::Member {
+    let after =
+        member.after.iter().filter_map(|(name, condition)| Some((name.parse().ok()?, *condition)));
+    app::Member { after: after.collect(), ..app::Member::new(member.spec.clone()) }
+}
+
+fn http_name(port: u16) -> Option<PortName> {
+    PortName::parse(&format!("http-{port}")).ok()
 }
 
 /// Adds the next port of an entry. It starts a new range if it speaks another protocol than the one before it.
