@@ -517,7 +517,13 @@ fn pin_to_node(
 /// Refuses to move an app away from the node whose directories it writes to. They would be created anew, empty.
 fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiError> {
     let Some(from) = state.app(app).ok().and_then(|app| app.node.as_ref()) else { return Ok(()) };
-    if from == to {
+
+    // An app with a volume there can't move at all, which the check of its mounts will say.
+    let mut volumes =
+        state.services_of(app).flat_map(|service| service.spec.template.volumes(Slot(1)));
+    if from == to
+        || volumes.any(|name| state.volume(&name).is_some_and(|volume| volume.node.is_some()))
+    {
         return Ok(());
     }
 
@@ -528,7 +534,8 @@ fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiErro
             let message =
                 format!("{app} keeps data in {path} on {from}, which doesn't move to {to}");
             let hint = format!(
-                "run `warren app rm {app}`, which keeps the data, copy it to {to}, and deploy again"
+                "run `warren app rm {app}`, which keeps the data, copy it to {to}, and deploy again, \
+                 with any --route or --in-place of earlier deploys"
             );
             return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
         }

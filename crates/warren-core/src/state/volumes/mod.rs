@@ -188,10 +188,16 @@ impl State {
             return Ok(());
         }
 
-        for name in (1..=replicas.max(1)).flat_map(|slot| spec.template.volumes(Slot(slot))) {
-            let Some(node) = self.volume(&name).and_then(|volume| self.node(volume.node?)) else {
-                continue;
-            };
+        // Stopping at the first missing volume bounds the work by what exists, rather than by what a client asks for.
+        let volumes = spec.template.mounts.iter().flat_map(|mount| {
+            let slots =
+                if matches!(mount.kind, MountKind::VolumePerTask(_)) { replicas.max(1) } else { 1 };
+            (1..=slots).map_while(|slot| self.volume(&mount.kind.volume(Slot(slot))?))
+        });
+
+        for volume in volumes {
+            let name = &volume.name;
+            let Some(node) = volume.node.and_then(|node| self.node(node)) else { continue };
             if let Some(unmet) = constraints.iter().find(|constraint| !is_met(constraint, node)) {
                 let host = &node.facts.hostname;
                 let problem = format!(
