@@ -7,6 +7,7 @@
 mod actor;
 mod admission;
 mod analysis_templates;
+mod app_node;
 mod apps;
 mod backup;
 mod caller;

@@ -1,0 +1,78 @@
+//! Ties an app to one node.
+
+use super::lookup;
+use warren_core::State;
+use warren_core::id::Slot;
+use warren_core::objects::app::Member;
+use warren_core::spec::{AppName, HostName, Mode, Mount, MountKind, NetworkMode, ServiceSpec};
+use warren_wire::convert::text;
+use warren_wire::status::{ApiError, Code};
+
+/// Constrains all members to the app's node, if it has one. An app that uses a directory of a node needs one, or
+/// the next task could start elsewhere without the data.
+pub(super) fn pin_to_node(
+    state: &State,
+    app: &AppName,
+    asked: &str,
+    members: &mut [Member],
+) -> Result<Option<HostName>, ApiError> {
+    let mut node = match asked {
+        "" => state.app(app).ok().and_then(|app| app.node.clone()),
+        text => Some(lookup::node(state, text)?.facts.hostname.clone()),
+    };
+    let is_tied = |spec: &&ServiceSpec| {
+        let uses_network = spec.template.container.network_mode == Some(NetworkMode::Host);
+        spec.mode != Mode::Global
+            && (uses_network || spec.template.mounts.iter().any(Mount::ties_to_node))
+    };
+    if let Some(spec) =
+        members.iter().map(|member| &member.spec).find(is_tied).filter(|_| node.is_none())
+    {
+        let only = state.nodes().next().filter(|_| state.nodes().len() == 1).ok_or_else(|| {
+            let message = format!(
+                "{} uses its node's files or network, so the app must stay on one",
+                spec.name
+            );
+            ApiError::new(Code::FailedPrecondition, message).hint("choose it with --on NODE")
+        })?;
+        node = Some(only.facts.hostname.clone());
+    }
+    if let Some(node) = &node {
+        check_move(state, app, node)?;
+        let constraint: warren_core::spec::Constraint =
+            text("node_id", &format!("node.hostname=={node}"))?;
+        members
+            .iter_mut()
+            .for_each(|member| member.spec.placement.constraints.push(constraint.clone()));
+    }
+    Ok(node)
+}
+
+/// Refuses to move an app away from the node whose directories it writes to. They would be created anew, empty.
+fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiError> {
+    let Some(from) = state.app(app).ok().and_then(|app| app.node.as_ref()) else { return Ok(()) };
+
+    // An app with a volume there can't move at all, which the check of its mounts will say.
+    let mut volumes =
+        state.services_of(app).flat_map(|service| service.spec.template.volumes(Slot(1)));
+    if from == to
+        || volumes.any(|name| state.volume(&name).is_some_and(|volume| volume.node.is_some()))
+    {
+        return Ok(());
+    }
+
+    for mount in state.services_of(app).flat_map(|service| &service.spec.template.mounts) {
+        if let MountKind::Bind(path) = &mount.kind
+            && mount.holds_data()
+        {
+            let message =
+                format!("{app} keeps data in {path} on {from}, which doesn't move to {to}");
+            let hint = format!(
+                "run `warren app rm {app}`, which keeps the data, copy it to {to}, and deploy again, \
+                 with any --route or --in-place of earlier deploys"
+            );
+            return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
+        }
+    }
+    Ok(())
+}
