@@ -4,7 +4,9 @@ use super::lookup;
 use warren_core::State;
 use warren_core::id::Slot;
 use warren_core::objects::app::Member;
-use warren_core::spec::{AppName, HostName, Mode, Mount, MountKind, NetworkMode, ServiceSpec};
+use warren_core::spec::{
+    AppName, HostName, Mode, Mount, MountKind, NetworkMode, ServiceSpec, Subject,
+};
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 
@@ -20,32 +22,41 @@ pub(super) fn pin_to_node(
         "" => state.app(app).ok().and_then(|app| app.node.clone()),
         text => Some(lookup::node(state, text)?.facts.hostname.clone()),
     };
-    let is_tied = |spec: &&ServiceSpec| {
-        let uses_network = spec.template.container.network_mode == Some(NetworkMode::Host);
-        spec.mode != Mode::Global
-            && (uses_network || spec.template.mounts.iter().any(Mount::ties_to_node))
-    };
-    if let Some(spec) =
-        members.iter().map(|member| &member.spec).find(is_tied).filter(|_| node.is_none())
+
+    if node.is_none()
+        && let Some(member) = members.iter().find(|member| needs_fixed_node(&member.spec))
     {
-        let only = state.nodes().next().filter(|_| state.nodes().len() == 1).ok_or_else(|| {
+        if state.nodes().len() != 1 {
             let message = format!(
                 "{} uses its node's files or network, so the app must stay on one",
-                spec.name
+                member.spec.name
             );
-            ApiError::new(Code::FailedPrecondition, message).hint("choose it with --on NODE")
-        })?;
-        node = Some(only.facts.hostname.clone());
+            let hint = "choose it with --on NODE; for a read-only path, a constraint in `deploy.placement` works too";
+            return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
+        }
+        node = state.nodes().next().map(|only| only.facts.hostname.clone());
     }
+
     if let Some(node) = &node {
         check_move(state, app, node)?;
-        let constraint: warren_core::spec::Constraint =
-            text("node_id", &format!("node.hostname=={node}"))?;
-        members
-            .iter_mut()
-            .for_each(|member| member.spec.placement.constraints.push(constraint.clone()));
+        for member in members {
+            member
+                .spec
+                .placement
+                .constraints
+                .push(text("node_id", &format!("node.hostname=={node}"))?);
+        }
     }
     Ok(node)
+}
+
+fn needs_fixed_node(spec: &ServiceSpec) -> bool {
+    // Constraints say which nodes have the files that it reads.
+    let is_placed = spec.placement.constraints.iter().any(|rule| rule.subject != Subject::Platform);
+    let ties = |mount: &Mount| mount.ties_to_node() && !(is_placed && mount.read_only);
+
+    let uses_network = spec.template.container.network_mode == Some(NetworkMode::Host);
+    spec.mode != Mode::Global && (uses_network || spec.template.mounts.iter().any(ties))
 }
 
 /// Refuses to move an app away from the node whose directories it writes to. They would be created anew, empty.
