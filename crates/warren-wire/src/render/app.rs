@@ -2,7 +2,7 @@
 
 use super::{Sources, image_name};
 use crate::v1;
-use warren_core::objects::app::{App, Outcome, Progress, Release, Step};
+use warren_core::objects::app::{App, Progress, Release, Step};
 use warren_core::spec::{IngressRoute, RouteTls};
 use warren_core::time::millis;
 
@@ -39,27 +39,17 @@ impl Sources<'_> {
         }
     }
 
-    /// The routes from `--route`, without those that somebody has since removed from their service.
     fn added_routes(&self, app: &App) -> Vec<v1::AddedRoute> {
-        let Some(last) = app.releases.last() else { return Vec::new() };
-        let was_applied = last.outcome() == Some(Outcome::Succeeded);
-
-        let mut routes = Vec::new();
-        for member in last.steps.iter().map(|step| &step.member) {
-            let service = self.state.service_named(&member.spec.name);
-            for route in &member.added_routes {
-                let is_missing = service.is_some_and(|service| {
-                    !service.spec.routes.iter().any(|own| own.is_at(&route.host, &route.path))
+        let mut rendered = Vec::new();
+        for (service, routes) in self.state.added_routes(&app.name) {
+            for route in routes {
+                rendered.push(v1::AddedRoute {
+                    service: service.to_string(),
+                    route: route.to_string(),
                 });
-                if !(was_applied && is_missing) {
-                    routes.push(v1::AddedRoute {
-                        service: member.spec.name.to_string(),
-                        route: route.to_string(),
-                    });
-                }
             }
         }
-        routes
+        rendered
     }
 
     /// What the release of an app is waiting for.

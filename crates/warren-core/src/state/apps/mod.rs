@@ -14,7 +14,8 @@ use crate::objects::app::{
 };
 use crate::objects::event::EventKind;
 use crate::objects::service::{Actor, Service};
-use crate::spec::{Advance, AppName, HostName, Mode, ServiceSpec};
+use crate::spec::{Advance, AppName, HostName, IngressRoute, Mode, ServiceName, ServiceSpec};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
@@ -34,6 +35,32 @@ impl State {
     /// The services of an app, including those that are being deleted.
     pub fn services_of<'s>(&'s self, app: &'s AppName) -> impl Iterator<Item = &'s Arc<Service>> {
         self.services().filter(move |service| service.app.as_ref() == Some(app))
+    }
+
+    /// The routes that an app's next release has to repeat, because they came from `--route`. That excludes those of a
+    /// release that was rolled back, and those that somebody has since removed from their service.
+    #[must_use]
+    pub fn added_routes(&self, app: &AppName) -> BTreeMap<ServiceName, Vec<IngressRoute>> {
+        let mut all = BTreeMap::new();
+        for release in self.app(app).into_iter().flat_map(|app| &app.releases) {
+            if release.outcome() == Some(Outcome::RolledBack) {
+                continue;
+            }
+
+            for Step { member, .. } in &release.steps {
+                let mut routes = member.added_routes.clone();
+                if release.outcome() == Some(Outcome::Succeeded) {
+                    let service = self.service_named(&member.spec.name);
+                    let served =
+                        service.map(|service| &service.spec.routes[..]).unwrap_or_default();
+                    routes.retain(|route| {
+                        served.iter().any(|own| own.is_at(&route.host, &route.path))
+                    });
+                }
+                all.insert(member.spec.name.clone(), routes);
+            }
+        }
+        all
     }
 
     pub(super) fn change_app(

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use warren_compose::{Deployed, ImageConfigs, Project};
+use warren_core::State;
 use warren_core::command::Command;
 use warren_core::objects::source::{Declaration, Source, SourceChange};
 use warren_core::spec::{AppName, Template};
@@ -203,8 +204,7 @@ impl Api {
             };
         let convert = |images: ImageConfigs| {
             let project = Arc::clone(&project);
-            let volumes = self.state().volumes().map(|volume| volume.name.to_string()).collect();
-            let deployed = Deployed { volumes, ..Deployed::default() };
+            let deployed = deployed(&self.state(), &source.name);
             with_tree(&repository, move |tree| tree.release(&project, &images, &deployed))
         };
 
@@ -226,6 +226,16 @@ impl Api {
         // The pulls must not use up the repository's time.
         repository.restart_clock();
         Ok(convert(images).await?.map(|release| v1::ReleaseRequest { app, ..release.request }))
+    }
+}
+
+fn deployed(state: &State, app: &AppName) -> Deployed {
+    let routes = state.added_routes(app).into_iter();
+    Deployed {
+        volumes: state.volumes().map(|volume| volume.name.to_string()).collect(),
+        routes: routes.map(|(service, routes)| (service.into(), routes)).collect(),
+        // A commit's files are on no node, so nothing can stay in place.
+        binds: BTreeSet::new(),
     }
 }
 
