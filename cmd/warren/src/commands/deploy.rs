@@ -146,7 +146,7 @@ impl Run for Deploy {
         if plan.changed {
             for service in plan.services.iter().filter(|service| service.old != service.new) {
                 confirm_interruption(&client, &service.name, self.yes).await?;
-                confirm_replaced_volumes(service, self.yes)?;
+                confirm_data_left_behind(service, self.yes)?;
             }
             number = client.apps().apply_release(change(request)?).await?.into_inner().number;
         } else if !is_unfinished && self.wait.wait_probation {
@@ -311,21 +311,18 @@ impl Deploy {
 
 /// Asks before a service loses sight of its data. After a typo in the volume's name, a database starts
 /// empty and passes every check.
-fn confirm_replaced_volumes(service: &v1::PlannedService, yes: bool) -> Result {
+fn confirm_data_left_behind(service: &v1::PlannedService, yes: bool) -> Result {
     if yes || service.old.is_none() || service.new.is_none() {
         return Ok(());
     }
     let old = read_spec(service.old.clone())?.template;
     let new = read_spec(service.new.clone())?.template;
 
-    for mount in old.mounts.iter().filter(|mount| mount.holds_data()) {
+    for mount in old.data_left_behind(&new) {
         let successor = new.mounts.iter().find(|other| other.target == mount.target);
         let replacement = match successor.map(|successor| &successor.kind) {
-            Some(kind) if is_same_storage(&mount.kind, kind) => continue,
             Some(kind) => describe_source(kind),
             None if new.has_mount_at(&mount.target) => "uploaded files".to_owned(),
-            // It has only moved.
-            None if new.mounts.iter().any(|other| other.kind == mount.kind) => continue,
             None => "nothing".to_owned(),
         };
 
@@ -338,11 +335,6 @@ fn confirm_replaced_volumes(service: &v1::PlannedService, yes: bool) -> Result {
         confirm(false, "Start it without that data?")?;
     }
     Ok(())
-}
-
-/// Replacing one directory of the host with another passes, since that's how people switch code or settings.
-fn is_same_storage(old: &MountKind, new: &MountKind) -> bool {
-    old.volume(Slot(1)) == new.volume(Slot(1)) && !matches!(new, MountKind::Tmpfs { .. })
 }
 
 fn describe_source(source: &MountKind) -> String {

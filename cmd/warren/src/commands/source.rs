@@ -269,7 +269,7 @@ pub struct SyncNow {
     /// Commit that must be the head of the branch
     #[arg(long, value_name = "SHA")]
     commit: Option<String>,
-    /// Delete the services that this commit no longer declares; their volumes stay
+    /// Let this commit start services without their data, and delete those that it no longer declares; volumes stay
     #[arg(long, value_name = "SHA", conflicts_with = "commit")]
     confirm: Option<String>,
     #[command(flatten)]

@@ -114,7 +114,7 @@ pub enum SourceChange {
         members: Option<Vec<Member>>,
         /// The node that runs the whole app, if it needs one.
         node: Option<crate::spec::HostName>,
-        /// Whether a user has confirmed the deletion of services that it no longer declares.
+        /// Whether a user has confirmed the deletion of services that it no longer declares, and unmounting data.
         is_confirmed: bool,
     },
 }

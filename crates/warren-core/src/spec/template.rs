@@ -232,6 +232,22 @@ impl Template {
         self.mounts.iter().any(Mount::holds_data)
     }
 
+    /// The mounts with data that the tasks of `next` wouldn't find. One that only moves to another path doesn't count,
+    /// unless something else takes its place.
+    pub fn data_left_behind(&self, next: &Self) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().filter(|old| old.holds_data()).filter(|old| {
+            let volume = old.kind.volume(Slot(1));
+            let is_same = |new: &&Mount| {
+                new.kind == old.kind || (volume.is_some() && new.kind.volume(Slot(1)) == volume)
+            };
+
+            let stays = next.mounts.iter().filter(is_same).any(|new| new.target == old.target);
+            let only_moves =
+                !next.has_mount_at(&old.target) && next.mounts.iter().any(|new| is_same(&new));
+            !stays && !only_moves
+        })
+    }
+
     /// Whether the tasks of both write to the same volume or path.
     pub(crate) fn shares_data_with(&self, other: &Self) -> bool {
         let is_shared = |ours: &Mount| {

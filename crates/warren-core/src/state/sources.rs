@@ -232,6 +232,10 @@ impl State {
         self.check_interruptions(&release)?;
 
         let commit = source.applied.as_ref().map_or("", |applied| &applied.commit);
+        if !is_confirmed {
+            check_keeps_data(name, &release, commit)?;
+        }
+
         let reason = format!("commit {commit:.12}");
         self.begin_release(now, name, Release { reason, ..release }, node)
     }
@@ -245,4 +249,19 @@ impl Source {
         }
         Err(Rejection::Stale(format!("source {} has changed in the meantime", self.name)))
     }
+}
+
+/// `warren deploy` asks before a service starts without its data. A commit waits for a confirmation instead.
+fn check_keeps_data(app: &AppName, release: &Release, commit: &str) -> Result<(), Rejection> {
+    for step in &release.steps {
+        let Some(before) = &step.before else { continue };
+        if let Some(mount) = before.template.data_left_behind(&step.member.spec.template).next() {
+            return Err(Rejection::NotNow(format!(
+                "{} would start without its data at {}. If that's intended, run `warren source sync {app} \
+                 --confirm {commit:.12}`, which also deletes orphaned services",
+                before.name, mount.target
+            )));
+        }
+    }
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! A service keeps seeing its data.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use warren_test::git::Repository;
 use warren_test::testbed;
 
 use super::{IMAGE, file, project};
@@ -51,6 +52,9 @@ async fn relative_paths_keep_their_data() {
         ensure!(std::fs::read_to_string(project.path("data/db/README"))? == "localedited\n");
         project.says(0, "warren deploy", "up to date").await?;
 
+        let second_checkout = super::project(&fleet, NESTED)?;
+        second_checkout.says(2, "warren deploy --in-place", "keeps its data in /").await?;
+
         project.write(".env", "VERSION=3")?;
         project.says(8, "warren deploy --dry-run", "variables from .env").await
     };
@@ -80,6 +84,48 @@ async fn peers_are_spread_and_stay_with_their_volumes() {
     };
     testbed::or_skip(
         concat!(module_path!(), "::peers_are_spread_and_stay_with_their_volumes"),
+        Box::pin(run).await,
+    );
+}
+
+#[tokio::test]
+async fn source_mounts_paths_like_deploy_and_keeps_their_data() {
+    let run = async {
+        let fleet = fleet_with(1, &[IMAGE]).await?;
+        let project = project(&fleet, NESTED)?;
+        let mut repository = Repository::create()?;
+        repository.commit(&[
+            ("compose.yaml", &file(NESTED)),
+            ("data/db/.gitkeep", ""),
+            ("data/bin/backup", "script"),
+        ])?;
+
+        let url = repository.serve_ssh("host-key").await?;
+        let said = project.expect(0, &format!("warren source add shop --git {url}")).await?;
+        repository.authorize(
+            said.lines().find(|line| line.starts_with("ssh-")).context("a deploy key")?,
+        )?;
+        project.expect(0, "warren source sync shop").await?;
+        project.expect(0, "warren service exec db -- sh -c 'echo rows >/db/table'").await?;
+
+        repository.commit(&[("data/db/README", "text")])?;
+        project.expect(0, "warren source sync shop").await?;
+        project
+            .says(
+                0,
+                "warren service exec backup -- cat /all/bin/backup /all/db/table",
+                "scriptrows",
+            )
+            .await?;
+
+        let commit =
+            repository.commit(&[("compose.yaml", &file(&NESTED.replace("data/db", "typo")))])?;
+        let advice = format!("warren source sync shop --confirm {commit:.12}");
+        project.says(1, "warren source sync shop", &advice).await?;
+        project.expect(0, &advice).await.map(drop)
+    };
+    testbed::or_skip(
+        concat!(module_path!(), "::source_mounts_paths_like_deploy_and_keeps_their_data"),
         Box::pin(run).await,
     );
 }
