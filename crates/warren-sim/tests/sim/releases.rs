@@ -207,6 +207,32 @@ fn app_cannot_lie_in_wait_for_the_volume_of_another() {
 }
 
 #[test]
+fn second_app_only_writes_to_a_volume_that_it_calls_external() {
+    for (read_only, is_external) in [(false, false), (true, false), (false, true)] {
+        let mounts = json!([{ "volume": "data", "target": "/data", "read_only": read_only }]);
+        let mut db = member(json!({ "name": "other-db", "image": "pg", "mounts": mounts }), 1, &[]);
+        if is_external {
+            db.external_volumes.push("data".parse().unwrap());
+        }
+
+        let mut cluster = live(1);
+        let change = AppChange::Release {
+            members: vec![db],
+            node: None,
+            prune: false,
+            reason: String::new(),
+        };
+        let result = cluster.request(Command::ChangeApp {
+            name: "staging".parse().unwrap(),
+            change,
+            by: Actor::named("ann"),
+        });
+        assert_eq!(result.is_ok(), read_only || is_external, "{result:?}");
+        cluster.request(deploy(shop(1, 2))).unwrap();
+    }
+}
+
+#[test]
 fn release_that_only_scales_up_waits_for_the_new_tasks() {
     let (mut cluster, mut members) = (live(4), shop(1, 1));
     let web = json!({ "name": "web", "image": "shop", "replicas": 9, "placement": { "max_per_node": 1 } });

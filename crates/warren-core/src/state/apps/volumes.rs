@@ -61,12 +61,16 @@ impl State {
             )));
         }
 
-        for name in own.into_iter().filter(|name| app.is_prefix_of(name)) {
-            let owner = self.volume(&name).and_then(|volume| volume.app.as_ref());
+        for name in own.into_iter().filter(|name| self.claims(app, release, name)) {
+            // Whoever has created a volume with a fixed name may only be reading it.
+            let creator = self.volume(&name).and_then(|volume| volume.app.as_ref());
+            let owner =
+                creator.filter(|creator| app.is_prefix_of(&name) || creator.is_prefix_of(&name));
             let owner = owner.or_else(|| self.claimant(&name, app));
             if let Some(other) = owner.filter(|owner| *owner != app) {
                 return Err(Rejection::NotNow(format!(
-                    "volume {name} belongs to the app {other}: give it another name in this one"
+                    "volume {name} belongs to the app {other}: give it another name in this one or, if both may \
+                     use it at once, mark it as `external`"
                 )));
             }
         }
@@ -123,14 +127,26 @@ impl State {
 
     /// An app other than `app` that would mount a volume as its own, now or after a rollback.
     fn claimant(&self, name: &VolumeName, app: &AppName) -> Option<&AppName> {
-        let mut others =
-            self.apps().filter(|other| other.name != *app && other.name.is_prefix_of(name));
+        let mut others = self.apps().filter(|other| other.name != *app);
         let other = others.find(|other| {
-            let releases = other.releases.iter().filter(|release| !release.is_external(name));
-            let mut steps = releases.flat_map(|release| &release.steps);
-            steps.any(|step| step.member.spec.template.may_mount(name))
+            let has_given_up = other.releases.last().is_some_and(|last| last.is_external(name));
+            !has_given_up
+                && other.releases.iter().any(|release| self.claims(&other.name, release, name))
         });
         other.map(|other| &other.name)
+    }
+
+    /// Whether a release treats a volume as its app's own. One with a fixed name, such as `pgdata`, is in no app's
+    /// namespace, but a second copy of the project would still run a second database on it.
+    fn claims(&self, app: &AppName, release: &Release, name: &VolumeName) -> bool {
+        let is_on_all_nodes = self.volume(name).is_some_and(|volume| volume.node.is_none());
+        let is_claim = |mount: &Mount| {
+            mount.kind.may_be(name)
+                && (app.is_prefix_of(name) || (mount.holds_data() && !is_on_all_nodes))
+        };
+
+        let mut mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
+        mounts.any(is_claim) && !release.is_external(name)
     }
 
     /// Refuses a release in which a service starts to write where another one stops to, as after a rename. Both would
