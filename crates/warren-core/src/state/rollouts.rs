@@ -35,13 +35,15 @@ impl State {
         self.forget_earlier_attempt(id, begin.to);
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
         let (is_settled, timings) = (self.wants_only_stable(id), self.timings());
+        // For a stopped service, a comparison would start the old version again.
+        let skips_comparison = is_fix || self.is_resuming(id);
         self.expand_templates(&mut begin.settings);
         let Ok(service) = self.service_mut(id) else { return rollout_id };
         service.moves.clear();
         begin.settings.probation = Some(probation::length(&service.spec, &begin.settings, timings));
         let mut steps = steps_of(&begin.settings);
         let compares =
-            prepare_analysis(&service.spec, &mut begin, timings) && is_settled && !is_fix;
+            prepare_analysis(&service.spec, &mut begin, timings) && is_settled && !skips_comparison;
         steps.extend(compares.then(|| trial(&service.spec, timings)).into_iter().flatten());
         let overrides = begin.freeze_override.clone().filter(|_| begin.kind != Kind::Rollback);
         let by = begin.by.clone();

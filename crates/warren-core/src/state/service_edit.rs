@@ -102,6 +102,13 @@ impl State {
         wanted.all(|task| Some(task.revision) == stable)
     }
 
+    /// Whether a service was stopped, and has had no task since it was started again.
+    pub(super) fn is_resuming(&self, id: ServiceId) -> bool {
+        let Some(service) = self.service(id) else { return false };
+        let mut tasks = self.tasks_of(id).filter(|task| !task.slot.is_run()).peekable();
+        tasks.peek().is_some() && tasks.all(|task| !task.is_wanted() && task.round != service.round)
+    }
+
     /// The service, for a plan that is based on generation `expect`.
     pub(super) fn planned(
         &mut self,

@@ -340,3 +340,29 @@ fn stopped_app_has_no_tasks_until_it_is_started_or_released() {
     }
     assert_eq!(images(&cluster), ["pg:2", "shop:2", "shop:2"]);
 }
+
+#[test]
+fn release_of_a_stopped_app_does_not_start_the_old_version() {
+    let publish = json!([{ "port": "80", "to": "80", "protocol": "http" }]);
+    let site = |image| {
+        deploy(vec![member(
+            json!({ "name": "web", "image": "shop", "publish": publish }),
+            image,
+            &[],
+        )])
+    };
+
+    let mut cluster = Cluster::with_managers(3, 4, 1);
+    cluster.request(site(1)).unwrap();
+    finish(&mut cluster);
+    let services = vec!["web".parse().unwrap()];
+    cluster.request(change(AppChange::SetStopped { services, stopped: true })).unwrap();
+    cluster.advance(secs(600));
+
+    cluster.request(site(2)).unwrap();
+    for _ in 0..60 {
+        cluster.advance(secs(1));
+        assert!(cluster.state().tasks().all(|task| task.revision.0 == 2 || !task.is_live()));
+    }
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+}
