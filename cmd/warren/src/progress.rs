@@ -17,6 +17,10 @@ use warren_wire::v1;
 
 /// How long a node may take to report that its firewall has changed.
 const FIREWALL_WAIT_SECONDS: u32 = 10;
+/// By then, the default restart policy has forgotten a task's crashes.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+/// Shorter than the default restart delay, so that no crash is missed.
+const RECOVERY_POLL: Duration = Duration::from_millis(500);
 
 /// Whether and how long to wait.
 #[derive(Args, Clone, Debug)]
@@ -226,6 +230,7 @@ pub async fn check_unchanged(
 
 /// Fails if the service has a [`fault`]. `opening` is the start of the error's sentence.
 async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening: &str) -> Result {
+    let service = &await_recovery(client, name, service.clone()).await?;
     let Some(fault) = fault(service) else { return Ok(()) };
     let mut message = format!("{opening} {fault}");
 
@@ -239,6 +244,30 @@ async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening
         }
     }
     Err(Error::new(Exit::Failed, message).hint(fault_hint(name, service)))
+}
+
+/// Waits until a service that's up again after its crashes has recovered, or has crashed once more.
+async fn await_recovery(
+    client: &Client,
+    name: &str,
+    mut service: v1::Service,
+) -> Result<v1::Service> {
+    let began = Instant::now();
+    if may_recover(&service) {
+        output::say(format_args!(
+            "{name} has crashed recently; waiting to see whether it stays up"
+        ));
+    }
+    while may_recover(&service) && began.elapsed() < RECOVERY_TIMEOUT {
+        tokio::time::sleep(RECOVERY_POLL).await;
+        service = client.service(name).await?.service.unwrap_or_default();
+    }
+    Ok(service)
+}
+
+/// Tasks that crashed until their database was up may stay ready this time.
+fn may_recover(service: &v1::Service) -> bool {
+    service.status == "crash-looping" && service.ready() >= service.desired
 }
 
 /// Why a service doesn't work, as the rest of a sentence that begins with its name.
@@ -340,15 +369,14 @@ fn standing(seen: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
     if service.generation < generation {
         return GoalStatus::OnTheWay;
     }
-    // Tasks that crashed until their database was up may stay ready this time.
     let restarted = || seen.tasks.iter().filter(|task| task.restarts() > 1 && !has_ended(task));
-    let may_recover = restarted().next().is_some() && restarted().all(v1::Task::ready);
+    let is_up_again = restarted().next().is_some() && restarted().all(v1::Task::ready);
     match service.status.as_str() {
         "completed" => GoalStatus::Reached,
         "stopped" => GoalStatus::Stuck("its app was stopped".into()),
         _ if is_job(service) => GoalStatus::Reached,
         "failed" => GoalStatus::Stuck(format!("it failed and will not restart: {}", why(seen))),
-        "crash-looping" if may_recover => GoalStatus::OnTheWay,
+        "crash-looping" if is_up_again || may_recover(service) => GoalStatus::OnTheWay,
         "crash-looping" => GoalStatus::Stuck(format!("its tasks keep failing: {}", why(seen))),
         "deleting" => GoalStatus::Stuck("it is being deleted".into()),
         _ if is_one_off(service) => GoalStatus::OnTheWay,

@@ -14,6 +14,7 @@ use crate::units::{Bytes, MilliCpu};
 use imbl::{OrdMap, OrdSet};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Everything that the leader has heard. A clone costs a few pointers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -160,6 +161,8 @@ pub struct TaskObserved {
     pub crashes: u32,
     /// How often it has stopped being ready, as far as this leader knows.
     pub lapses: u32,
+    /// How long it had been ready before the last of those.
+    pub last_uptime: Duration,
     /// Whether its state is unknown because the node's runtime is unresponsive.
     pub unseen: bool,
     /// Its progress or its problem, for display: `pulling 40 %`, `connection refused`.

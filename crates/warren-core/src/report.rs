@@ -163,6 +163,8 @@ pub enum WaitReason {
         /// The task.
         task: TaskId,
     },
+    /// A task is up again after repeated crashes, and has to outlast its earlier runs.
+    Recovering,
     /// Tasks of another revision or restart round, or on a draining node, have to be replaced.
     Replacing {
         /// The number of tasks left.
@@ -262,6 +264,7 @@ impl fmt::Display for WaitReason {
                 if detail.is_empty() { Ok(()) } else { write!(f, ": {detail}") }
             }
             Self::MinReady { task } => write!(f, "{task} is ready and being watched"),
+            Self::Recovering => f.write_str("a task has crashed repeatedly, and is being watched"),
             Self::Replacing { left, revision, limit } => {
                 let tasks = counted(*left, "task");
                 write!(f, "{tasks} still to be replaced by {revision} ({limit})")

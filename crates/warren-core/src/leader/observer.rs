@@ -330,7 +330,13 @@ impl Observer {
         let was_unready = was_unready.and_then(|before| before.unready_since);
         let is_ready = status.ready && status.phase == TaskPhase::Running;
         let has_lapsed = was_ready.is_some() && !is_ready && !status.unseen;
+        let last_uptime = match was_ready {
+            Some(since) if has_lapsed => now.since(since),
+            Some(_) | None => before.map(|before| before.last_uptime).unwrap_or_default(),
+        };
+
         let heard = TaskObserved {
+            last_uptime,
             lapses: before.map_or(0, |before| before.lapses).saturating_add(has_lapsed.into()),
             phase: status.phase,
             ready_since: is_ready.then(|| was_ready.unwrap_or(now)),

@@ -10,10 +10,14 @@ use crate::report::{ServiceReport, ServiceStatus, Wait, WaitReason};
 use crate::rollout::Transition;
 use crate::spec::Mode;
 use crate::time::ClusterTime;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The number of restarts in place after which a service is reported as crash-looping instead of starting.
 const CRASH_LOOP_RESTARTS: u32 = 2;
+
+/// A crash loop is over once a task has stayed up this many times as long as it did between its crashes.
+const RECOVERY_FACTOR: u32 = 2;
 
 /// How long a new leader waits for reports about running tasks: the longest lease, or until silent nodes are down if
 /// the cluster's timings are relaxed.
@@ -59,7 +63,17 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
     report.running = count(tasks, |task| task.is_live() && task.phase == TaskPhase::Running);
     report.ready = count(tasks, |task| task.is_serving());
     let recovers_at = recovers_at(service, tasks).filter(|at| *at > planner.now);
-    recovers_at.into_iter().for_each(|at| planner.wake(at));
+    if let Some(at) = recovers_at {
+        planner.wake(at);
+        if report.waits.is_empty() {
+            report.wait(Wait {
+                slot: None,
+                reason: WaitReason::Recovering,
+                since: None,
+                until: Some(at),
+            });
+        }
+    }
     report.status = status(service, tasks, &report, recovers_at.is_some());
     report.generation = service.generation;
     planner.plan.report.services.insert(service.id, report);
@@ -159,11 +173,49 @@ fn delete(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) 
     report
 }
 
-/// When the tasks that are up again after several crashes will have been ready for `min_ready`. Without a health check,
-/// a task is ready as soon as it starts, so a crash loop would otherwise show as running between its crashes.
+/// When the tasks that are up again after several crashes will count as recovered. Without a health check, a task is
+/// ready as soon as it starts, so a crash loop would otherwise show as running between its crashes.
 fn recovers_at(service: &Service, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
-    let crashed = tasks.iter().filter(|it| it.is_wanted() && it.restarts() >= CRASH_LOOP_RESTARTS);
-    Some(crashed.filter_map(TaskView::ready_since).max()?.after(service.spec.update.min_ready))
+    let has_failed = |task: &&TaskView<'_>| {
+        task.phase == TaskPhase::Failed
+            && task.revision == service.current
+            && task.round == service.round
+    };
+    let failed: BTreeMap<_, _> =
+        tasks.iter().filter(has_failed).map(|task| (task.slot, task)).collect();
+
+    let wanted = tasks.iter().filter(|task| task.is_wanted());
+    let recoveries = wanted.filter_map(|task| {
+        recovery_after_restarts(service, task)
+            .or_else(|| recovery_after_replacement(service, task, failed.get(&task.slot)?))
+    });
+    recoveries.max()
+}
+
+fn recovery_after_restarts(service: &Service, task: &TaskView<'_>) -> Option<ClusterTime> {
+    let heard = task.heard.filter(|heard| heard.restarts >= CRASH_LOOP_RESTARTS)?;
+
+    // Some workers exit with 0 after each batch, to be restarted.
+    let uptime = if heard.crashes > 0 { heard.last_uptime } else { Duration::ZERO };
+    Some(heard.ready_since?.after(service.spec.update.min_ready.max(uptime * RECOVERY_FACTOR)))
+}
+
+/// A task that's replaced after a crash has used up its restarts within the window, which bounds its average uptime.
+fn recovery_after_replacement(
+    service: &Service,
+    task: &TaskView<'_>,
+    predecessor: &TaskView<'_>,
+) -> Option<ClusterTime> {
+    // Without an exit code, its node has failed to start it.
+    if matches!(predecessor.end.as_ref()?.code, None | Some(0)) {
+        return None;
+    }
+
+    let policy = &service.spec.restart;
+    let span = predecessor.changed.since(predecessor.created).min(policy.window);
+    let uptime = span.checked_div(policy.attempts)?;
+    let forgotten = predecessor.changed.after(policy.window);
+    Some(task.ready_since()?.after(uptime * RECOVERY_FACTOR).min(forgotten))
 }
 
 fn status(

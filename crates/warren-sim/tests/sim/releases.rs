@@ -9,6 +9,7 @@ use warren_core::id::{RevisionNumber, TaskId};
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome, Progress, Release};
 use warren_core::objects::service::Actor;
 use warren_core::observed::Observed;
+use warren_core::report::ServiceStatus;
 use warren_core::scheduler::choose_homes;
 use warren_core::split_mix::SplitMix;
 use warren_sim::{Behaviour, Cluster};
@@ -365,4 +366,23 @@ fn release_of_a_stopped_app_does_not_start_the_old_version() {
         assert!(cluster.state().tasks().all(|task| task.revision.0 == 2 || !task.is_live()));
     }
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+}
+
+#[test]
+fn slow_crash_loop_never_shows_as_running() {
+    let mut cluster = live(1);
+    let worker = cluster.state().service_named(&"worker".parse().unwrap()).unwrap().id;
+    let status = |cluster: &Cluster| cluster.report().services[&worker].status;
+
+    // The sixth crash replaces the task.
+    for crashes in 1..=9 {
+        let task = running(&cluster, "worker").into_iter().next().unwrap();
+        cluster.kill(task);
+        cluster.advance(secs(45));
+        assert_eq!(status(&cluster) == ServiceStatus::CrashLooping, crashes > 1, "{crashes}");
+        assert_eq!(cluster.report().services[&worker].waits.is_empty(), crashes == 1);
+    }
+
+    cluster.advance(secs(90));
+    assert_eq!(status(&cluster), ServiceStatus::Running);
 }
