@@ -217,11 +217,22 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
     remove_tree(directory)?;
     private::directory(directory, private::OWN)?;
     let (uid, gid) = (owner.map(|(uid, _)| uid), owner.map(|(_, gid)| gid));
+
+    // An archive comes before the files inside it, which hide its own as a mount would.
+    let mut files: Vec<_> = files.iter().collect();
+    files.sort_by_key(|file| file.target.len());
+
     for file in files {
         let path = directory.join(file.target.trim_start_matches('/'));
         if let Some(above) = path.parent() {
             create_dirs(directory, above)?;
         }
+        match path.symlink_metadata() {
+            Ok(found) if found.is_dir() => remove_tree(&path)?,
+            Ok(_) => std::fs::remove_file(&path)?,
+            Err(_) => {}
+        }
+
         if file.is_archive {
             archive::unpack(&file.content, &path)?;
             continue;
@@ -247,6 +258,13 @@ fn create_dirs(top: &Path, path: &Path) -> io::Result<()> {
     }
     if let Some(above) = path.parent() {
         create_dirs(top, above)?;
+    }
+
+    // Never follow a link from an archive: this runs as root.
+    if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
+        let shown = path.strip_prefix(top).unwrap_or(path).display();
+        let why = format!("/{shown} isn't a directory, so nothing can be mounted inside it");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
     }
     private::directory(path, 0o755)
 }
@@ -313,5 +331,26 @@ mod tests {
             store.close().expect("nothing else is mounted there");
             assert!(!dir.path().join("files").exists());
         }
+    }
+
+    #[test]
+    fn file_inside_an_archive_replaces_its_entry_and_follows_no_link() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("kept"), "old").unwrap();
+        std::os::unix::fs::symlink("kept", dir.path().join("link")).unwrap();
+        std::os::unix::fs::symlink(".", dir.path().join("here")).unwrap();
+        let packed =
+            archive::pack(dir.path(), &["kept", "link", "here"].map(PathBuf::from), &[]).unwrap();
+
+        let store = FileStore::new(dir.path().join("files"), 0o711);
+        let write = |target| {
+            let outer = TaskFile { is_archive: true, ..file("/app", &packed, 0o555) };
+            store.write(TaskId(1), false, None, &[file(target, b"new", 0o444), outer])
+        };
+
+        let written = write("/app/link").unwrap();
+        assert_eq!(std::fs::read(written.join("app/link")).unwrap(), b"new");
+        assert_eq!(std::fs::read(written.join("app/kept")).unwrap(), b"old");
+        assert!(write("/app/here/kept").is_err());
     }
 }

@@ -133,7 +133,7 @@ pub(super) fn check(files: &[FileRef], mounts: &[&String]) -> Result<(), FieldEr
     for file in files {
         let above = |other: &&FileRef| {
             let rest = file.target.strip_prefix(other.target.as_str());
-            rest.is_some_and(|rest| rest.starts_with('/'))
+            !other.archive && rest.is_some_and(|rest| rest.starts_with('/'))
         };
         if let Some(other) = files.iter().find(above) {
             let problem = format!("{} lies in {}, which is a file", file.target, other.target);
