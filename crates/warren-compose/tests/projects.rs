@@ -363,3 +363,24 @@ fn job_is_retried_only_if_the_file_says_so() {
         assert_eq!(job.timeout.unwrap().as_secs(), 3 * 3600);
     }
 }
+
+#[test]
+fn sidecar_joins_a_single_task_and_needs_the_host_role() {
+    let project = |keys: &str, mode: &str| {
+        plan(
+            &format!(
+                "services: {{app: {{image: a, network_mode: '{mode}'}}, vpn: {{image: b, {keys}}}}}"
+            ),
+            "",
+        )
+    };
+
+    for mode in ["service:vpn", "container:tunnel"] {
+        let app = project("container_name: tunnel", mode).unwrap().members.remove(0);
+        assert_eq!(app.spec.template.container.network_owner().unwrap().as_str(), "my-shop-vpn");
+        assert_eq!(warren_core::host_access::uses(&app.spec, &[]).len(), 1);
+    }
+    for keys in ["scale: 2", "deploy: {update_config: {order: start-first}}"] {
+        assert!(project(keys, "service:vpn").unwrap_err().contains("shares its network"));
+    }
+}

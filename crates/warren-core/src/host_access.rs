@@ -6,7 +6,7 @@ use crate::id::RevisionNumber;
 use crate::objects::service::Service;
 use crate::spec::{
     Constraint, ContainerOptions, HTTP_PORT, HTTPS_PORT, IngressRoute, Mount, MountKind,
-    NetworkMode, Placement, ServiceSpec, Subject, Template, VolumeName,
+    NetworkMode, Placement, ServiceName, ServiceSpec, Subject, Template, VolumeName,
 };
 use std::collections::BTreeSet;
 use std::fmt;
@@ -171,6 +171,23 @@ pub fn hostnames(state: &State, spec: &ServiceSpec, open: &[OpenPath]) -> Vec<Ho
     taken.collect()
 }
 
+/// Finds a service that joins the network of the one with this name, now or after a rollback. Whoever controls the
+/// owner sees that service's traffic, and reaches its loopback ports.
+#[must_use]
+pub fn shared_network(state: &State, owner: &ServiceName) -> Option<HostUse> {
+    let joining = state.services().find(|service| {
+        service
+            .revisions
+            .values()
+            .any(|kept| kept.template.container.network_owner() == Some(owner))
+    })?;
+    Some(HostUse {
+        field: "name".to_owned(),
+        does: format!("shares its network with {}", joining.spec.name),
+        instead: "use another name",
+    })
+}
+
 /// Every field of a template that needs the permission `host`.
 #[must_use]
 pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
@@ -261,6 +278,7 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         cap_drop: _,
         group_add: _,
         cpuset: _,
+        wait_for_network: _,
     } = options;
     let has_priority = ulimits.contains_key("rtprio") || ulimits.contains_key("nice");
     let is_unconfined = security_opt.iter().any(|option| !option.starts_with("no-new-privileges"));
@@ -285,6 +303,7 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
         ("cgroup", cgroup.is_some(), "sees the node's cgroups"),
         ("userns_mode", userns_mode.is_some(), "has the node's users"),
         ("network_mode", *network_mode == Some(NetworkMode::Host), "is in the node's network"),
+        ("network_mode", options.network_owner().is_some(), "is in another service's network"),
         ("cpu_shares", *cpu_shares > Some(CPU_SHARES_MAX), "can starve the node's other processes"),
         ("device_cgroup_rules", !device_cgroup_rules.is_empty(), "uses devices of the node"),
         ("logging", logs_elsewhere, "makes the node send its logs elsewhere"),

@@ -3,13 +3,11 @@
 use super::reader::ServiceReader;
 use crate::node::Node;
 use std::collections::BTreeMap;
-use warren_core::spec::{
-    ContainerOptions, Device, Gpus, Logging, Namespace, NetworkMode, Resources, Ulimit,
-};
+use warren_core::spec::{ContainerOptions, Device, Gpus, Logging, Namespace, Resources, Ulimit};
 use warren_core::units::{Bytes, MilliCpu};
 
 const SHARED_NAMESPACE: &str =
-    "tasks can't share a namespace with another service: run both programs in one image";
+    "services can only share their network namespace: run both programs in one image";
 
 impl ServiceReader<'_, '_> {
     pub(super) fn container_options(&mut self) -> ContainerOptions {
@@ -40,6 +38,7 @@ impl ServiceReader<'_, '_> {
             cgroup: self.namespace("cgroup"),
             userns_mode: self.namespace("userns_mode"),
             network_mode: self.network_mode(),
+            wait_for_network: self.waits_for_network(),
             cpu_shares: self.limit("cpu_shares"),
             cpuset: self.value("cpuset"),
             device_cgroup_rules: self.list("device_cgroup_rules"),
@@ -119,24 +118,6 @@ impl ServiceReader<'_, '_> {
                 let why =
                     if other.contains(':') { SHARED_NAMESPACE } else { "write host, or remove it" };
                 self.refuse(node, key, why);
-                None
-            }
-        }
-    }
-
-    fn network_mode(&mut self) -> Option<NetworkMode> {
-        let node = self.node.get("network_mode")?;
-        match node.as_str()? {
-            "" | "bridge" | "default" => None,
-            "host" => Some(NetworkMode::Host),
-            "none" => Some(NetworkMode::None),
-            other => {
-                let why = if other.contains(':') {
-                    SHARED_NAMESPACE
-                } else {
-                    "name the network in `networks`"
-                };
-                self.refuse(node, "network_mode", why);
                 None
             }
         }

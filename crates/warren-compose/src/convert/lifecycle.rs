@@ -130,6 +130,9 @@ impl ServiceReader<'_, '_> {
         if spec.template.container.network_mode == Some(NetworkMode::Host) {
             return Some("only one task can have its ports in the node's network".to_owned());
         }
+        if self.network_owner().is_some() || self.is_network_owner() {
+            return Some("it shares its ports with another service".to_owned());
+        }
         if spec.template.writes_data() {
             return Some(format!("it writes to a mount: {START_FIRST}"));
         }

@@ -2,9 +2,11 @@
 
 use super::reader::ServiceReader;
 use crate::node::Node;
-use warren_core::spec::{AddressMode, Alias, NetworkSettings, ServiceSpec};
+use warren_core::spec::{
+    AddressMode, Alias, Mode, NetworkMode, NetworkSettings, Order, ServiceSpec, Strategy,
+};
 
-impl ServiceReader<'_, '_> {
+impl<'a> ServiceReader<'_, 'a> {
     pub(super) fn set_networks(&mut self, spec: &mut ServiceSpec) {
         self.join_networks(&mut spec.network);
         self.check_links();
@@ -15,6 +17,68 @@ impl ServiceReader<'_, '_> {
         }
         if self.node.str_at("deploy.endpoint_mode") == Some("dnsrr") {
             spec.address = AddressMode::Tasks;
+        }
+    }
+
+    pub(super) fn network_mode(&mut self) -> Option<NetworkMode> {
+        let node = self.node.get("network_mode")?;
+        if let Some(owner) = self.network_owner() {
+            return self.shared_network(node, owner);
+        }
+
+        let why = match node.as_str()? {
+            "" | "bridge" | "default" => return None,
+            "host" => return Some(NetworkMode::Host),
+            "none" => return Some(NetworkMode::None),
+            other if other.contains(':') => {
+                "add that container to this project, and write service:NAME"
+            }
+            _ => "name the network in `networks`",
+        };
+        self.refuse(node, "network_mode", why);
+        None
+    }
+
+    /// The compose name of the service whose network namespace this one joins.
+    pub(super) fn network_owner(&self) -> Option<&'a str> {
+        self.root()
+            .entries("services")
+            .find(|(name, other)| joins(self.node, name, other))
+            .map(|(name, _)| name.as_str())
+    }
+
+    /// Whether another service joins this one's network namespace.
+    pub(super) fn is_network_owner(&self) -> bool {
+        self.root().entries("services").any(|(_, other)| joins(other, self.name, self.node))
+    }
+
+    fn shared_network(&mut self, at: &Node, owner: &str) -> Option<NetworkMode> {
+        if self.is_network_owner() {
+            self.invalid(
+                at,
+                "network_mode",
+                format!("others use its network in turn: give them service:{owner} too"),
+            );
+        }
+        self.note(at, "network_mode", format!("gets a new container whenever {owner} restarts"));
+
+        let name = self.converter.service_name(owner);
+        self.parse(at, "network_mode", &name).map(NetworkMode::Service)
+    }
+
+    /// Tasks can only join one namespace, so a second task of the owner would get requests that nothing serves.
+    pub(super) fn check_network_owner(&mut self, spec: &ServiceSpec) {
+        let is_single = spec.mode != Mode::Job
+            && spec.mode.replicas() <= Some(1)
+            && spec.autoscale.is_none()
+            && spec.update.order == Order::StopFirst
+            && matches!(spec.update.strategy, Strategy::Rolling | Strategy::Recreate);
+        if !is_single && self.is_network_owner() {
+            self.invalid(
+                self.node,
+                "",
+                "shares its network, so it must be a service with one replica and stop-first updates",
+            );
         }
     }
 
@@ -74,6 +138,15 @@ impl ServiceReader<'_, '_> {
                 );
             }
         }
+    }
+}
+
+/// Whether the `network_mode` of `service` refers to `owner`, which is called `name`.
+fn joins(service: &Node, name: &str, owner: &Node) -> bool {
+    match service.str_at("network_mode").and_then(|mode| mode.split_once(':')) {
+        Some(("service", target)) => target == name,
+        Some(("container", target)) => Some(target) == owner.str_at("container_name"),
+        Some(_) | None => false,
     }
 }
 

@@ -25,8 +25,15 @@ struct Mapping {
 
 impl ServiceReader<'_, '_> {
     pub(super) fn set_ports(&mut self, spec: &mut ServiceSpec) {
-        if let Some(mode) = spec.template.container.network_mode {
-            if let Some(ports) = self.node.get("ports") {
+        if let Some(mode) = &spec.template.container.network_mode {
+            let Some(ports) = self.node.get("ports") else { return };
+            if let Some(owner) = self.network_owner() {
+                self.refuse(
+                    ports,
+                    "ports",
+                    format!("move them to {owner}, whose network this service uses"),
+                );
+            } else {
                 self.note(
                     ports,
                     "ports",

@@ -1,6 +1,6 @@
 //! Converts one service, by filling its spec one group of keys at a time.
 
-use super::reader::ServiceReader;
+use super::reader::{ServiceReader, push_unique};
 use super::{MIGRATION_TIMEOUT, Member};
 use crate::node::Node;
 use warren_core::objects::app::Condition;
@@ -38,6 +38,7 @@ impl<'a> ServiceReader<'_, 'a> {
         // These two depend on everything above.
         self.set_update_order(&mut spec);
         let spec = self.with_extensions(&spec, has_replicas)?;
+        self.check_network_owner(&spec);
 
         let optional = self.dependencies().find(|(_, dependency)| is_optional(dependency));
         if let Some((name, node)) = optional {
@@ -48,13 +49,18 @@ impl<'a> ServiceReader<'_, 'a> {
             );
         }
 
+        // Its node restarts it with the owner of its network.
+        let owner = spec.template.container.network_owner().map(ToString::to_string);
+        let mut restarts_with = self.dependencies_where(|dependency| dependency.is_true("restart"));
+        restarts_with.retain(|name| Some(name) != owner.as_ref());
+
         Some(Member {
             key: self.path(""),
             has_replicas,
             runs: spec.mode == Mode::Job && (spec.job.schedule.is_none() || self.is_awaited()),
             after: self.start_conditions(),
             optional: self.dependencies_where(is_optional),
-            restarts_with: self.dependencies_where(|dependency| dependency.is_true("restart")),
+            restarts_with,
             external_volumes: self.converter.external_volumes(),
             added_routes: self.added_routes(),
             build: self.converter.build(self.node),
@@ -85,10 +91,29 @@ impl<'a> ServiceReader<'_, 'a> {
 
     fn start_conditions(&self) -> Vec<(String, Condition)> {
         let mut conditions = Vec::new();
+        let owner = self.network_owner();
         for (name, dependency) in self.dependencies() {
-            conditions.push((self.converter.service_name(name), condition_of(dependency)));
+            // The owner isn't ready until this service listens on its ports, so the node waits for its check instead.
+            let condition = if Some(name.as_str()) == owner {
+                Condition::Started
+            } else {
+                condition_of(dependency)
+            };
+            conditions.push((self.converter.service_name(name), condition));
+        }
+
+        // `container:NAME` implies no dependency in Compose.
+        if let Some(owner) = owner {
+            push_unique(&mut conditions, (self.converter.service_name(owner), Condition::Started));
         }
         conditions
+    }
+
+    /// Whether the owner of its network has to be healthy first, as when that's a VPN whose tunnel must be up.
+    pub(super) fn waits_for_network(&self) -> bool {
+        let dependency =
+            self.network_owner().and_then(|owner| self.node.get("depends_on")?.get(owner));
+        dependency.is_some_and(|dependency| condition_of(dependency) == Condition::Ready)
     }
 
     /// The entries of other services' `depends_on` that name this one.

@@ -10,6 +10,7 @@ mod checks;
 mod failure;
 pub mod health;
 mod mounts;
+mod shared_network;
 mod smoke;
 mod task_state;
 
@@ -24,6 +25,7 @@ use crate::objects::task::TaskPhase;
 use crate::spec::{HealthCheck, Stop};
 use crate::time::Tick;
 use crate::traffic::forgotten_within;
+use shared_network::{Action, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -185,12 +187,19 @@ pub fn converge(
             || strays.iter().any(|stray| stray.task == *task)
     });
     sweep(inputs, &strays, memories, now, &mut result);
-    for assignment in inputs.assignments.values() {
+
+    // A task that joins another's network needs that one's state from this round.
+    let mut assignments: Vec<_> = inputs.assignments.values().collect();
+    assignments.sort_by_key(|assignment| assignment.template.container.network_owner().is_some());
+
+    for assignment in assignments {
+        let owner =
+            shared_network::find_owner(assignment, inputs.assignments, inputs.containers, memories);
         let memory = memories.entry(assignment.task).or_default();
         if !inputs.busy.contains(&assignment.task) {
             let blocked = strays.iter().any(|stray| stray.task == assignment.task);
             let container = own.get(&assignment.task).copied();
-            let steps = task_steps(inputs, assignment, container, blocked, memory, now);
+            let steps = task_steps(inputs, assignment, container, blocked, owner, memory, now);
             if !steps.is_empty() {
                 result.jobs.entry(assignment.task).or_default().extend(steps);
             }
@@ -297,6 +306,7 @@ fn task_steps(
     assignment: &Assignment,
     container: Option<&Container>,
     blocked: bool,
+    owner: Option<Owner>,
     memory: &mut TaskState,
     now: Tick,
 ) -> Vec<RuntimeStep> {
@@ -322,6 +332,18 @@ fn task_steps(
         memory.note("waits until an earlier task no longer writes to its volume".to_owned());
         return Vec::new();
     }
+
+    if wanted {
+        match shared_network::follow_owner(assignment, container, owner, memory) {
+            Action::Proceed => {}
+            Action::Wait => return Vec::new(),
+            Action::Replace(key) => {
+                let stop = memory.stop_step(&key, assignment.template.stop.clone());
+                return vec![stop, RuntimeStep::Remove(key)];
+            }
+        }
+    }
+
     let is_attached = assignment.run.is_some_and(|run| run.is_attached);
     match container.map(|container| (&container.key, container.state)) {
         Some((key, ContainerState::Running(_))) if !wanted || memory.must_stop() => {

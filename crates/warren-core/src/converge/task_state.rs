@@ -79,6 +79,8 @@ pub struct TaskState {
     oom_kills: u32,
     /// The number of processes that were OOM-killed in earlier runs, and in the current one.
     killed: (u32, u32),
+    /// When the container started whose network it has joined.
+    pub(super) owner_start: Option<u64>,
     checks: Results,
     smoke: SmokeGate,
     mounts: MountWatch,
@@ -124,6 +126,17 @@ impl TaskState {
     #[must_use]
     pub const fn run(&self) -> Option<u64> {
         self.run
+    }
+
+    /// The current run, if it passes the task's own checks or there are none.
+    pub(super) fn healthy_run(&self, template: &Template) -> Option<u64> {
+        let is_healthy = self.checks.is_ready(template) || !self.checks.has_own(template);
+        if is_healthy { self.run } else { None }
+    }
+
+    /// Records that the node itself removes the container, so that this doesn't count as a crash.
+    pub(super) const fn expect_removal(&mut self) {
+        self.open = false;
     }
 
     /// How many runs ended in an OOM kill. Resets to 0 when the agent restarts.

@@ -844,3 +844,39 @@ fn a_task_waits_until_an_earlier_one_no_longer_writes_to_its_volume() {
     node.settle();
     assert!(!node.is_running(2) && node.is_running(3));
 }
+
+#[test]
+fn task_follows_the_owner_of_its_network_without_crashing() {
+    let mut node = Node::new([1]);
+    node.edit(1, |task| {
+        task.name = "sidecar".parse().unwrap();
+        task.template.container.network_mode = Some("service:web".parse().unwrap());
+        task.template.container.wait_for_network = true;
+    });
+    let starts = |node: &mut Node| {
+        assert_eq!(node.settle().statuses[&TaskId(1)].crashes, 0);
+        node.starts.get(&TaskId(1)).copied().unwrap_or_default()
+    };
+    assert_eq!(starts(&mut node), 0);
+    assert!(node.status(1).detail.contains("waits until web"));
+
+    node.assignments.insert(TaskId(2), assignment(2));
+    assert_eq!(starts(&mut node), 1);
+    node.memories.clear();
+    assert_eq!(starts(&mut node), 1, "a restarted agent adopts it");
+    node.crash(2, 1);
+    assert_eq!(starts(&mut node), 2);
+
+    node.edit(2, |task| task.want = Want::Stop);
+    node.assignments.insert(TaskId(3), assignment(3));
+    node.edit(3, |task| {
+        task.template.readiness =
+            Some(HealthCheck::new(Probe::Exec { command: vec!["up".into()] }));
+    });
+    assert_eq!(starts(&mut node), 2, "the tunnel isn't up yet");
+    assert!(!node.status(1).ready, "it has no network");
+
+    let owner = node.memories.get_mut(&TaskId(3)).unwrap();
+    owner.checked(owner.run().unwrap(), Check::Readiness, true, String::new());
+    assert_eq!(starts(&mut node), 3);
+}

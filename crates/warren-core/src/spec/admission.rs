@@ -61,7 +61,10 @@ impl ServiceSpec {
     /// A task outside the cluster's network has no address at which Warren could reach or confine it.
     fn check_network_mode(&self) -> Checked {
         let template = &self.template;
-        let Some(mode) = template.container.network_mode else { return Ok(()) };
+        let Some(mode) = &template.container.network_mode else { return Ok(()) };
+        let owner = template.container.network_owner();
+        require("network_mode", owner != Some(&self.name), || "name another service")?;
+
         let connects =
             |check: &HealthCheck| !matches!(check.probe, Probe::Exec { .. } | Probe::None);
 
@@ -69,6 +72,10 @@ impl ServiceSpec {
             ("routes", !self.routes.is_empty()),
             ("publish", !self.publish.is_empty()),
             ("ports", !template.ports.is_empty()),
+            // Docker takes these from the owner.
+            ("hostname", owner.is_some() && template.container.hostname.is_some()),
+            ("dns", owner.is_some() && !template.container.dns.is_empty()),
+            ("extra_hosts", owner.is_some() && !template.container.extra_hosts.is_empty()),
             ("internal", self.network.internal),
             ("health", template.health.as_ref().is_some_and(connects)),
             ("readiness", template.readiness.as_ref().is_some_and(connects)),

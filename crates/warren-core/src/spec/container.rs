@@ -1,7 +1,7 @@
 //! Options of `docker run` that Warren passes on to the engine. Their keys and values are those of a compose file.
 
 use super::form::{Address, As, is_unset};
-use super::name::checked_text;
+use super::name::{ServiceName, checked_text};
 use super::require::{Checked, at_most, require};
 use crate::variants::unknown_variant;
 use schemars::JsonSchema;
@@ -109,9 +109,13 @@ pub struct ContainerOptions {
     /// `host` opts out of an engine's user namespace remapping. Needs the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
     pub userns_mode: Option<Namespace>,
-    /// `host` for the node's network, which needs the role `host`, or `none`. Warren sends such tasks no traffic.
+    /// `host` for the node's network, `service:NAME` for that of a service on the same node, or `none`. The first two
+    /// need the role `host`. Warren sends such tasks no traffic.
     #[serde(skip_serializing_if = "is_unset")]
     pub network_mode: Option<NetworkMode>,
+    /// Whether each container waits until the service in `network_mode` passes its checks, rather than until it runs.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub wait_for_network: bool,
     /// The CPU weight, from 2 to 262144. By default 1024. More than 8192 needs the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
     pub cpu_shares: Option<u32>,
@@ -132,6 +136,15 @@ impl ContainerOptions {
     pub fn first_key(&self) -> Option<String> {
         let document = (!is_unset(self)).then(|| serde_json::to_value(self).ok())??;
         document.as_object()?.keys().next().cloned()
+    }
+
+    /// The service whose network namespace the task joins.
+    #[must_use]
+    pub const fn network_owner(&self) -> Option<&ServiceName> {
+        match &self.network_mode {
+            Some(NetworkMode::Service(name)) => Some(name),
+            Some(NetworkMode::Host | NetworkMode::None) | None => None,
+        }
     }
 
     pub(super) fn check(&self) -> Checked {
@@ -346,15 +359,38 @@ impl fmt::Display for Gpus {
     }
 }
 
-/// The network of a task that isn't in the cluster's.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[derive(Display, EnumString, VariantNames)]
-#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+/// The network of a task that has no address of its own in the cluster's.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NetworkMode {
     /// That of its node.
     Host,
     /// Only loopback.
     None,
+    /// That of this service's task on the same node, such as a VPN client.
+    Service(ServiceName),
+}
+
+impl FromStr for NetworkMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text, text.strip_prefix("service:").map(ServiceName::parse)) {
+            ("host", _) => Ok(Self::Host),
+            ("none", _) => Ok(Self::None),
+            (_, Some(Ok(name))) => Ok(Self::Service(name)),
+            _ => Err(format!("{text:.80?} is not valid: write host, none or service:NAME")),
+        }
+    }
+}
+
+impl fmt::Display for NetworkMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Host => f.write_str("host"),
+            Self::None => f.write_str("none"),
+            Self::Service(name) => write!(f, "service:{name}"),
+        }
+    }
 }
 
 /// Where Docker sends a task's output.

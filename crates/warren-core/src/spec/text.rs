@@ -67,13 +67,13 @@ text! {
     words: AddressMode, Analysis, AppProtocol, Baseline, Bound, Confidence, FailureAction,
         HookFormat, HookPoint, ModeName, OnUpdate, Order, Overlap, Namespace, Protocol,
         PullPolicy, RestartCondition, RetryPolicy, Strategy, TriggerAction, OnChangedData,
-        ProxyProtocol, Propagation, NetworkMode;
+        ProxyProtocol, Propagation;
     others: Address, Advance, Amount, Bytes, Condition, Constraint, FileMode, FileName, HookUrl,
         Image, LabelKey, MetricName, MetricSource, MilliCpu, Network, OnDisconnect, Percent,
         PortName, PortRange, ProfileName, Quantity, Ratio, RoleName, RouteHost, RoutePath, RouteTls,
         RuleValue, ServiceName, Signal, Span, Sticky, TargetPort, TargetRange, TokenName,
         VolumeName, Weight, Device, ExtraHost, Gpus, LinuxCapability, Ulimit, Alias, AppName,
-        NetworkName, Smoke
+        NetworkName, Smoke, NetworkMode
 }
 
 /// Validates a string of a manifest. `format` is that of its JSON Schema.

@@ -28,7 +28,7 @@ pub(super) fn pin_to_node(
     {
         if state.nodes().len() != 1 {
             let message = format!(
-                "{} uses its node's files or network, so the app must stay on one",
+                "{} uses files or a network that only one node has, so the app must stay on one",
                 member.spec.name
             );
             let hint = "choose it with --on NODE; for a read-only path, a constraint in `deploy.placement` works too";
@@ -55,7 +55,10 @@ fn needs_fixed_node(spec: &ServiceSpec) -> bool {
     let is_placed = spec.placement.constraints.iter().any(|rule| rule.subject != Subject::Platform);
     let ties = |mount: &Mount| mount.ties_to_node() && !(is_placed && mount.read_only);
 
-    let uses_network = spec.template.container.network_mode == Some(NetworkMode::Host);
+    let uses_network = matches!(
+        spec.template.container.network_mode,
+        Some(NetworkMode::Host | NetworkMode::Service(_))
+    );
     spec.mode != Mode::Global && (uses_network || spec.template.mounts.iter().any(ties))
 }
 

@@ -38,6 +38,7 @@ impl Api {
         }
         let uses = host_access::uses(spec, &self.open_paths).into_iter();
         let uses = uses.chain(host_access::hostnames(state, spec, &self.open_paths));
+        let uses = uses.chain(host_access::shared_network(&self.state(), &spec.name));
         let Some(first) = uses.chain(host_access::volumes(state, now, spec)).next() else {
             return Ok(());
         };
@@ -59,6 +60,7 @@ impl Api {
         let open = &self.open_paths;
         let mut uses = host_access::uses(&service.spec, open);
         uses.extend(host_access::shared_versions(service, &service.spec.template, open));
+        uses.extend(host_access::shared_network(&self.state(), &service.spec.name));
         refuse(principal, "changing it", service, uses)
     }
 
@@ -95,6 +97,7 @@ impl Api {
         let mut uses = host_access::version_uses(service, Some(revision), open);
         uses.extend(host_access::template_uses(template, open));
         uses.extend(host_access::shared_versions(service, template, open));
+        uses.extend(host_access::shared_network(&self.state(), &service.spec.name));
         refuse(principal, "running a command in it", service, uses)
     }
 

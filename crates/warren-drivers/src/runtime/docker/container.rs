@@ -2,8 +2,8 @@
 
 use crate::network::Mac;
 use crate::runtime::docker::client::{CHANGE, Client, READ, timeout};
-use crate::runtime::docker::{DockerOptions, health, image, network};
-use crate::runtime::{ContainerKey, ContainerSpec, Labels, RuntimeError, label};
+use crate::runtime::docker::{DockerOptions, health, image, network, read};
+use crate::runtime::{ContainerKey, ContainerSpec, ContainerState, Labels, RuntimeError, label};
 use bollard::errors::Error;
 use bollard::models::{
     ContainerCreateBody, EndpointIpamConfig, EndpointSettings, HealthConfig, HostConfig,
@@ -14,7 +14,7 @@ use bollard::query_parameters::{
     StartContainerOptions, WaitContainerOptionsBuilder,
 };
 use futures::StreamExt;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::time::Duration;
 use warren_core::spec::{self, HealthCheck, Resources, ServiceName, Signal, Template, VolumeName};
@@ -49,6 +49,10 @@ pub(super) async fn create(
     let mut body = body(spec, options, network, health.as_ref());
     super::options::apply(spec, &mut body);
     super::mounts::apply(spec, body.host_config.get_or_insert_default());
+    if let Some(service) = spec.template.container.network_owner() {
+        let owner = network_owner(client, options, service).await?;
+        body.host_config.get_or_insert_default().network_mode = Some(format!("container:{owner}"));
+    }
     if !spec.image.0.contains('@') {
         body.image = found.id;
     }
@@ -59,6 +63,26 @@ pub(super) async fn create(
         Err(RuntimeError::NotFound { .. }) => Err(image::not_here(&spec.image)),
         Err(error) => Err(error),
     }
+}
+
+/// The container of a service that has been running for the longest time.
+async fn network_owner(
+    client: &Client,
+    options: &DockerOptions,
+    service: &ServiceName,
+) -> Result<ContainerKey, RuntimeError> {
+    let mut running = BTreeMap::new();
+    for container in read::list(client, &options.scope).await? {
+        if let ContainerState::Running(since) = container.state
+            && container.labels.service == *service
+            && !container.labels.slot.is_run()
+        {
+            running.insert(since, container.id);
+        }
+    }
+
+    let what = format!("running container of {service}");
+    running.into_values().next().ok_or(RuntimeError::NotFound { what })
 }
 
 /// Refuses a volume that wasn't created for services, since it may hold other applications' data or point to any

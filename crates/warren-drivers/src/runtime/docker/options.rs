@@ -41,11 +41,14 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
         dns_opt: _,
         cap_drop: _,
         cap_add: _,
+        // The agent does the waiting.
+        wait_for_network: _,
     } = spec.template.container.clone();
 
-    let has_node_name = uts.is_some() || network_mode == Some(NetworkMode::Host);
+    let inherits_name =
+        uts.is_some() || matches!(network_mode, Some(NetworkMode::Host | NetworkMode::Service(_)));
     body.hostname =
-        if has_node_name { hostname } else { hostname.or_else(|| stable_hostname(spec)) };
+        if inherits_name { hostname } else { hostname.or_else(|| stable_hostname(spec)) };
     body.domainname = domainname;
     body.tty = Some(tty);
     body.open_stdin = Some(stdin_open);

@@ -171,11 +171,12 @@ pub(super) async fn sockets(
     let found = inspect().await?;
     let pid = pid_of(&found)?;
 
-    // gVisor and Kata Containers have network stacks of their own, and in the node's network, most sockets are others'.
+    // gVisor and Kata Containers have network stacks of their own, and in a shared one, most sockets are others'.
     let config = found.host_config.unwrap_or_default();
     let runtime = config.runtime.unwrap_or_default();
-    let is_in_node_network = config.network_mode.as_deref() == Some("host");
-    if runtime.contains("runsc") || runtime.contains("kata") || is_in_node_network {
+    let is_shared =
+        config.network_mode.is_some_and(|mode| mode == "host" || mode.starts_with("container:"));
+    if runtime.contains("runsc") || runtime.contains("kata") || is_shared {
         return Ok(None);
     }
 
