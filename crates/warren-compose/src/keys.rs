@@ -439,13 +439,7 @@ const NETWORK: Kind = Record(&[
 
 const VOLUME: Kind = Record(&[
     key("driver", Text),
-    Key(
-        "driver_opts",
-        Mapping,
-        Refused(
-            "create the volume on every node yourself, and use `warren volume create --all-nodes`",
-        ),
-    ),
+    key("driver_opts", Mapping),
     key("external", Bool),
     Key("labels", Mapping, METADATA),
     key("name", Text),

@@ -384,3 +384,13 @@ fn sidecar_joins_a_single_task_and_needs_the_host_role() {
         assert!(project(keys, "service:vpn").unwrap_err().contains("shares its network"));
     }
 }
+
+#[test]
+fn volume_with_options_needs_the_host_role() {
+    let yaml = mounting("data:/db", "/tmp")
+        + "volumes: {data: {driver_opts: {type: none, o: bind, device: ./db}}}";
+    let spec = plan(&yaml, "").unwrap().members.remove(0).spec;
+    assert_eq!(spec.template.mounts[0].driver_opts["device"], "/srv/My_Shop/db");
+    assert!(spec.template.mounts[0].ties_to_node());
+    assert_eq!(warren_core::host_access::uses(&spec, &[]).len(), 1);
+}

@@ -219,6 +219,14 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
         instead: "remove the user: each task then gets one of its own",
     });
     let bound = mounts.iter().enumerate().filter_map(|(i, mount)| {
+        if !mount.driver_opts.is_empty() {
+            return Some(HostUse {
+                field: format!("mounts[{i}].driver_opts"),
+                does: "makes the node mount a file system".to_owned(),
+                instead: "use a volume without options",
+            });
+        }
+
         let MountKind::Bind(source) = &mount.kind else { return None };
         let opens = |one: &OpenPath| one.path == *source && (mount.read_only || !one.read_only);
         (mount.propagation.is_some() || !open.iter().any(opens)).then(|| HostUse {

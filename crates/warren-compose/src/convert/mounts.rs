@@ -4,7 +4,8 @@ use super::paths::Storage;
 use super::reader::{ServiceReader, push_unique};
 use super::{Converter, hash};
 use crate::long_form::bytes;
-use crate::node::Node;
+use crate::node::{Node, join};
+use std::collections::BTreeMap;
 use std::path::Path;
 use warren_core::spec::{
     FileRef, MOUNTS_MAX, Mode, Mount, MountKind, ServiceSpec, Template, VOLUME_PER_TASK_BYTES_MAX,
@@ -18,6 +19,28 @@ impl Converter<'_> {
         // The cluster can't have a volume with an invalid name, and mounting one is an error of its own.
         let names = self.project.external_volumes.iter();
         names.filter(|name| name.parse::<VolumeName>().is_ok()).cloned().collect()
+    }
+
+    /// The options of the top-level volume `key`.
+    fn driver_opts(&mut self, key: &str) -> BTreeMap<String, String> {
+        let mut options = BTreeMap::new();
+        let Some(volume) = self.declared("volumes", key) else { return options };
+        let path = format!("volumes.{key}.driver_opts");
+        let flags = volume.str_at("driver_opts.o").unwrap_or_default();
+        let is_bind = flags.split(',').any(|flag| flag == "bind" || flag == "rbind");
+
+        for (name, node) in volume.entries("driver_opts") {
+            let mut value = node.text().unwrap_or_default();
+            if name == "device" && is_bind && !value.starts_with('/') {
+                value = join(&self.project.directory, &value).display().to_string();
+                self.note(node, &path, format!("needs the directory {value} on the node"));
+            }
+            if name == "o" && value.contains("pass") {
+                self.note(node, &path, "has a password, which viewers can read");
+            }
+            options.insert(name.clone(), value);
+        }
+        options
     }
 }
 
@@ -69,6 +92,10 @@ impl ServiceReader<'_, '_> {
     /// A mount with the settings of an entry in `volumes`.
     fn mount(&mut self, node: &Node, kind: MountKind, target: &str) -> Mount {
         let mut mount = Mount { read_only: node.is_true("read_only"), ..Mount::new(kind, target) };
+        if node.str_at("type") == Some("volume") {
+            mount.driver_opts =
+                self.converter.driver_opts(node.str_at("source").unwrap_or_default());
+        }
         let MountKind::Bind(source) = &mount.kind else { return mount };
 
         let may_create =

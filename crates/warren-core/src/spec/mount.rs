@@ -1,13 +1,15 @@
 //! Mounts: files from outside the image.
 
 use super::form::is_unset;
-use super::require::{Checked, require};
+use super::limits::PATH_BYTES_MAX;
+use super::require::{Checked, at_most, require};
 use crate::id::Slot;
 use crate::spec::VolumeName;
 use crate::units::Bytes;
 use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use strum::{Display, EnumString, VariantNames};
 
 /// Paths that belong to the operating system, as opposed to an app.
@@ -85,6 +87,10 @@ pub struct Mount {
     /// `rslave` and `rshared` to include submounts. Needs the role `host`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub propagation: Option<Propagation>,
+    /// The options with which Docker's `local` driver creates a missing `volume`, such as an NFS export: `type`, `o`,
+    /// `device` and `size`. Needs the role `host`.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub driver_opts: BTreeMap<String, String>,
 }
 
 /// A propagation type of mount_namespaces(7), other than Docker's default, `rprivate`.
@@ -105,12 +111,24 @@ pub enum Propagation {
 impl Mount {
     /// A writable mount with default settings.
     pub fn new(kind: MountKind, target: impl Into<String>) -> Self {
-        Self { kind, target: target.into(), read_only: false, create: false, propagation: None }
+        Self {
+            kind,
+            target: target.into(),
+            read_only: false,
+            create: false,
+            propagation: None,
+            driver_opts: BTreeMap::new(),
+        }
     }
 
     /// Whether an app with this mount must stay on one node, because its tasks would find other files on another.
     #[must_use]
     pub fn ties_to_node(&self) -> bool {
+        if let Some(device) = self.driver_opts.get("device") {
+            // Two slashes begin a CIFS share.
+            return device.starts_with('/') && !device.starts_with("//");
+        }
+
         let MountKind::Bind(path) = &self.kind else { return false };
         let is_below = |root: &&str| {
             path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -127,6 +145,14 @@ impl Mount {
         let is_bind = matches!(self.kind, MountKind::Bind(_));
         require("create", is_bind || !self.create, || ONLY_BIND)?;
         require("propagation", is_bind || self.propagation.is_none(), || ONLY_BIND)?;
+
+        for (key, value) in &self.driver_opts {
+            let is_volume = matches!(self.kind, MountKind::Volume(_));
+            require("driver_opts", is_volume, || "is only for `volume`: leave it out")?;
+            let is_known = ["type", "o", "device", "size"].contains(&key.as_str());
+            require("driver_opts", is_known, || "write only type, o, device and size")?;
+            at_most("driver_opts", value.len(), PATH_BYTES_MAX)?;
+        }
 
         match &self.kind {
             // Docker takes these as `SOURCE:TARGET:OPTIONS`, where a colon could smuggle in other options.

@@ -28,6 +28,8 @@ pub mod label {
     pub const HEALTH: &str = "warren.health";
     /// Marks a volume that services may use.
     pub const VOLUME: &str = "warren.volume";
+    /// Marks a volume that a mount with `driver_opts` has created.
+    pub const DRIVER_OPTS: &str = "warren.volume.driver-opts";
 }
 
 /// The containers that a runtime sees: those of one node of one cluster. Two nodes that share an engine never see each

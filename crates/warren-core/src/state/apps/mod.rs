@@ -319,6 +319,7 @@ impl State {
         }
         self.check_writers(name, &release)?;
         self.check_volumes(name, &release)?;
+        self.check_driver_opts(&release)?;
 
         self.disown_external_volumes(name, &release);
         self.place_new_volumes(now, name, &release);

@@ -77,6 +77,27 @@ impl State {
         Ok(())
     }
 
+    /// Refuses to change the options of a volume. Its node would too, but only after it has stopped the old task.
+    pub(super) fn check_driver_opts(&self, release: &Release) -> Result<(), Rejection> {
+        for step in &release.steps {
+            let old_mounts = step.before.iter().flat_map(|before| &before.template.mounts);
+            for old in old_mounts.filter(|old| !old.driver_opts.is_empty()) {
+                let differs =
+                    |new: &Mount| new.kind == old.kind && new.driver_opts != old.driver_opts;
+                if let MountKind::Volume(name) = &old.kind
+                    && self.volume(name).is_some_and(|volume| volume.used.is_some())
+                    && step.member.spec.template.mounts.iter().any(differs)
+                {
+                    return Err(Rejection::NotNow(format!(
+                        "volume {name} was created with other driver_opts, and Docker can't change them: write the \
+                         same ones, or choose another name"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Gives up the app's volumes that the release marks as external, which is how Compose users protect their data.
     pub(super) fn disown_external_volumes(&mut self, app: &AppName, release: &Release) {
         for name in release.external_volumes() {

@@ -41,6 +41,8 @@ pub(super) async fn create(
             (Err(error), _) => return Err(error),
         }
     }
+    super::mounts::check_driver_opts(client, spec).await?;
+
     let found = image::locate(client, &options.scope, &spec.image, &spec.template.image).await?;
     let found = found.ok_or_else(|| image::not_here(&spec.image))?;
     let health = check_image(found.config, spec)?;

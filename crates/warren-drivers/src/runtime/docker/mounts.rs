@@ -1,10 +1,12 @@
 //! Translates a task's mounts, secrets and configs to the engine's API.
 
-use crate::runtime::{ContainerSpec, label};
+use crate::runtime::docker::client::{Client, READ};
+use crate::runtime::{ContainerSpec, RuntimeError, label};
 use bollard::models::{
     HostConfig, Mount, MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions,
+    MountVolumeOptionsDriverConfig,
 };
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use warren_core::id::Slot;
 use warren_core::spec::{self, MountKind};
 
@@ -63,10 +65,7 @@ fn translate(mount: &spec::Mount, slot: Slot) -> Mount {
         MountKind::Volume(_) | MountKind::VolumePerTask(_) => Mount {
             typ: Some(MountType::VOLUME),
             source: mount.kind.volume(slot).map(String::from),
-            volume_options: Some(MountVolumeOptions {
-                labels: Some(HashMap::from([(label::VOLUME.to_owned(), String::new())])),
-                ..Default::default()
-            }),
+            volume_options: Some(volume_options(mount)),
             ..common
         },
         MountKind::Tmpfs { size, .. } => Mount {
@@ -78,4 +77,46 @@ fn translate(mount: &spec::Mount, slot: Slot) -> Mount {
             ..common
         },
     }
+}
+
+/// How Docker creates the volume if it's missing.
+fn volume_options(mount: &spec::Mount) -> MountVolumeOptions {
+    let mut options = MountVolumeOptions::default();
+    let mut labels = HashMap::from([(label::VOLUME.to_owned(), String::new())]);
+
+    if !mount.driver_opts.is_empty() {
+        labels.insert(label::DRIVER_OPTS.to_owned(), String::new());
+        options.driver_config = Some(MountVolumeOptionsDriverConfig {
+            name: Some("local".to_owned()),
+            options: Some(mount.driver_opts.clone().into_iter().collect()),
+        });
+    }
+    MountVolumeOptions { labels: Some(labels), ..options }
+}
+
+/// Refuses an existing volume whose options aren't those of its mount. Docker would ignore the new ones. And leaving
+/// them out must not give a deployer without the role `host` the directory that they point to.
+pub(super) async fn check_driver_opts(
+    client: &Client,
+    spec: &ContainerSpec,
+) -> Result<(), RuntimeError> {
+    for mount in &spec.template.mounts {
+        let Some(name) = mount.kind.volume(spec.labels.slot) else { continue };
+        let what = format!("volume {name}");
+        let found =
+            match client.call(&what, READ, client.docker.inspect_volume(name.as_str())).await {
+                Err(RuntimeError::NotFound { .. }) => continue,
+                found => found?,
+            };
+
+        let must_match =
+            !mount.driver_opts.is_empty() || found.labels.contains_key(label::DRIVER_OPTS);
+        if must_match && mount.driver_opts != found.options.into_iter().collect::<BTreeMap<_, _>>()
+        {
+            let why = "it was created with other driver_opts, and Docker can't change them: write the same ones, or \
+                       choose another name";
+            return Err(RuntimeError::Refused { what, why: why.to_owned() });
+        }
+    }
+    Ok(())
 }
