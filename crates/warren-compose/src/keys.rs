@@ -217,11 +217,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("userns_mode", Text),
     key("uts", Text),
     key("volumes", ListOf(&Short(Form::Volume, &MOUNT), &["target"])),
-    Key(
-        "volumes_from",
-        TEXTS,
-        Refused("tasks can't borrow mounts: give both services the same named volume"),
-    ),
+    key("volumes_from", TEXTS),
     key("working_dir", Text),
 ];
 

@@ -394,3 +394,20 @@ fn volume_with_options_needs_the_host_role() {
     assert!(spec.template.mounts[0].ties_to_node());
     assert_eq!(warren_core::host_access::uses(&spec, &[]).len(), 1);
 }
+
+#[test]
+fn volumes_from_shares_the_data_that_a_service_already_has() {
+    let alone = "services:\n  a: {image: redis, volumes: ['./db:/db', /own]}\n";
+    let both =
+        plan(&format!("{alone}  b: {{image: redis, volumes: [/own], volumes_from: ['a:ro']}}"), "")
+            .unwrap();
+
+    for (target, is_shared) in [("/data", true), ("/db", true), ("/own", false)] {
+        assert_eq!(
+            source_at(&both, 0, target) == source_at(&both, 1, target),
+            is_shared,
+            "{target}"
+        );
+    }
+    assert!(released(&both).volumes.is_superset(&released(&plan(alone, "").unwrap()).volumes));
+}

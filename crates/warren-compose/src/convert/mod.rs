@@ -202,6 +202,7 @@ pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem
         facts,
         plan: Plan { app, ..Plan::default() },
         paths: BTreeMap::new(),
+        lenders: mounts::lenders(&project.root),
         errors: Vec::new(),
     };
     converter.triage(&project.root, PROJECT, "");
@@ -256,6 +257,8 @@ struct Converter<'a> {
     plan: Plan,
     /// What the project's relative paths have become, except those that were refused.
     paths: BTreeMap<&'a Path, paths::Storage>,
+    /// The services that others name in `volumes_from`.
+    lenders: BTreeSet<&'a str>,
     errors: Vec<Problem>,
 }
 

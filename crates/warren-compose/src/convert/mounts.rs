@@ -1,15 +1,16 @@
-//! Converts `volumes` and `tmpfs`.
+//! Converts `volumes`, `volumes_from` and `tmpfs`.
 
 use super::paths::Storage;
 use super::reader::{ServiceReader, push_unique};
 use super::{Converter, hash};
 use crate::long_form::bytes;
 use crate::node::{Node, join};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use warren_core::id::Slot;
 use warren_core::spec::{
-    FileRef, MOUNTS_MAX, Mode, Mount, MountKind, ServiceSpec, Template, VOLUME_PER_TASK_BYTES_MAX,
-    VolumeName,
+    FILES_MAX, FileRef, MOUNTS_MAX, Mode, Mount, MountKind, ServiceSpec, Template,
+    VOLUME_PER_TASK_BYTES_MAX, VolumeName,
 };
 use warren_core::units::Bytes;
 
@@ -44,12 +45,71 @@ impl Converter<'_> {
     }
 }
 
-impl ServiceReader<'_, '_> {
+impl<'a> ServiceReader<'_, 'a> {
     pub(super) fn add_mounts(&mut self, spec: &mut ServiceSpec) {
-        // A run has no slot, so nothing of its own outlives it.
-        let has_slots = spec.mode != Mode::Job;
-        let template = &mut spec.template;
+        // A run has no slot, so nothing of its own outlives it, unless another service needs that.
+        let is_lender = self.is_lender();
+        let keeps_anonymous = spec.mode != Mode::Job || is_lender;
+        let has_replicas =
+            spec.mode.replicas() > Some(1) || self.node.find("x-warren.autoscale").is_some();
+        if is_lender && has_replicas {
+            self.invalid(
+                self.node,
+                "",
+                "has several replicas, so `volumes_from` can't name it: share a named volume",
+            );
+        }
 
+        self.add_declared_mounts(&mut spec.template, keeps_anonymous);
+        // A later entry wins.
+        for entry in self.node.items("volumes_from").iter().rev() {
+            self.borrow_mounts(entry, &mut spec.template);
+        }
+        if keeps_anonymous {
+            self.add_image_volumes(&mut spec.template);
+        }
+    }
+
+    /// Whether another service names this one in `volumes_from`.
+    fn is_lender(&self) -> bool {
+        self.converter.lenders.contains(self.name)
+    }
+
+    /// Adds the mounts of the service in an entry of `volumes_from`, except at paths that already have one.
+    fn borrow_mounts(&mut self, entry: &'a Node, template: &mut Template) {
+        let text = entry.as_str().unwrap_or_default();
+        let (name, access) = text.split_once(':').unwrap_or((text, "rw"));
+        let lender = self.converter.declared("services", name);
+        let Some(node) = lender.filter(|lender| lender.items("volumes_from").is_empty()) else {
+            return self.refuse(
+                entry,
+                "volumes_from",
+                "name a service of this project that has no `volumes_from` itself",
+            );
+        };
+        // This bounds the work. Such a lender is refused anyway.
+        if node.items("volumes").len() + node.items("tmpfs").len() > MOUNTS_MAX + FILES_MAX {
+            return self.invalid(entry, "volumes_from", format!("{name} has too many mounts"));
+        }
+
+        let mut lender = ServiceReader { converter: self.converter, name, node };
+        let mut theirs = Template::new(lender.image());
+        lender.add_declared_mounts(&mut theirs, true);
+        lender.add_image_volumes(&mut theirs);
+
+        theirs.files.retain(|file| !template.has_mount_at(&file.target));
+        template.files.append(&mut theirs.files);
+        for mut mount in theirs.mounts {
+            if !matches!(mount.kind, MountKind::Tmpfs { .. })
+                && !template.has_mount_at(&mount.target)
+            {
+                mount.read_only |= access.split(',').any(|mode| mode == "ro");
+                template.mounts.push(mount);
+            }
+        }
+    }
+
+    fn add_declared_mounts(&mut self, template: &mut Template, keeps_anonymous: bool) {
         for text in self.node.items("tmpfs").iter().filter_map(Node::as_str) {
             push_unique(&mut template.mounts, short_tmpfs(text));
         }
@@ -60,7 +120,7 @@ impl ServiceReader<'_, '_> {
             let kind = match node.str_at("type").unwrap_or_default() {
                 "tmpfs" => Some(long_tmpfs(node)),
                 "volume" if !source.is_empty() => self.named_volume(node, source),
-                "volume" if has_slots => self.anonymous_volume(target),
+                "volume" if keeps_anonymous => self.anonymous_volume(target),
                 "volume" => None,
                 "bind" if node.get("x-relative").is_some() => self.project_path(node, template),
                 "bind" => Some(MountKind::Bind(source.to_owned())),
@@ -83,9 +143,6 @@ impl ServiceReader<'_, '_> {
             self.node.items("volumes").iter().filter(|node| node.get("x-relative").is_some())
         {
             self.add_nested_paths(node, template);
-        }
-        if has_slots {
-            self.add_image_volumes(template);
         }
     }
 
@@ -130,7 +187,10 @@ impl ServiceReader<'_, '_> {
         if name.len() > VOLUME_PER_TASK_BYTES_MAX {
             name = format!("{}_{}", self.converter.plan.app, hash(&identity));
         }
-        self.parse(self.node, "volumes", &name).map(MountKind::VolumePerTask)
+
+        // A shared one keeps the name that it has in slot 1, so adding `volumes_from` keeps its data.
+        let own = MountKind::VolumePerTask(self.parse(self.node, "volumes", &name)?);
+        if self.is_lender() { own.volume(Slot(1)).map(MountKind::Volume) } else { Some(own) }
     }
 
     /// It has the name that Compose gives it, so that existing data is found.
@@ -206,6 +266,12 @@ impl ServiceReader<'_, '_> {
             }
         }
     }
+}
+
+/// The services that others name in `volumes_from`.
+pub(super) fn lenders(root: &Node) -> BTreeSet<&str> {
+    let entries = root.entries("services").flat_map(|(_, service)| service.items("volumes_from"));
+    entries.filter_map(|entry| entry.as_str()?.split(':').next()).collect()
 }
 
 /// Whether the path `inner` below a directory has data that the directory's own storage lacks.

@@ -69,7 +69,7 @@ impl<'a> ServiceReader<'_, 'a> {
     }
 
     /// After an error, this is a placeholder, so that the other keys are still checked.
-    fn image(&mut self) -> Image {
+    pub(super) fn image(&mut self) -> Image {
         let name = self.converter.image(self.node).unwrap_or_default();
         let at = self.node.get("image").unwrap_or(self.node);
         self.parse(at, "image", &name)
