@@ -83,8 +83,7 @@ const HOSTS: Kind = Short(Form::Hosts, &TEXTS);
 const LOCAL: Support = Noted("only matters to Docker Compose on your own machine");
 const METADATA: Support = Noted("Warren keeps no such metadata");
 const ADDRESSING: Support = Noted("Warren runs the network itself, and assigns all addresses");
-const FIXED: Support =
-    Refused("tasks get new addresses with every update: use the service's name instead");
+const FIXED: Support = Refused("tasks get new addresses with every update: remove it");
 const CPU: Support = Refused("Warren only limits the number of cores: use `cpus`");
 const HOOK: Support = Refused(
     "Warren runs no commands inside starting or stopping tasks: use the entrypoint, or `pre_start`",
@@ -405,8 +404,9 @@ const ATTACHMENT: Kind = Record(&[
     Key("driver_opts", Mapping, ADDRESSING),
     Key("gw_priority", Int, ADDRESSING),
     refused("interface_name", Text),
-    Key("ipv4_address", Text, FIXED),
-    Key("ipv6_address", Text, FIXED),
+    // `networks.rs` refuses an address that anything may depend on.
+    Key("ipv4_address", Text, ADDRESSING),
+    Key("ipv6_address", Text, ADDRESSING),
     Key("link_local_ips", TEXTS, FIXED),
     Key("mac_address", Text, FIXED),
     Key("priority", Int, ADDRESSING),
@@ -414,8 +414,8 @@ const ATTACHMENT: Kind = Record(&[
 
 const NETWORK: Kind = Record(&[
     Key("attachable", Bool, ADDRESSING),
-    Key("driver", Text, ADDRESSING),
-    Key("driver_opts", Mapping, ADDRESSING),
+    key("driver", Text),
+    key("driver_opts", Mapping),
     Key("enable_ipv4", Bool, ADDRESSING),
     Key("enable_ipv6", Bool, Noted("tasks only have IPv4 addresses")),
     key("external", Bool),

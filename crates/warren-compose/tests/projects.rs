@@ -411,3 +411,20 @@ fn volumes_from_shares_the_data_that_a_service_already_has() {
     }
     assert!(released(&both).volumes.is_superset(&released(&plan(alone, "").unwrap()).volumes));
 }
+
+#[test]
+fn fixed_address_is_only_dropped_if_nothing_can_use_it() {
+    for (keys, others, network, converts) in [
+        ("ports: ['80:80']", "", "", true),
+        ("", "", "", false),
+        ("ports: ['80:80'], command: --bind 10.1.0.2", "", "", false),
+        ("ports: ['80:80']", "b: {image: b, networks: [lan]}", "", false),
+        ("ports: ['80:80']", "", "external: true", false),
+        ("ports: ['80:80']", "", "driver: macvlan", false),
+    ] {
+        let fixed =
+            format!("a: {{image: a, networks: {{lan: {{ipv4_address: 10.1.0.2}}}}, {keys}}}");
+        let yaml = format!("services: {{{fixed}, {others}}}\nnetworks: {{lan: {{{network}}}}}");
+        assert_eq!(plan(&yaml, "").is_ok(), converts, "{yaml}");
+    }
+}

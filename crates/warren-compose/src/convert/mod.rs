@@ -206,6 +206,7 @@ pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem
         errors: Vec::new(),
     };
     converter.triage(&project.root, PROJECT, "");
+    converter.check_networks();
     converter.resolve_paths();
 
     let mut owners = BTreeMap::new();

@@ -1,10 +1,35 @@
 //! Converts networks, and the names by which services call each other.
 
+use super::Converter;
 use super::reader::ServiceReader;
-use crate::node::Node;
+use crate::node::{Node, Value};
 use warren_core::spec::{
     AddressMode, Alias, Mode, NetworkMode, NetworkSettings, Order, ServiceSpec, Strategy,
 };
+
+/// The option of a bridge that sets the default address of published ports, usually to keep them off the internet.
+const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
+
+impl Converter<'_> {
+    /// Reports what the top-level networks ask for beyond connecting services.
+    pub(super) fn check_networks(&mut self) {
+        for (key, network) in self.project.root.entries("networks") {
+            if let Some(driver) = network.get("driver")
+                && !matches!(driver.as_str(), Some("" | "bridge" | "overlay"))
+            {
+                let why = "tasks can't have an address in another network: use `ports`, or `network_mode: host`";
+                self.refuse(driver, &format!("networks.{key}.driver"), why);
+            }
+
+            for (option, node) in network.entries("driver_opts") {
+                if option != HOST_BINDING {
+                    let note = format!("{option} has no effect: Warren runs the network itself");
+                    self.note(node, &format!("networks.{key}.driver_opts"), note);
+                }
+            }
+        }
+    }
+}
 
 impl<'a> ServiceReader<'_, 'a> {
     pub(super) fn set_networks(&mut self, spec: &mut ServiceSpec) {
@@ -85,8 +110,9 @@ impl<'a> ServiceReader<'_, 'a> {
     fn join_networks(&mut self, settings: &mut NetworkSettings) {
         let mut names = Vec::new();
         settings.internal = true;
-        for (key, _) in self.node.entries("networks") {
+        for (key, attachment) in self.node.entries("networks") {
             let Some(network) = self.converter.declared("networks", key) else { continue };
+            self.check_fixed_addresses(key, network, attachment);
             names.push(self.converter.object_name(key, network));
             settings.internal &= network.is_true("internal");
         }
@@ -100,6 +126,46 @@ impl<'a> ServiceReader<'_, 'a> {
         let at = self.node.get("networks").unwrap_or(self.node);
         settings.networks =
             names.iter().filter_map(|name| self.parse(at, "networks", name)).collect();
+    }
+
+    /// A fixed address can only be dropped if nothing can be using it. A neighbour may have it in its own database, and
+    /// without `ports`, it's how the server itself reaches the service.
+    fn check_fixed_addresses(&mut self, name: &str, network: &Node, attachment: &Node) {
+        for key in ["ipv4_address", "ipv6_address"] {
+            let Some(node) = attachment.get(key) else { continue };
+            let Some(address) = node.as_str().filter(|address| !address.is_empty()) else {
+                continue;
+            };
+
+            let attachments = self
+                .root()
+                .entries("services")
+                .flat_map(|(_, service)| service.entries("networks"));
+            let members = attachments.filter(|(joined, _)| *joined == name);
+            let is_unused = !network.is_true("external")
+                && members.count() == 1
+                && self.node.get("ports").is_some()
+                && mentions(self.root(), address) == 1;
+            if !is_unused {
+                let why = format!(
+                    "tasks get new addresses with every update: replace {address} with the name {} wherever it's \
+                     used, then remove this key or add --ignore {key}",
+                    self.name
+                );
+                self.refuse(node, &format!("networks.{name}.{key}"), why);
+            }
+        }
+    }
+
+    /// The address of published ports that name none, if one of the service's networks sets it.
+    pub(super) fn default_host_address(&self) -> Option<&'a str> {
+        self.node.entries("networks").find_map(|(key, _)| {
+            self.converter
+                .declared("networks", key)?
+                .get("driver_opts")?
+                .get(HOST_BINDING)?
+                .as_str()
+        })
     }
 
     /// An alias is the same for all callers, whereas a link is only the name in one service.
@@ -138,6 +204,15 @@ impl<'a> ServiceReader<'_, 'a> {
                 );
             }
         }
+    }
+}
+
+/// The number of strings in a node, at any depth, that contain `text`.
+fn mentions(node: &Node, text: &str) -> usize {
+    match &node.value {
+        Value::List(items) => items.iter().map(|item| mentions(item, text)).sum(),
+        Value::Map(map) => map.values().map(|value| mentions(value, text)).sum(),
+        _ => node.as_str().is_some_and(|value| value.contains(text)).into(),
     }
 }
 

@@ -100,7 +100,8 @@ impl ServiceReader<'_, '_> {
             None | Some("" | "0") => None,
             Some(first) => Some(self.parse_number(node, "ports", first)?),
         };
-        let address = match node.str_at("host_ip") {
+        let own_address = node.str_at("host_ip").filter(|address| !address.is_empty());
+        let address = match own_address.or_else(|| self.default_host_address()) {
             None | Some("" | "0.0.0.0" | "::") => None,
             Some(address) => Some(self.parse(node, "ports", address)?),
         };
