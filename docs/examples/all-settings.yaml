@@ -28,7 +28,7 @@ health:
 readiness:
   http: {port: 8080, path: /ready}
   retries: 1
-resources: {memory: 256Mi, cpus: 0.5, pids: 200, shm_size: 128Mi, reserve_memory: 128Mi, reserve_cpus: 250m}
+resources: {memory: 256Mi, swap: 64Mi, cpus: 0.5, pids: 200, shm_size: 128Mi, reserve_memory: 128Mi, reserve_cpus: 250m}
 mounts:
   - {target: /etc/everything, bind: /etc/ssl, read_only: true}
   - {target: /data, volume: everything}

@@ -81,6 +81,8 @@ const fn refused(name: &'static str, kind: Kind) -> Key {
 const TEXTS: Kind = ListOf(&Text, &[]);
 const HOSTS: Kind = Short(Form::Hosts, &TEXTS);
 const LOCAL: Support = Noted("only matters to Docker Compose on your own machine");
+const WINDOWS: Support = Noted("it only applies to Windows");
+const CGROUP_V1: Support = Noted("it needs cgroup v1, so Docker drops it on current systems too");
 const METADATA: Support = Noted("Warren keeps no such metadata");
 const ADDRESSING: Support = Noted("Warren runs the network itself, and assigns all addresses");
 const FIXED: Support = Refused("tasks get new addresses with every update: remove it");
@@ -122,10 +124,10 @@ const SERVICE_KEYS: &[Key] = &[
     key("command", Command),
     key("configs", FILE_MOUNTS),
     key("container_name", Text),
-    Key("cpu_count", Int, CPU),
-    Key("cpu_percent", Float, CPU),
-    Key("cpu_period", Int, CPU),
-    Key("cpu_quota", Int, CPU),
+    Key("cpu_count", Int, WINDOWS),
+    Key("cpu_percent", Float, WINDOWS),
+    key("cpu_period", Int),
+    key("cpu_quota", Int),
     Key("cpu_rt_period", Any, CPU),
     Key("cpu_rt_runtime", Any, CPU),
     key("cpu_shares", Int),
@@ -162,7 +164,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("image", Text),
     key("init", Bool),
     key("ipc", Text),
-    refused("isolation", Text),
+    Key("isolation", Text, WINDOWS),
     key("label_file", ListOf(&Path, &[])),
     key("labels", Mapping),
     key("links", TEXTS),
@@ -170,12 +172,12 @@ const SERVICE_KEYS: &[Key] = &[
     Key("mac_address", Text, FIXED),
     key("mem_limit", Bytes),
     key("mem_reservation", Bytes),
-    refused("mem_swappiness", Int),
-    refused("memswap_limit", Bytes),
+    Key("mem_swappiness", Int, CGROUP_V1),
+    key("memswap_limit", Bytes),
     refused("models", Short(Form::Names, &Any)),
     key("network_mode", Text),
     key("networks", Short(Form::Names, &MapOf(&ATTACHMENT))),
-    refused("oom_kill_disable", Bool),
+    Key("oom_kill_disable", Bool, CGROUP_V1),
     refused("oom_score_adj", Int),
     key("pid", Text),
     key("pids_limit", Int),
@@ -231,7 +233,7 @@ const BUILD: Kind = Record(&[
     key("dockerfile_inline", Text),
     key("entitlements", TEXTS),
     key("extra_hosts", HOSTS),
-    Key("isolation", Text, Noted("it only applies to Windows")),
+    Key("isolation", Text, WINDOWS),
     key("labels", Mapping),
     key("network", Text),
     key("no_cache", Bool),

@@ -31,7 +31,7 @@ fn plan_after(deployed: &Deployed, yaml: &str, env: &str) -> Result<Plan, String
         path,
         image,
         routes: &[],
-        ignored: &["cpu_quota".to_owned()],
+        ignored: &["oom_score_adj".to_owned()],
         in_place: false,
         deployed,
     };
@@ -49,7 +49,7 @@ services:
     healthcheck: {test: 'curl http://localhost:8000/up'}
     volumes: ['./nginx.conf:/etc/nginx.conf']
     mem_limit: 512m
-    cpu_quota: 2
+    oom_score_adj: 2
     depends_on: {migrate: {condition: service_completed_successfully}}
     x-warren: {routes: ['shop.example,tls=auto']}
   migrate: {build: ., command: ./manage.py migrate, depends_on: [db_1]}
@@ -92,7 +92,7 @@ fn shop_becomes_services_a_job_and_uploads() {
     assert_eq!(sources, [&Source::File("/srv/My_Shop/nginx.conf".into()), &variables]);
     let notes: String = plan.notes.iter().map(|note| format!("{note}\n")).collect();
     for note in [
-        "compose.yaml:10:5: services.web.cpu_quota: is ignored",
+        "compose.yaml:10:5: services.web.oom_score_adj: is ignored",
         "starts empty",
         "so it's read-only",
         "only one task may write to its volume",
@@ -104,7 +104,7 @@ fn shop_becomes_services_a_job_and_uploads() {
 #[test]
 fn all_problems_are_reported_together_with_their_positions() {
     let broken = "services:\n  a:\n    imagee: a\n    ports: ['$PORT:80', 'x:y']\n    mem_limit: lots\n    depends_on: [b]\n";
-    let refused = "services:\n  a:\n    image: a\n    network_mode: container:b\n    cpu_count: 1\n    volumes: ['./pgdata:/data']\n    stop_signal: HALT\n";
+    let refused = "services:\n  a:\n    image: a\n    network_mode: container:b\n    cpu_rt_period: 1\n    volumes: ['./pgdata:/data']\n    stop_signal: HALT\n";
     for (yaml, expected) in [
         (
             broken,

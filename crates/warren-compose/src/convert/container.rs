@@ -6,6 +6,11 @@ use std::collections::BTreeMap;
 use warren_core::spec::{ContainerOptions, Device, Gpus, Logging, Namespace, Resources, Ulimit};
 use warren_core::units::{Bytes, MilliCpu};
 
+/// Stands for `memswap_limit: -1`. It's more than any node has.
+const UNLIMITED_SWAP: Bytes = Bytes(1 << 40);
+/// The kernel's default, in microseconds.
+const DEFAULT_CPU_PERIOD: u64 = 100_000;
+
 const SHARED_NAMESPACE: &str =
     "services can only share their network namespace: run both programs in one image";
 
@@ -47,11 +52,15 @@ impl ServiceReader<'_, '_> {
     }
 
     pub(super) fn resources(&mut self) -> Resources {
+        let memory =
+            self.limit("deploy.resources.limits.memory").or_else(|| self.limit("mem_limit"));
         let mut resources = Resources {
-            memory: self
-                .limit("deploy.resources.limits.memory")
-                .or_else(|| self.limit("mem_limit")),
-            cpus: self.limit("deploy.resources.limits.cpus").or_else(|| self.limit("cpus")),
+            memory,
+            swap: memory.map(|memory| self.swap(memory)),
+            cpus: self
+                .limit("deploy.resources.limits.cpus")
+                .or_else(|| self.limit("cpus"))
+                .or_else(|| self.cpu_quota()),
             pids: self.limit("deploy.resources.limits.pids").or_else(|| self.limit("pids_limit")),
             shm_size: self.limit("shm_size"),
             reserve_memory: self
@@ -68,6 +77,23 @@ impl ServiceReader<'_, '_> {
             resources.reserve_cpus.get_or_insert(MilliCpu(0));
         }
         resources
+    }
+
+    /// `memswap_limit` includes the memory. By default, Docker allows as much swap as memory.
+    fn swap(&self, memory: Bytes) -> Bytes {
+        match self.node.int_at("memswap_limit").map(u64::try_from) {
+            None | Some(Ok(0)) => memory,
+            Some(Ok(total)) => Bytes(total.saturating_sub(memory.0)),
+            Some(Err(_)) => UNLIMITED_SWAP,
+        }
+    }
+
+    /// `cpu_quota` is in microseconds per `cpu_period`.
+    fn cpu_quota(&mut self) -> Option<MilliCpu> {
+        let quota: u64 = self.limit("cpu_quota")?;
+        let period = self.limit("cpu_period").unwrap_or(DEFAULT_CPU_PERIOD);
+        let millicores = quota.saturating_mul(1000).checked_div(period)?;
+        Some(MilliCpu(u32::try_from(millicores).unwrap_or(u32::MAX)))
     }
 
     fn ulimits(&mut self) -> BTreeMap<String, Ulimit> {

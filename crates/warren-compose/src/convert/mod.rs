@@ -62,7 +62,7 @@ pub struct Facts<'a> {
     pub image: &'a dyn Fn(&str) -> Json,
     /// Further routes, each with the compose name of its service and in the form of `--route`.
     pub routes: &'a [(String, String)],
-    /// Keys such as `cpu_quota`, which get a note instead of being refused.
+    /// Keys such as `oom_score_adj`, which get a note instead of being refused.
     pub ignored: &'a [String],
     /// Whether the project's directory is on the app's node, and its paths are to be mounted from there.
     pub in_place: bool,

@@ -13,6 +13,9 @@ pub struct Resources {
     /// The memory limit, such as `256Mi`. A task that exceeds it is killed. At least `6Mi`.
     #[serde(skip_serializing_if = "is_unset")]
     pub memory: Option<Bytes>,
+    /// How much swap a task with a memory limit may use on top of it. By default none. Needs Docker.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub swap: Option<Bytes>,
     /// The CPU limit in cores, such as `0.5` or `500m`. A task that reaches it is throttled. At least `0.01`. The
     /// process runtime only reserves it.
     #[serde(skip_serializing_if = "is_unset")]

@@ -275,11 +275,23 @@ impl Template {
     #[must_use]
     pub fn container_key(&self) -> Option<String> {
         // The process runtime enforces `memory`, and treats `cpus` as a reservation.
-        let Resources { pids, shm_size, memory: _, cpus: _, reserve_memory: _, reserve_cpus: _ } =
-            self.resources;
-        let limit =
-            pids.map(|_| "resources.pids").or_else(|| shm_size.map(|_| "resources.shm_size"));
-        limit.map(str::to_owned).or_else(|| self.container.first_key())
+        let Resources {
+            pids,
+            shm_size,
+            swap,
+            memory: _,
+            cpus: _,
+            reserve_memory: _,
+            reserve_cpus: _,
+        } = self.resources;
+        for (key, is_set) in
+            [("pids", pids.is_some()), ("shm_size", shm_size.is_some()), ("swap", swap.is_some())]
+        {
+            if is_set {
+                return Some(format!("resources.{key}"));
+            }
+        }
+        self.container.first_key()
     }
 
     pub(super) fn check_sizes(&self) -> Result<(), FieldError> {

@@ -310,7 +310,7 @@ fn body(
 }
 
 fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -> HostConfig {
-    let Resources { memory, cpus, pids, shm_size, reserve_memory: _, reserve_cpus: _ } =
+    let Resources { memory, swap, cpus, pids, shm_size, reserve_memory: _, reserve_cpus: _ } =
         spec.template.resources;
     let memory = memory.map(size);
     let bindings = spec.template.ports.iter().filter_map(|published| {
@@ -319,9 +319,8 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
     });
     HostConfig {
         memory,
-        // Setting this equal to the memory limit disables swap, so a task over its limit is killed instead of slowing
-        // down.
-        memory_swap: memory,
+        // This is the sum of both. Without swap, a task over its limit is killed instead of slowing down.
+        memory_swap: memory.map(|memory| memory.saturating_add(swap.map_or(0, size))),
         nano_cpus: cpus.map(|cpu| i64::from(cpu.0) * 1_000_000),
         oom_score_adj: Some(crate::priority::task_oom_score_adj().into()),
         pids_limit: pids.map(i64::from),

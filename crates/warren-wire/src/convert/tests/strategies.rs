@@ -233,6 +233,7 @@ fn resources() -> impl Strategy<Value = Resources> {
     let memory = (of(MEMORY_LIMIT_MIN.0..=u64::MAX), of(0..=u64::MAX));
     let cpu = (of(CPU_LIMIT_MIN.0..=u32::MAX), of(0..=u32::MAX));
     (memory, cpu, of(1..=u32::MAX)).prop_map(|((limit, kept), (cpu, cpu_kept), pids)| Resources {
+        swap: limit.map(Bytes),
         shm_size: kept.map(Bytes),
         memory: limit.map(Bytes),
         cpus: cpu.map(MilliCpu),
