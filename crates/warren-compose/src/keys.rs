@@ -101,7 +101,7 @@ pub(crate) const PROJECT: Kind = Record(&[
     key("volumes", MapOf(&Short(Form::External, &VOLUME))),
     key("secrets", MapOf(&Short(Form::External, &FILE))),
     key("configs", MapOf(&Short(Form::External, &FILE))),
-    key("models", Any),
+    refused("models", Any),
 ]);
 
 const INCLUDE: Kind = Record(&[
@@ -243,12 +243,21 @@ const BUILD: Kind = Record(&[
     Key("provenance", Text, Noted("a pushed image has no attestations")),
     key("pull", Bool),
     Key("sbom", Text, Noted("a pushed image has no attestations")),
-    key("secrets", FILE_MOUNTS),
+    key("secrets", ListOf(&Short(Form::Key("source"), &BUILD_SECRET), &["target"])),
     key("shm_size", Bytes),
     key("ssh", Mapping),
     key("tags", TEXTS),
     key("target", Text),
     key("ulimits", ULIMITS),
+]);
+
+const IN_DOCKERFILE: Support = Noted("the Dockerfile's `--mount` decides that");
+const BUILD_SECRET: Kind = Record(&[
+    Key("gid", Text, IN_DOCKERFILE),
+    Key("mode", Kind::Mode, IN_DOCKERFILE),
+    key("source", Text),
+    key("target", Text),
+    Key("uid", Text, IN_DOCKERFILE),
 ]);
 
 const DEPLOY: Kind = Record(&[

@@ -3,7 +3,9 @@
 use super::reader::ServiceReader;
 use crate::node::Node;
 use std::collections::BTreeMap;
-use warren_core::spec::{ContainerOptions, Device, Gpus, Logging, Namespace, Resources, Ulimit};
+use warren_core::spec::{
+    ContainerOptions, Device, Gpus, Logging, Namespace, Resources, Template, Ulimit,
+};
 use warren_core::units::{Bytes, MilliCpu};
 
 /// Stands for `memswap_limit: -1`. It's more than any node has.
@@ -120,10 +122,34 @@ impl ServiceReader<'_, '_> {
         devices
     }
 
-    fn gpus(&mut self) -> Option<Gpus> {
+    fn gpu_key(&self) -> &'static str {
         let reserved = "deploy.resources.reservations.devices";
-        let key = if self.node.items(reserved).is_empty() { "gpus" } else { reserved };
-        let request = self.node.items(key).last()?;
+        if self.node.items(reserved).is_empty() { "gpus" } else { reserved }
+    }
+
+    /// Docker passes capabilities such as `video` to NVIDIA's hook in a variable.
+    pub(super) fn set_gpu_capabilities(&self, template: &mut Template) {
+        let requests = self.node.items(self.gpu_key()).iter();
+        let named =
+            requests.flat_map(|request| request.items("capabilities")).filter_map(Node::as_str);
+        let capabilities: Vec<_> = named.filter(|name| !["gpu", "nvidia"].contains(name)).collect();
+
+        if !capabilities.is_empty() {
+            template.env.insert("NVIDIA_DRIVER_CAPABILITIES".to_owned(), capabilities.join(","));
+        }
+    }
+
+    fn gpus(&mut self) -> Option<Gpus> {
+        let key = self.gpu_key();
+        let (request, others) = self.node.items(key).split_first()?;
+        if !others.is_empty() || !matches!(request.str_at("driver"), None | Some("" | "nvidia")) {
+            self.refuse(
+                request,
+                key,
+                "write one request, for NVIDIA's driver, or list the paths in `devices`",
+            );
+            return None;
+        }
 
         let ids: Vec<_> = request.items("device_ids").iter().filter_map(Node::as_str).collect();
         if !ids.is_empty() {

@@ -28,6 +28,7 @@ impl<'a> ServiceReader<'_, 'a> {
         spec.template.container = self.container_options();
         spec.template.resources = self.resources();
         self.set_process(&mut spec.template);
+        self.set_gpu_capabilities(&mut spec.template);
         self.set_readiness(&mut spec);
 
         self.set_networks(&mut spec);
