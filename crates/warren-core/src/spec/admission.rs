@@ -109,7 +109,11 @@ fn check_container_labels(labels: &BTreeMap<LabelKey, String>) -> Checked {
     let field = "container_labels";
     at_most(field, labels.len(), CONTAINER_LABELS_MAX)?;
     at_most(field, labels.values().map(String::len).sum(), LABELS_MAX * LABEL_VALUE_BYTES_MAX)?;
-    check_label_texts(field, labels)
+
+    // Long rules and scripts are written as YAML blocks.
+    let on_one_line =
+        labels.iter().map(|(key, value)| (key.clone(), value.replace(['\n', '\t'], " ")));
+    check_label_texts(field, &on_one_line.collect())
 }
 
 fn check_label_texts(field: &str, labels: &BTreeMap<LabelKey, String>) -> Checked {
