@@ -8,6 +8,7 @@ use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use warren_core::objects::secret::{CONFIG_BYTES_MAX, SECRET_BYTES_MAX};
 use warren_core::spec::FileKind;
+use warren_wire::pki::SiteCertificate;
 use warren_wire::v1;
 use zeroize::Zeroizing;
 
@@ -222,6 +223,14 @@ fn read(kind: FileKind, path: &Path) -> Result<Zeroizing<Vec<u8>>> {
         return Err(Error::usage(format!(
             "{shown}: it is larger than {most} bytes, the limit for a {kind}"
         )));
+    }
+
+    // It's only a warning, because a private CA may sign with its root.
+    if SiteCertificate::parse(&content).is_ok_and(|certificate| certificate.lacks_intermediate) {
+        output::say(format_args!(
+            "warning: this certificate has no intermediate after it, so clients only accept it if they trust its \
+             issuer directly; for a public site, use the full chain (fullchain.pem)"
+        ));
     }
     Ok(content)
 }

@@ -153,6 +153,11 @@ pub(super) fn issuer_of(certificate: &[u8]) -> Option<String> {
     Some(safe_text::line(name).into_owned())
 }
 
+/// Whether a certificate (DER) names itself as its issuer.
+pub(super) fn is_self_issued(certificate: &[u8]) -> bool {
+    parse(certificate).is_ok_and(|parsed| parsed.issuer().as_raw() == parsed.subject().as_raw())
+}
+
 fn names_in<'a>(certificate: &X509Certificate<'a>) -> Result<Vec<&'a str>, TrustError> {
     let names = certificate
         .subject_alternative_name()

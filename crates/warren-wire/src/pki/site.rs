@@ -1,6 +1,6 @@
 //! Website certificates, which clients outside the cluster trust.
 
-use super::certificate::{issuer_of, names_of};
+use super::certificate::{is_self_issued, issuer_of, names_of};
 use super::{TrustError, Validity, provider, validity_of};
 use pem::Pem;
 use rustls::pki_types::pem::PemObject;
@@ -22,6 +22,8 @@ pub struct SiteCertificate {
     pub validity: Validity,
     /// The issuer's common name or organization, for display. `None` if it has neither.
     pub issuer: Option<String>,
+    /// Whether a CA has signed it, but it comes alone. Public CAs always sign with an intermediate certificate.
+    pub lacks_intermediate: bool,
     /// The DNS names, such as `shop.example` or `*.shop.example`.
     names: Vec<String>,
 }
@@ -54,6 +56,8 @@ impl SiteCertificate {
         let site = chain.first().ok_or_else(|| refuse(&"there is none in the text (PEM)"))?;
         let (names, validity) = (names_of(site.contents())?, validity_of(site.contents())?);
         let issuer = issuer_of(site.contents());
+        let lacks_intermediate = chain.len() == 1 && !is_self_issued(site.contents());
+
         let key = Zeroizing::new(pem::encode(key));
         let read = PrivateKeyDer::from_pem_slice(key.as_bytes());
         let read = read.map_err(|error| refuse(&format!("its private key: {error}")))?;
@@ -67,7 +71,14 @@ impl SiteCertificate {
                 error => refuse(&error),
             },
         )?;
-        Ok(Self { chain: pem::encode_many(&chain), key, validity, issuer, names })
+        Ok(Self {
+            chain: pem::encode_many(&chain),
+            key,
+            validity,
+            issuer,
+            lacks_intermediate,
+            names,
+        })
     }
 
     /// Whether clients accept the certificate for `host`, which may be a wildcard.
