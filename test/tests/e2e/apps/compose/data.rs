@@ -129,3 +129,27 @@ async fn source_mounts_paths_like_deploy_and_keeps_their_data() {
         Box::pin(run).await,
     );
 }
+
+#[tokio::test]
+async fn uploads_may_be_nested_and_cover_a_volume_of_the_image() {
+    let run = async {
+        let fleet = fleet_with(1, &[IMAGE]).await?;
+        let mounts = "['./settings:/config:ro', './extra.conf:/config/more/b.conf']";
+        let project = project(
+            &fleet,
+            &format!("\n  web: {{<<: *idle, image: web, build: ., volumes: {mounts}}}"),
+        )?;
+        project.write("Dockerfile", &format!("FROM {IMAGE}\nVOLUME /config"))?;
+        project.write("settings/a.conf", "one")?;
+        project.write("extra.conf", "two")?;
+
+        project.expect(0, "warren deploy").await?;
+        project
+            .says(0, "warren service exec web -- cat /config/a.conf /config/more/b.conf", "onetwo")
+            .await
+    };
+    testbed::or_skip(
+        concat!(module_path!(), "::uploads_may_be_nested_and_cover_a_volume_of_the_image"),
+        Box::pin(run).await,
+    );
+}

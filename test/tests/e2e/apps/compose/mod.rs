@@ -3,6 +3,7 @@
 mod data;
 mod differential;
 mod habits;
+mod refusals;
 
 use warren_test::fleet::Fleet;
 
