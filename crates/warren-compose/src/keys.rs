@@ -5,6 +5,7 @@ use Kind::{
     Text,
 };
 use Support::{Honoured, Noted, Refused};
+use std::collections::BTreeMap;
 
 /// The type of a value. Maps merge by key and lists are appended, unless a variant says otherwise.
 #[derive(Clone, Copy)]
@@ -59,8 +60,9 @@ pub(crate) enum Form {
 }
 
 /// What Warren does with a key.
-#[derive(Clone, Copy)]
-pub(crate) enum Support {
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Support {
+    /// It's converted. Some of its values may still be noted or refused.
     Honoured,
     /// It has no effect, for this reason.
     Noted(&'static str),
@@ -69,6 +71,30 @@ pub(crate) enum Support {
 }
 
 pub(crate) struct Key(pub(crate) &'static str, pub(crate) Kind, pub(crate) Support);
+
+/// Every key that Warren knows, by its path, such as `services.*.ports.target`. What's below a noted or refused key
+/// isn't listed.
+#[must_use]
+pub fn key_support() -> BTreeMap<String, Support> {
+    let mut found = BTreeMap::new();
+    let mut unvisited = vec![(String::new(), PROJECT)];
+    while let Some((prefix, kind)) = unvisited.pop() {
+        match kind {
+            Short(_, inner) | ListOf(inner, _) => unvisited.push((prefix, *inner)),
+            MapOf(inner) => unvisited.push((format!("{prefix}*."), *inner)),
+            Record(keys) => {
+                for Key(name, inner, support) in keys {
+                    found.insert(format!("{prefix}{name}"), *support);
+                    if *support == Honoured {
+                        unvisited.push((format!("{prefix}{name}."), *inner));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    found
+}
 
 const fn key(name: &'static str, kind: Kind) -> Key {
     Key(name, kind, Honoured)

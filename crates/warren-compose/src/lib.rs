@@ -21,6 +21,7 @@ pub use convert::{
     Build, Deployed, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert, service_name,
 };
 pub use file_tree::{FileTree, FileType};
+pub use keys::{Support, key_support};
 pub use load::{Options, Project, load};
 pub use node::{Position, Problem};
 pub use release::{ImageConfigs, Inputs, Release, UnsetReplicas, release};

@@ -82,6 +82,8 @@ impl Engine {
         };
         let bus = self.dir.with_file_name("bus");
         dockerd
+            // A test can install helpers, such as a GPU hook, beside the socket.
+            .env("PATH", format!("{}:{}", std::env::var("PATH")?, self.dir.display()))
             // Docker finds its own machine's firewalld there, and never the real machine's.
             .env("DBUS_SYSTEM_BUS_ADDRESS", format!("unix:path={}", bus.display()))
             .arg("--config-file")

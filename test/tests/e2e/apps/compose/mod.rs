@@ -2,10 +2,17 @@
 
 mod data;
 mod differential;
+mod facts;
 mod habits;
 mod refusals;
+mod schema;
 
+use std::path::PathBuf;
+
+use anyhow::Context as _;
 use warren_test::fleet::Fleet;
+use warren_test::testbed::{self, NotHere};
+use warren_test::tree;
 
 use super::project::Project;
 
@@ -21,4 +28,25 @@ fn file(services: &str) -> String {
 
 fn project(fleet: &Fleet, services: &str) -> anyhow::Result<Project> {
     Project::new(fleet, &[("compose.yaml", &file(services))])
+}
+
+/// A file of the differential test's project.
+fn fixture(name: &str) -> PathBuf {
+    tree::root().join("test/compose/differential").join(name)
+}
+
+fn compose_binary() -> Result<PathBuf, NotHere> {
+    match testbed::run("sh", &["-c", "command -v docker-compose"], "") {
+        Ok(path) => Ok(path.trim().into()),
+        Err(_) => Err(NotHere("`docker-compose` is not installed".to_owned())),
+    }
+}
+
+/// The text below a heading of the compose guide.
+fn guide_section(heading: &str) -> anyhow::Result<String> {
+    let guide = std::fs::read_to_string(tree::root().join("docs/guides/compose.md"))?;
+    let (_, rest) = guide
+        .split_once(&format!("# {heading}\n"))
+        .with_context(|| format!("no section {heading}"))?;
+    Ok(rest.split("\n#").next().unwrap_or_default().to_owned())
 }
