@@ -128,13 +128,7 @@ impl Loader<'_> {
         variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
         let mut root = self.merged(documents, &directory, &variables);
         remove_resets(&mut root);
-        for build in root
-            .each_mut("services")
-            .into_iter()
-            .filter_map(|service| service.map_mut().get_mut("build"))
-        {
-            build.or_insert("context", &*directory.to_string_lossy());
-        }
+        resolve::set_build_contexts(&mut root, &directory);
         root.or_insert("name", "").value = name.as_str().into();
         let listed = variables.get("COMPOSE_PROFILES").into_iter().flat_map(|list| list.split(','));
         let listed: Vec<_> = listed.map(|profile| profile.trim().to_owned()).collect();
@@ -432,6 +426,7 @@ impl Loader<'_> {
             included.map_mut().retain(|key, _| {
                 !["name", "version"].contains(&key.as_str()) && !key.starts_with("x-")
             });
+            resolve::set_build_contexts(&mut included, directory);
             for service in included.each_mut("services") {
                 resolve::inherit(loader, service, "environment", &variables);
             }

@@ -45,6 +45,15 @@ pub(crate) fn resolve(
     root.or_insert("services", Value::Null).value = Value::Map(services);
 }
 
+/// A build without a context uses its project's `directory`. An included project has its own.
+pub(super) fn set_build_contexts(root: &mut Node, directory: &Path) {
+    for service in root.each_mut("services") {
+        if let Some(build) = service.map_mut().get_mut("build") {
+            build.or_insert("context", &*directory.to_string_lossy());
+        }
+    }
+}
+
 /// Gives the entries of a mapping that have no value the value of the variable with their name.
 pub(crate) fn inherit(
     loader: &mut Loader<'_>,
