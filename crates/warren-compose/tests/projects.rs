@@ -428,3 +428,22 @@ fn fixed_address_is_only_dropped_if_nothing_can_use_it() {
         assert_eq!(plan(&yaml, "").is_ok(), converts, "{yaml}");
     }
 }
+
+#[test]
+fn oversized_projects_are_refused_before_they_multiply() {
+    let repeated = |item: &str| {
+        (0..200).map(|index| item.replace('#', &index.to_string())).collect::<String>()
+    };
+    let long = format!("volumes: {{data: {{driver_opts: {{o: {}}}}}}}", "a".repeat(5000));
+
+    for (yaml, why) in [
+        (format!("services: {{{}}}", repeated("s#: {image: a}, ")), "split the project"),
+        (
+            format!("services: {{a: {{image: a, volumes: [{}]}}}}", repeated("/d#, ")),
+            "more than 64 mounts",
+        ),
+        (mounting("data:/a", "data:/b") + &long, "of up to 4096 bytes"),
+    ] {
+        assert!(plan(&yaml, "").unwrap_err().contains(why), "{why}");
+    }
+}

@@ -24,7 +24,7 @@ use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use warren_core::objects::app::Condition;
+use warren_core::objects::app::{Condition, MEMBERS_MAX};
 use warren_core::spec::{FileKind, IngressRoute, ServiceSpec};
 
 /// The maximum length of an app's name, which leaves room for those of its services in a DNS label.
@@ -196,6 +196,12 @@ impl std::fmt::Debug for Source {
 /// # Errors
 /// Every key that Warren can't honour, sorted by position.
 pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem>> {
+    // Services refer to each other, so the work below is quadratic in their number.
+    if let Some((_, service)) = project.root.entries("services").nth(MEMBERS_MAX) {
+        let message = format!("an app has at most {MEMBERS_MAX}: split the project");
+        return Err(vec![service.at.problem("services", message)]);
+    }
+
     let app = app_name(&project.name);
     let mut converter = Converter {
         project,

@@ -9,10 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use warren_core::id::Slot;
 use warren_core::spec::{
-    FILES_MAX, FileRef, MOUNTS_MAX, Mode, Mount, MountKind, ServiceSpec, Template,
+    FILES_MAX, FileRef, MOUNTS_MAX, Mode, Mount, MountKind, PATH_BYTES_MAX, ServiceSpec, Template,
     VOLUME_PER_TASK_BYTES_MAX, VolumeName,
 };
 use warren_core::units::Bytes;
+
+/// The maximum number of entries in `volumes_from`. Each converts another service's mounts again.
+const LENDERS_MAX: usize = 16;
 
 impl Converter<'_> {
     /// The names of the project's external volumes. One that nothing mounts any more still needs its protection.
@@ -27,6 +30,19 @@ impl Converter<'_> {
         let mut options = BTreeMap::new();
         let Some(volume) = self.declared("volumes", key) else { return options };
         let path = format!("volumes.{key}.driver_opts");
+
+        // Each mount gets a copy, so the size is checked here already.
+        let is_long = |node: &Node| node.as_str().is_some_and(|text| text.len() > PATH_BYTES_MAX);
+        for (name, node) in volume.entries("driver_opts") {
+            if !Mount::DRIVER_OPTS.contains(&name.as_str()) || is_long(node) {
+                self.errors.push(node.at.problem(
+                    &path,
+                    format!("write only type, o, device and size, of up to {PATH_BYTES_MAX} bytes"),
+                ));
+                return options;
+            }
+        }
+
         let flags = volume.str_at("driver_opts.o").unwrap_or_default();
         let is_bind = flags.split(',').any(|flag| flag == "bind" || flag == "rbind");
 
@@ -62,7 +78,14 @@ impl<'a> ServiceReader<'_, 'a> {
 
         self.add_declared_mounts(&mut spec.template, keeps_anonymous);
         // A later entry wins.
-        for entry in self.node.items("volumes_from").iter().rev() {
+        for (index, entry) in self.node.items("volumes_from").iter().rev().enumerate() {
+            if index == LENDERS_MAX {
+                return self.invalid(
+                    entry,
+                    "volumes_from",
+                    format!("has more than {LENDERS_MAX} entries"),
+                );
+            }
             self.borrow_mounts(entry, &mut spec.template);
         }
         if keeps_anonymous {
@@ -87,10 +110,6 @@ impl<'a> ServiceReader<'_, 'a> {
                 "name a service of this project that has no `volumes_from` itself",
             );
         };
-        // This bounds the work. Such a lender is refused anyway.
-        if node.items("volumes").len() + node.items("tmpfs").len() > MOUNTS_MAX + FILES_MAX {
-            return self.invalid(entry, "volumes_from", format!("{name} has too many mounts"));
-        }
 
         let mut lender = ServiceReader { converter: self.converter, name, node };
         let mut theirs = Template::new(lender.image());
@@ -110,6 +129,17 @@ impl<'a> ServiceReader<'_, 'a> {
     }
 
     fn add_declared_mounts(&mut self, template: &mut Template, keeps_anonymous: bool) {
+        // The spec would be refused anyway, but only after a lot of work.
+        if self.node.items("volumes").len() + self.node.items("tmpfs").len()
+            > MOUNTS_MAX + FILES_MAX
+        {
+            return self.invalid(
+                self.node,
+                "volumes",
+                format!("has more than {MOUNTS_MAX} mounts"),
+            );
+        }
+
         for text in self.node.items("tmpfs").iter().filter_map(Node::as_str) {
             push_unique(&mut template.mounts, short_tmpfs(text));
         }

@@ -151,8 +151,7 @@ pub(super) fn apply_named_protocols(spec: &mut ServiceSpec) {
 /// Takes the proxy out of the traffic between peers. It only forwards to ready tasks, but MinIO's members, for example,
 /// have to reach each other on their HTTP port before any is ready. The kernel forwards unnamed ports regardless.
 pub(super) fn bypass_proxy_between_peers(members: &mut [Member]) {
-    // This bounds the quadratic comparison below. The cluster refuses a larger app.
-    let in_release: Vec<_> = members.iter().take(app::MEMBERS_MAX).map(as_release_member).collect();
+    let in_release: Vec<_> = members.iter().map(as_release_member).collect();
 
     for (member, own) in members.iter_mut().zip(&in_release) {
         if !in_release.iter().any(|other| other.is_peer_of(own)) {

@@ -109,6 +109,9 @@ pub enum Propagation {
 }
 
 impl Mount {
+    /// The options of Docker's `local` volume driver.
+    pub const DRIVER_OPTS: [&str; 4] = ["type", "o", "device", "size"];
+
     /// A writable mount with default settings.
     pub fn new(kind: MountKind, target: impl Into<String>) -> Self {
         Self {
@@ -149,7 +152,7 @@ impl Mount {
         for (key, value) in &self.driver_opts {
             let is_volume = matches!(self.kind, MountKind::Volume(_));
             require("driver_opts", is_volume, || "is only for `volume`: leave it out")?;
-            let is_known = ["type", "o", "device", "size"].contains(&key.as_str());
+            let is_known = Self::DRIVER_OPTS.contains(&key.as_str());
             require("driver_opts", is_known, || "write only type, o, device and size")?;
             at_most("driver_opts", value.len(), PATH_BYTES_MAX)?;
         }
