@@ -447,3 +447,10 @@ fn oversized_projects_are_refused_before_they_multiply() {
         assert!(plan(&yaml, "").unwrap_err().contains(why), "{why}");
     }
 }
+
+#[test]
+fn secret_and_config_may_have_the_same_key() {
+    let yaml = "services: {a: {image: a, secrets: [app], configs: [app]}}\n\
+                secrets: {app: {environment: ONE}}\nconfigs: {app: {environment: TWO}}";
+    assert_eq!(plan(yaml, "ONE=1\nTWO=2").unwrap().uploads.len(), 2);
+}

@@ -29,6 +29,9 @@ impl ServiceReader<'_, '_> {
         let mut file = file_ref(upload.kind, self.parse(at, key, &name)?, target);
         file.archive = !matches!(upload.source, Source::File(_) | Source::Text(_));
 
+        if self.converter.plan.uploads.get(&name).is_some_and(|other| *other != upload) {
+            self.invalid(at, key, format!("two different files are named {name}: rename one"));
+        }
         self.converter.plan.uploads.insert(name, upload);
         Some(file)
     }
@@ -52,6 +55,12 @@ impl ServiceReader<'_, '_> {
             file_ref(kind, self.parse(mount, section, &name)?, &target)
         } else {
             let source = self.content_of(declared, &child(section, key))?;
+
+            // Uploads have one set of names, whereas Compose keeps configs apart from secrets.
+            let mut secrets = self.root().entries("secrets");
+            let is_taken = section == "configs"
+                && secrets.any(|(key, secret)| self.converter.object_name(key, secret) == name);
+            let name = if is_taken { self.converter.name_for(&child(section, key)) } else { name };
             self.upload(mount, section, name, Upload { kind, source }, &target)?
         };
 
