@@ -454,3 +454,11 @@ fn secret_and_config_may_have_the_same_key() {
                 secrets: {app: {environment: ONE}}\nconfigs: {app: {environment: TWO}}";
     assert_eq!(plan(yaml, "ONE=1\nTWO=2").unwrap().uploads.len(), 2);
 }
+
+#[test]
+fn swarm_constraints_on_the_platform_are_translated() {
+    let spec = spec_with(
+        "deploy: {placement: {constraints: [node.platform.os == linux, node.platform.arch != x86_64]}}",
+    );
+    assert_eq!(spec.placement.constraints, ["node.platform!=linux/amd64".parse().unwrap()]);
+}

@@ -17,10 +17,33 @@ impl ServiceReader<'_, '_> {
         }
 
         Placement {
-            constraints: self.list("deploy.placement.constraints"),
+            constraints: self.constraints(),
             spread,
             max_per_node: self.count("deploy.placement.max_replicas_per_node"),
         }
+    }
+
+    /// Swarm names the OS and the architecture separately.
+    fn constraints(&mut self) -> Vec<Constraint> {
+        let key = "deploy.placement.constraints";
+        let mut constraints = Vec::new();
+        for node in self.node.items(key) {
+            let mut text = node.text().unwrap_or_default();
+            let compact = text.replace(' ', "").to_ascii_lowercase();
+            if compact.is_empty() || compact == "node.platform.os==linux" {
+                continue;
+            }
+
+            if let Some(rest) = compact.strip_prefix("node.platform.arch")
+                && let Some((operator, architecture)) = rest.split_at_checked(2)
+            {
+                text = format!("node.platform{operator}{}", node_platform(architecture));
+            }
+            if let Some(constraint) = self.parse(node, key, &text) {
+                constraints.push(constraint);
+            }
+        }
+        constraints
     }
 
     pub(super) fn platform_constraint(&mut self) -> Option<Constraint> {
