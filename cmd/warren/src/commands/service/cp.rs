@@ -85,7 +85,7 @@ impl Run for Cp {
                     .hint("write it as SERVICE:PATH, as in db:/tmp/dump.sql"));
             }
         };
-        output::say(format_args!("copied {} to {}", output::size(bytes), self.destination));
+        output::say(format_args!("copied {}B to {}", output::size(bytes), self.destination));
         Ok(())
     }
 }
