@@ -47,6 +47,15 @@ impl ServiceReader<'_, '_> {
 
     /// Values from `.env`, an `env_file` or the caller go into a secret, because viewers can read the spec.
     fn set_environment(&mut self, template: &mut Template) {
+        let mut variables = self.node.entries("environment");
+        if let Some((name, node)) = variables.find(|(_, node)| node.text().is_none()) {
+            self.note(
+                node,
+                "environment",
+                format!("an unset variable, such as {name}, keeps the image's value"),
+            );
+        }
+
         let mut private = BTreeMap::new();
         for (name, node) in self.node.entries("environment") {
             let Some(value) = node.text() else { continue };
