@@ -2,6 +2,7 @@
 //! quieter ones. Each author's entries form a hash chain, which makes changes, insertions and omissions evident.
 
 mod action;
+mod commands;
 
 pub use action::AuditAction;
 

@@ -1,28 +1,12 @@
-//! Committed commands, and the results of those that succeeded.
+//! The results of commands that succeeded.
 
-use super::Command;
-use crate::id::{Generation, LogIndex, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId};
+use crate::id::{Generation, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId};
 use crate::objects::node::Node;
 use crate::objects::secret::StoredFile;
 use crate::objects::service::{Actor, Freeze, Service};
 use crate::spec::{FileKind, FileName};
-use crate::time::{ClusterTime, WallTime};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-
-/// A committed command with its log position and time.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Entry {
-    /// Its position in the log. The commands of one batch share it.
-    pub index: LogIndex,
-    /// The cluster time that the leader gave it.
-    pub at: ClusterTime,
-    /// The time on the leader's wall clock, for display.
-    pub wall: WallTime,
-    /// The command.
-    pub command: Command,
-}
 
 /// The result of a command that succeeded.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -9,14 +9,16 @@ mod rollout_action;
 mod tasks;
 mod witnessed;
 
-pub use applied::{Applied, Entry, Record};
+pub use applied::{Applied, Record};
 pub use rejection::Rejection;
 pub use rollout_action::RolloutAction;
 pub use tasks::{Placing, TaskEdge};
 pub use witnessed::Witnessed;
 
 use crate::feature_level::FeatureLevel;
-use crate::id::{Generation, HookCallId, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId};
+use crate::id::{
+    Generation, HookCallId, LogIndex, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId,
+};
 use crate::objects::app::AppChange;
 use crate::objects::baseline::BaselineChange;
 use crate::objects::certificate::CertificateChange;
@@ -36,12 +38,26 @@ use crate::spec::{
     PinnedImage, RoleName, ServiceSpec, VolumeName,
 };
 use crate::state::ClusterId;
-use crate::time::ClusterTime;
+use crate::time::{ClusterTime, WallTime};
 use crate::timings::Timings;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// A committed command with its log position and time.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Entry {
+    /// Its position in the log. The commands of one batch share it.
+    pub index: LogIndex,
+    /// The cluster time that the leader gave it.
+    pub at: ClusterTime,
+    /// The time on the leader's wall clock, for display.
+    pub wall: WallTime,
+    /// The command.
+    pub command: Command,
+}
 
 /// A change of the replicated state.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -1,7 +1,11 @@
 //! The replicated state. Only [`State::apply`] changes it.
 //!
 //! Its maps are ordered and persistent. A clone costs a few pointers, so every reader can have its own snapshot.
+//!
+//! `stored` has the data, `machine` wraps it in [`State`] with its indexes, and `apply` dispatches commands. Most other
+//! modules implement the commands and queries of one subject.
 
+mod address_allocator;
 mod admission;
 mod analysis;
 mod analysis_templates;
@@ -19,6 +23,7 @@ mod image_facts;
 mod images;
 mod levels;
 mod logins;
+mod machine;
 mod members;
 mod nodes;
 mod outbox;
@@ -27,6 +32,7 @@ mod ports;
 mod probation;
 mod queue;
 mod relocations;
+mod request_results;
 mod requests;
 mod restricted;
 mod rollback;
@@ -39,6 +45,7 @@ mod secret;
 mod service_edit;
 mod services;
 mod sources;
+mod stored;
 mod stranded;
 mod tasks;
 mod virtual_addresses;
@@ -47,308 +54,8 @@ mod volumes;
 pub use changes::Changes;
 pub use cluster::{Cluster, ClusterId};
 pub use epoch::{EPOCH_GAP, next_epoch_start};
-
-use crate::audit::AuditLog;
-use crate::id::{HookCallId, LogIndex, NodeId, ServiceId, TaskId};
-use crate::objects::app::App;
-use crate::objects::credentials::{AccessToken, JoinToken, Trust};
-use crate::objects::event::{Event, EventKind};
-use crate::objects::hook_call::HookCall;
-use crate::objects::image::{ImageFacts, PushedImage};
-use crate::objects::node::Node;
-use crate::objects::registry::{RegistryLogin, RegistryPrefix};
-use crate::objects::secret::StoredFile;
-use crate::objects::service::{Freeze, Service};
-use crate::objects::task::Task;
-use crate::spec::{
-    AnalysisTemplate, AppName, FileKind, FileName, MetricName, PinnedImage, RoleName, ServiceName,
-};
-use crate::time::ClusterTime;
-use crate::timings::{Leases, Timings};
-use imbl::{OrdMap, Vector};
-use requests::RequestResults;
-use serde::{Deserialize, Serialize};
-use std::sync::Arc;
-
-/// Everything that the managers agree on.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "Stored", into = "Stored")]
-pub struct State {
-    stored: Stored,
-    names: OrdMap<ServiceName, ServiceId>,
-    by_service: TaskIndex<ServiceId>,
-    by_node: TaskIndex<NodeId>,
-    /// The nodes by their keys. Every call needs this to identify its caller.
-    by_key: OrdMap<String, NodeId>,
-}
-
-/// The tasks of each service or node. It has their addresses, so that finding a free one needn't look up every task.
-type TaskIndex<K> = OrdMap<K, OrdMap<TaskId, std::net::Ipv4Addr>>;
-
-/// The content of a snapshot: the state without its indexes.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Stored {
-    applied: LogIndex,
-    time: ClusterTime,
-    last_id: u64,
-    traffic_epoch: u64,
-    cluster: Option<Arc<Cluster>>,
-    services: OrdMap<ServiceId, Arc<Service>>,
-    nodes: OrdMap<NodeId, Arc<Node>>,
-    tasks: OrdMap<TaskId, Arc<Task>>,
-    events: Vector<Arc<Event>>,
-    /// The last entry whose events are no longer kept.
-    compacted: LogIndex,
-    /// Webhook calls that still have to be made.
-    outbox: OrdMap<HookCallId, Arc<HookCall>>,
-    /// The freeze of all rollouts.
-    freeze: Option<Freeze>,
-    /// The CA that signs the certificates of nodes.
-    trust: Option<Arc<Trust>>,
-    join_tokens: Vector<Arc<JoinToken>>,
-    access_tokens: OrdMap<RoleName, Arc<AccessToken>>,
-    /// Secrets and configs.
-    files: OrdMap<(FileKind, FileName), Arc<StoredFile>>,
-    /// The audit log.
-    audit: AuditLog,
-    /// The results of requests that callers may retry.
-    outcomes: RequestResults,
-    /// The volumes.
-    volumes: volumes::Volumes,
-    /// The certificates of hostnames, and the account at their ACME server.
-    certificates: certificates::Certificates,
-    /// The allocator for virtual addresses.
-    virtual_addresses: virtual_addresses::Allocator,
-    /// What people call the cluster.
-    name: Option<crate::spec::ClusterName>,
-    /// The proxies in front of the cluster.
-    proxies: Arc<crate::spec::ClusterProxies>,
-    /// The logins for registries.
-    logins: OrdMap<RegistryPrefix, RegistryLogin>,
-    /// The image policy.
-    admission: policy::Admission,
-    /// The analysis templates.
-    analysis_templates: OrdMap<MetricName, Arc<AnalysisTemplate>>,
-    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    apps: OrdMap<AppName, Arc<App>>,
-    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    sources: OrdMap<AppName, Arc<crate::objects::source::Source>>,
-    /// The pushed images, oldest first.
-    #[serde(default, skip_serializing_if = "Vector::is_empty")]
-    images: Vector<Arc<PushedImage>>,
-    image_facts: OrdMap<PinnedImage, Arc<ImageFacts>>,
-}
-
-impl From<Stored> for State {
-    fn from(stored: Stored) -> Self {
-        let names = stored.services.iter().map(|(id, s)| (s.spec.name.clone(), *id)).collect();
-        let by_key = stored.nodes.iter().map(|(id, node)| (node.key.clone(), *id)).collect();
-        let mut state = Self {
-            stored,
-            names,
-            by_service: OrdMap::default(),
-            by_node: OrdMap::default(),
-            by_key,
-        };
-        let tasks = state.stored.tasks.clone();
-        for task in tasks.values() {
-            state.index_task(task);
-        }
-        state
-    }
-}
-
-impl From<State> for Stored {
-    fn from(state: State) -> Self {
-        state.stored
-    }
-}
-
-impl State {
-    /// The last applied entry, which is also the revision of this state.
-    #[must_use]
-    pub fn applied(&self) -> LogIndex {
-        self.stored.applied
-    }
-
-    /// Cluster time at the last applied entry.
-    #[must_use]
-    pub fn time(&self) -> ClusterTime {
-        self.stored.time
-    }
-
-    /// Increases with every entry that changes where DNS servers and proxies send clients.
-    #[must_use]
-    pub fn traffic_epoch(&self) -> u64 {
-        self.stored.traffic_epoch
-    }
-
-    /// The cluster's identity and settings. `None` before the cluster is created.
-    #[must_use]
-    pub fn cluster(&self) -> Option<&Cluster> {
-        self.stored.cluster.as_deref()
-    }
-
-    /// The cluster's fixed timeouts and delays, or the standard ones before it's created.
-    #[must_use]
-    pub fn timings(&self) -> Timings {
-        self.cluster().map_or(Timings::STANDARD, |cluster| cluster.timings)
-    }
-
-    /// How long nodes may be silent, at the cluster's current size.
-    #[must_use]
-    pub fn leases(&self) -> Leases {
-        self.timings().leases.for_nodes(self.nodes().len())
-    }
-
-    /// All services, by ID.
-    pub fn services(&self) -> impl ExactSizeIterator<Item = &Arc<Service>> {
-        self.stored.services.values()
-    }
-
-    /// One service.
-    #[must_use]
-    pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
-        self.stored.services.get(&id)
-    }
-
-    /// The service with this name.
-    #[must_use]
-    pub fn service_named(&self, name: &ServiceName) -> Option<&Arc<Service>> {
-        self.names.get(name).and_then(|id| self.service(*id))
-    }
-
-    /// All nodes, by ID.
-    pub fn nodes(&self) -> impl ExactSizeIterator<Item = &Arc<Node>> {
-        self.stored.nodes.values()
-    }
-
-    /// Whether the nodes are the same as in `other`, without comparing each one. It may return a false negative.
-    #[must_use]
-    pub fn has_nodes_of(&self, other: &Self) -> bool {
-        self.stored.nodes.ptr_eq(&other.stored.nodes)
-    }
-
-    /// One node.
-    #[must_use]
-    pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
-        self.stored.nodes.get(&id)
-    }
-
-    /// The hostname of a node, or its ID if the node was removed.
-    #[must_use]
-    pub fn host(&self, id: NodeId) -> String {
-        self.node(id).map_or_else(|| id.to_string(), |node| node.facts.hostname.to_string())
-    }
-
-    /// All tasks, by ID.
-    pub fn tasks(&self) -> impl ExactSizeIterator<Item = &Arc<Task>> {
-        self.stored.tasks.values()
-    }
-
-    /// One task.
-    #[must_use]
-    pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
-        self.stored.tasks.get(&id)
-    }
-
-    /// The tasks in the slots of one service, by ID. Those of runs have no part in traffic or rollouts.
-    pub fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        self.all_tasks_of(service).filter(|task| !task.slot.is_run())
-    }
-
-    /// The tasks of one service, including those of its runs, by ID.
-    pub fn all_tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        let ids = self.by_service.get(&service);
-        ids.into_iter().flatten().filter_map(|(id, _)| self.task(*id))
-    }
-
-    /// The tasks of one node, by ID.
-    pub fn tasks_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
-        let ids = self.by_node.get(&node);
-        ids.into_iter().flatten().filter_map(|(id, _)| self.task(*id))
-    }
-
-    /// The kept events, oldest first.
-    pub fn events(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> + ExactSizeIterator {
-        self.stored.events.iter()
-    }
-
-    /// The last entry whose events are no longer kept. A watcher that has seen everything up to it has missed nothing.
-    #[must_use]
-    pub fn events_compacted(&self) -> LogIndex {
-        self.stored.compacted
-    }
-
-    /// The node with this key.
-    #[must_use]
-    pub fn node_with_key(&self, key: &str) -> Option<&Arc<Node>> {
-        self.by_key.get(key).and_then(|id| self.node(*id))
-    }
-
-    /// The audit log.
-    #[must_use]
-    pub fn audit(&self) -> &AuditLog {
-        &self.stored.audit
-    }
-
-    fn next_id(&mut self) -> u64 {
-        self.stored.last_id += 1;
-        self.stored.last_id
-    }
-
-    fn index_task(&mut self, task: &Task) {
-        self.by_service.entry(task.service).or_default().insert(task.id, task.address);
-        self.by_node.entry(task.node).or_default().insert(task.id, task.address);
-    }
-
-    fn drop_task(&mut self, id: TaskId) {
-        let Some(task) = self.stored.tasks.remove(&id) else { return };
-        remove_from_index(&mut self.by_service, task.service, id);
-        remove_from_index(&mut self.by_node, task.node, id);
-    }
-}
-
-/// Removes `task` from `index[key]`, and the key with its last task.
-fn remove_from_index<K: Ord + Copy>(index: &mut TaskIndex<K>, key: K, task: TaskId) {
-    let Some(tasks) = index.get_mut(&key) else { return };
-    tasks.remove(&task);
-    if tasks.is_empty() {
-        index.remove(&key);
-    }
-}
-
-/// The time and log position of the entry being applied, for the records that it creates.
-#[derive(Clone, Copy)]
-struct Now {
-    index: LogIndex,
-    at: ClusterTime,
-    wall: crate::time::WallTime,
-}
-
-impl State {
-    fn record(&mut self, now: Now, kind: EventKind) {
-        let event = Event { index: now.index, at: now.at, wall: now.wall, kind };
-        self.stored.events.push_back(Arc::new(event));
-        if self.stored.events.len() > crate::objects::event::EVENTS_KEPT {
-            self.compact_events(now.index);
-        }
-    }
-
-    /// Drops all events of the oldest entry, unless it is also the newest. The events of an entry belong to one change,
-    /// and a watcher must see all of them or none.
-    fn compact_events(&mut self, newest: LogIndex) {
-        let events = &mut self.stored.events;
-        let Some(oldest) = events.front().map(|event| event.index).filter(|i| *i < newest) else {
-            return;
-        };
-        while events.front().is_some_and(|event| event.index == oldest) {
-            events.pop_front();
-        }
-        self.stored.compacted = oldest;
-    }
-}
+use machine::Now;
+pub use machine::State;
 
 #[cfg(test)]
 pub(crate) mod tests;

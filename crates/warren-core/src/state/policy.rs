@@ -1,6 +1,7 @@
 //! Enforces the image policy. The leader checks signatures and records the result, and the state refuses every new
 //! revision and run without one, so no handler can forget the check or race with a new policy.
 
+use super::stored::Admission;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::ServiceId;
@@ -9,7 +10,6 @@ use crate::objects::policy::{ImagePolicy, PolicyChange, Subject, Verified};
 use crate::objects::service::{Actor, Service};
 use crate::spec::Template;
 use imbl::OrdMap;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -17,15 +17,6 @@ use std::sync::Arc;
 const UNUSED_KEPT_MS: u64 = 24 * 3_600_000;
 /// The maximum number of results.
 const RESULTS_MAX: usize = 50_000;
-
-/// The policy, and the images that have been checked against it.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Admission {
-    policy: Option<Arc<ImagePolicy>>,
-    generation: u64,
-    results: OrdMap<String, Arc<Verified>>,
-}
 
 impl Verified {
     /// Whether an administrator has exempted the image within a day of `now`, in milliseconds since the Unix epoch.

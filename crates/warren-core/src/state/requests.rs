@@ -1,20 +1,10 @@
 //! Idempotent requests: their stored results, and the records that they changed.
 
 use super::{Now, State};
-use crate::command::request::{Request, RequestKey};
+use crate::command::request::Request;
 use crate::command::{Applied, Command, Record, Rejection};
 use crate::objects::service::Service;
-use crate::time::ClusterTime;
-use imbl::{OrdMap, Vector};
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The number of results kept per caller: ten writes a second, for longer than anybody retries. They take about 300 KB.
-const OUTCOMES_KEPT: usize = 1_024;
-
-/// How long a result is kept, in cluster time: several times the timeout of any client.
-const OUTCOME_LIFETIME: Duration = Duration::from_secs(600);
 
 impl State {
     /// Applies `command`, unless `request` has been applied before.
@@ -69,70 +59,10 @@ impl State {
     }
 }
 
-/// The result of a request.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct StoredResult {
-    request: Request,
-    at: ClusterTime,
-    result: Result<Applied, Rejection>,
-}
-
-/// The results of recent requests. Each caller has its own quota, so no one can evict another's results.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RequestResults {
-    by_key: OrdMap<RequestKey, Arc<StoredResult>>,
-    /// The requests of each caller, oldest first.
-    by_caller: OrdMap<String, Vector<RequestKey>>,
-}
-
-impl RequestResults {
-    /// The result of `request`. `None` if it hasn't been applied, or its result has expired.
-    fn of(&self, request: &Request) -> Option<Result<Applied, Rejection>> {
-        let known = self.by_key.get(&request.key)?;
-        let same = known.request == *request;
-        Some(if same { known.result.clone() } else { Err(Rejection::RequestIdReused) })
-    }
-
-    fn keep(&mut self, request: Request, result: Result<Applied, Rejection>, now: ClusterTime) {
-        self.forget_old(now);
-        let own = self.by_caller.entry(request.by.clone()).or_default();
-        own.push_back(request.key);
-        let surplus = if own.len() > OUTCOMES_KEPT { own.pop_front() } else { None };
-        if let Some(oldest) = surplus {
-            self.by_key.remove(&oldest);
-        }
-        self.by_key.insert(request.key, Arc::new(StoredResult { request, at: now, result }));
-    }
-
-    fn forget_old(&mut self, now: ClusterTime) {
-        let by_key = &mut self.by_key;
-        let mut is_old = |key: &RequestKey| {
-            let old = by_key.get(key).is_none_or(|known| now.since(known.at) > OUTCOME_LIFETIME);
-            if old {
-                by_key.remove(key);
-            }
-            old
-        };
-        let begins_old =
-            self.by_caller.iter().filter(|(_, own)| own.front().is_none_or(&mut is_old));
-        let callers: Vec<String> = begins_old.map(|(caller, _)| caller.clone()).collect();
-        for caller in callers {
-            let Some(own) = self.by_caller.get_mut(&caller) else { continue };
-            while own.front().is_some_and(&mut is_old) {
-                own.pop_front();
-            }
-            if own.is_empty() {
-                self.by_caller.remove(&caller);
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::request::RequestKey;
     use crate::objects::service::Actor;
     use crate::state::tests::Feed;
 
@@ -186,55 +116,5 @@ mod tests {
         let stale = crate::id::Generation(generation.0 + 7);
         assert!(matches!(feed.apply(once(2, scale(stale))), Err(Rejection::Conflict { .. })));
         feed.apply(once(2, scale(generation))).unwrap();
-    }
-
-    fn request(number: u32, by: &str) -> Request {
-        let mut key = [0; 16];
-        key[..4].copy_from_slice(&number.to_be_bytes());
-        Request { key: RequestKey(key), by: by.to_owned(), digest: [7; 16] }
-    }
-
-    #[test]
-    fn request_id_is_bound_to_one_request_and_caller() {
-        let mut outcomes = RequestResults::default();
-        let first = request(1, "ann");
-        assert_eq!(outcomes.of(&first), None);
-        outcomes.keep(first.clone(), Ok(Applied::Revoked(3)), ClusterTime::START);
-        assert_eq!(outcomes.of(&first), Some(Ok(Applied::Revoked(3))));
-        let other = Request { digest: [8; 16], ..first };
-        for reused in [other, request(1, "bob")] {
-            assert_eq!(outcomes.of(&reused), Some(Err(Rejection::RequestIdReused)));
-        }
-    }
-
-    #[test]
-    fn callers_evict_only_their_own_results() {
-        let mut outcomes = RequestResults::default();
-        let start = ClusterTime::START;
-        outcomes.keep(request(0, "ann"), Ok(Applied::Done), start);
-        let flood = u32::try_from(OUTCOMES_KEPT).unwrap() + 5;
-        for number in 1..=flood {
-            outcomes.keep(request(number, "bob"), Ok(Applied::Done), start);
-        }
-        assert!(outcomes.of(&request(0, "ann")).is_some());
-        assert!(outcomes.of(&request(5, "bob")).is_none(), "his oldest are gone");
-        assert!(outcomes.of(&request(6, "bob")).is_some());
-        assert_eq!(outcomes.by_key.len(), OUTCOMES_KEPT + 1);
-    }
-
-    #[test]
-    fn results_expire_by_cluster_time() {
-        let mut outcomes = RequestResults::default();
-        let start = ClusterTime::START;
-        for number in 0..3 {
-            outcomes.keep(request(number, "ann"), Ok(Applied::Done), start);
-        }
-        let later = start.after(OUTCOME_LIFETIME);
-        outcomes.keep(request(3, "bob"), Ok(Applied::Done), later);
-        assert!(outcomes.of(&request(0, "ann")).is_some());
-        outcomes.keep(request(4, "bob"), Ok(Applied::Done), later.after(Duration::from_millis(1)));
-        assert!(outcomes.of(&request(0, "ann")).is_none());
-        assert!(outcomes.of(&request(3, "bob")).is_some());
-        assert_eq!((outcomes.by_key.len(), outcomes.by_caller.len()), (2, 1));
     }
 }

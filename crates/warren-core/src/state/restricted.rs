@@ -1,6 +1,7 @@
 //! The part of the state that a scoped token may see.
 
-use super::{State, Stored};
+use super::State;
+use super::stored::Stored;
 use crate::objects::credentials::TokenScope;
 use crate::objects::event::{Event, EventKind};
 use crate::spec::AppName;

@@ -2,44 +2,7 @@
 
 use super::State;
 use crate::id::ServiceId;
-use crate::objects::node::VIRTUAL_POOL;
-use crate::spec::{AddressMode, SERVICES_MAX, ServiceName};
-use imbl::OrdMap;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
-
-/// The addresses that are handed out first. A node whose tasks are processes can only serve these, because it has just
-/// 1,022 loopback addresses for them.
-const EVERYWHERE: usize = 1_000;
-
-/// Allocates addresses from [`VIRTUAL_POOL`].
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Allocator {
-    /// The offset of the last allocated address. The next service gets the next free one, because clients may still
-    /// have cached the address of a deleted service.
-    last: u32,
-    /// The addresses of deleted services, until other services get them.
-    retired: OrdMap<Ipv4Addr, ServiceName>,
-}
-
-impl Allocator {
-    fn allocate(&mut self, name: &ServiceName, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
-        // Clients such as nginx still have this address.
-        if let Some((&own, _)) = self.retired.iter().find(|(_, was)| *was == name) {
-            self.retired.remove(&own);
-            return Some(own);
-        }
-        let address = |offset| Ipv4Addr::from(u32::from(VIRTUAL_POOL.network()) + offset);
-        let max = if taken.len() < EVERYWHERE { EVERYWHERE } else { 2 * SERVICES_MAX };
-        let max = u32::try_from(max).unwrap_or(u32::MAX);
-        let mut next = (0..max).map(|step| 1 + (self.last + step) % max);
-        self.last = next.find(|offset| !taken.contains(&address(*offset)))?;
-        self.retired.remove(&address(self.last));
-        Some(address(self.last))
-    }
-}
+use crate::spec::AddressMode;
 
 impl State {
     /// Gives a service a virtual address if it needs one and has none.
@@ -70,8 +33,10 @@ mod tests {
     use crate::observed::Observed;
     use crate::spec::tests::service;
     use crate::spec::{Port, Protocol, ServiceSpec};
+    use crate::state::address_allocator::EVERYWHERE;
     use crate::state::tests::Feed;
     use crate::traffic::service_traffic;
+    use std::collections::BTreeSet;
 
     fn spec(name: &str, address: AddressMode) -> ServiceSpec {
         let mut spec = ServiceSpec { address, ..service(name, 1) };

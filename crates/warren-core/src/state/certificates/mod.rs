@@ -11,20 +11,8 @@ use crate::objects::event::{CertificateEvent, EventKind};
 use crate::objects::secret::StoredContent;
 use crate::spec::{FileKind, FileName, RouteHost, RouteTls, ServiceSpec};
 use crate::time::WallTime;
-use imbl::OrdMap;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The certificates by hostname, and the account.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Certificates {
-    hosts: OrdMap<RouteHost, Arc<HostCertificate>>,
-    account: Option<Arc<AcmeAccount>>,
-    /// The secrets that hostnames used before they switched to `tls=auto`, until their first order succeeds.
-    interim: OrdMap<RouteHost, FileName>,
-}
 
 impl State {
     /// The hostnames that routes serve over HTTPS.

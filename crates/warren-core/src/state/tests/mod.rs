@@ -4,12 +4,12 @@ mod rollouts;
 
 use super::*;
 use crate::command::{Applied, Command, Entry, Placing, Rejection};
-use crate::id::{Generation, RevisionNumber, Slot};
+use crate::id::{Generation, LogIndex, NodeId, RevisionNumber, ServiceId, Slot};
 use crate::objects::node::{NodeFacts, Role};
 use crate::objects::service::Actor;
 use crate::spec::tests::service;
 use crate::spec::{HostName, Mount, MountKind, ServiceSpec};
-use crate::time::WallTime;
+use crate::time::{ClusterTime, WallTime};
 use crate::timings::Timings;
 use std::collections::BTreeMap;
 

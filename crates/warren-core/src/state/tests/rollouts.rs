@@ -2,12 +2,12 @@
 
 use super::Feed;
 use crate::command::{Applied, Command, Rejection, RolloutAction};
+use crate::id::ServiceId;
 use crate::objects::service::Actor;
 use crate::rollout::{Back, Phase, Promotion, Skip, Transition};
 use crate::spec::{
     ApprovalRule, FailureAction, Hook, HookPoint, HookUrl, Image, Step, Strategy, UpdateSettings,
 };
-use crate::state::*;
 use crate::time::ClusterTime;
 use crate::units::Weight;
 use std::collections::BTreeMap;

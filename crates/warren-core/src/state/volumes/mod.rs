@@ -12,12 +12,8 @@ use crate::objects::task::Task;
 use crate::objects::volume::{RecordedSize, VOLUMES_MAX, Volume, VolumeChange};
 use crate::scheduler::is_met;
 use crate::spec::{FieldError, Mode, MountKind, ServiceName, ServiceSpec, VolumeName};
-use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// The volumes, by name.
-pub(super) type Volumes = OrdMap<VolumeName, Arc<Volume>>;
 
 impl State {
     /// All volumes, by name.

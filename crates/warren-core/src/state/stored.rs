@@ -1,0 +1,103 @@
+//! The part of the state that is written to snapshots.
+
+use super::address_allocator::Allocator;
+use super::cluster::Cluster;
+use super::request_results::RequestResults;
+use crate::audit::AuditLog;
+use crate::id::{HookCallId, LogIndex, NodeId, ServiceId, TaskId};
+use crate::objects::app::App;
+use crate::objects::certificate::{AcmeAccount, HostCertificate};
+use crate::objects::credentials::{AccessToken, JoinToken, Trust};
+use crate::objects::event::Event;
+use crate::objects::hook_call::HookCall;
+use crate::objects::image::{ImageFacts, PushedImage};
+use crate::objects::node::Node;
+use crate::objects::policy::{ImagePolicy, Verified};
+use crate::objects::registry::{RegistryLogin, RegistryPrefix};
+use crate::objects::secret::StoredFile;
+use crate::objects::service::{Freeze, Service};
+use crate::objects::source::Source;
+use crate::objects::task::Task;
+use crate::objects::volume::Volume;
+use crate::spec::{
+    AnalysisTemplate, AppName, ClusterName, ClusterProxies, FileKind, FileName, MetricName,
+    PinnedImage, RoleName, RouteHost, VolumeName,
+};
+use crate::time::ClusterTime;
+use imbl::{OrdMap, Vector};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The content of a snapshot: the state without its indexes.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Stored {
+    pub(super) applied: LogIndex,
+    pub(super) time: ClusterTime,
+    pub(super) last_id: u64,
+    pub(super) traffic_epoch: u64,
+    pub(super) cluster: Option<Arc<Cluster>>,
+    pub(super) services: OrdMap<ServiceId, Arc<Service>>,
+    pub(super) nodes: OrdMap<NodeId, Arc<Node>>,
+    pub(super) tasks: OrdMap<TaskId, Arc<Task>>,
+    pub(super) events: Vector<Arc<Event>>,
+    /// The last entry whose events are no longer kept.
+    pub(super) compacted: LogIndex,
+    /// Webhook calls that still have to be made.
+    pub(super) outbox: OrdMap<HookCallId, Arc<HookCall>>,
+    /// The freeze of all rollouts.
+    pub(super) freeze: Option<Freeze>,
+    /// The CA that signs the certificates of nodes.
+    pub(super) trust: Option<Arc<Trust>>,
+    pub(super) join_tokens: Vector<Arc<JoinToken>>,
+    pub(super) access_tokens: OrdMap<RoleName, Arc<AccessToken>>,
+    /// Secrets and configs.
+    pub(super) files: OrdMap<(FileKind, FileName), Arc<StoredFile>>,
+    /// The audit log.
+    pub(super) audit: AuditLog,
+    /// The results of requests that callers may retry.
+    pub(super) outcomes: RequestResults,
+    /// The volumes.
+    pub(super) volumes: OrdMap<VolumeName, Arc<Volume>>,
+    /// The certificates of hostnames, and the account at their ACME server.
+    pub(super) certificates: Certificates,
+    /// The allocator for virtual addresses.
+    pub(super) virtual_addresses: Allocator,
+    /// What people call the cluster.
+    pub(super) name: Option<ClusterName>,
+    /// The proxies in front of the cluster.
+    pub(super) proxies: Arc<ClusterProxies>,
+    /// The logins for registries.
+    pub(super) logins: OrdMap<RegistryPrefix, RegistryLogin>,
+    /// The image policy.
+    pub(super) admission: Admission,
+    /// The analysis templates.
+    pub(super) analysis_templates: OrdMap<MetricName, Arc<AnalysisTemplate>>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(super) apps: OrdMap<AppName, Arc<App>>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(super) sources: OrdMap<AppName, Arc<Source>>,
+    /// The pushed images, oldest first.
+    #[serde(default, skip_serializing_if = "Vector::is_empty")]
+    pub(super) images: Vector<Arc<PushedImage>>,
+    pub(super) image_facts: OrdMap<PinnedImage, Arc<ImageFacts>>,
+}
+
+/// The certificates by hostname, and the account.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Certificates {
+    pub(super) hosts: OrdMap<RouteHost, Arc<HostCertificate>>,
+    pub(super) account: Option<Arc<AcmeAccount>>,
+    /// The secrets that hostnames used before they switched to `tls=auto`, until their first order succeeds.
+    pub(super) interim: OrdMap<RouteHost, FileName>,
+}
+
+/// The policy, and the images that have been checked against it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Admission {
+    pub(super) policy: Option<Arc<ImagePolicy>>,
+    pub(super) generation: u64,
+    pub(super) results: OrdMap<String, Arc<Verified>>,
+}
