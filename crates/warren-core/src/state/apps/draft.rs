@@ -1,0 +1,199 @@
+//! Drafts a release: checks its members, and works out a step for each. Nothing here changes the state.
+
+use super::handover::check_distinct_ports;
+use crate::command::Rejection;
+use crate::objects::app::{Condition, MEMBERS_MAX, Member, Progress, Release, Step};
+use crate::objects::service::{Actor, Service};
+use crate::spec::{AppName, Mode, ServiceSpec};
+use crate::state::ports::check_new_targets;
+use crate::state::{Now, State};
+use std::sync::Arc;
+
+impl State {
+    /// Checks the members, and works out what a release has to do for each.
+    pub(in crate::state) fn draft(
+        &self,
+        now: Now,
+        name: &AppName,
+        members: Vec<Member>,
+        restores: Option<u32>,
+        by: Actor,
+    ) -> Result<Release, Rejection> {
+        Rejection::limit("services in an app", members.len(), MEMBERS_MAX)?;
+        let last = self.app(name).ok().and_then(|app| app.releases.last());
+        check_distinct_ports(&members)?;
+        let moved_ports = self.moved_ports(name, &members);
+
+        let mut trial = self.clone();
+        let mut steps = Vec::new();
+        for mut member in in_order(members)? {
+            self.pin_files(&mut member.spec.template)?;
+            if restores.is_none()
+                && let Some(service) = self.own_service(name, &member.spec.name)
+            {
+                check_new_targets(&service, &member.spec)?;
+            }
+
+            let mut step = self.draft_step(now, name, member, last.map(Arc::as_ref))?;
+            if follows_restart(&step, &steps) {
+                step.is_restart = true;
+                step.progress = Progress::Pending;
+            }
+
+            let spec = &step.member.spec;
+            let tried = trial.with_handover(now, name, spec, |trial| trial.try_member(now, spec));
+            tried.map_err(|why| Rejection::InMember {
+                service: spec.name.clone(),
+                why: Box::new(why),
+            })?;
+            steps.push(step);
+        }
+
+        let due = steps.iter().map(|step| restores.is_none() && self.is_due(step, &steps));
+        for (is_due, step) in due.collect::<Vec<_>>().into_iter().zip(&mut steps) {
+            step.member.runs &= is_due;
+            step.progress = if is_due { Progress::Pending } else { step.progress };
+        }
+        let others = self.services_of(name).filter(|service| !service.deleting);
+        let is_gone = |name: &_| steps.iter().all(|step| step.member.spec.name != *name);
+        let removed = others.map(|service| service.spec.name.clone()).filter(is_gone).collect();
+        Ok(Release {
+            number: last.map_or(1, |last| last.number + 1),
+            by,
+            reason: String::new(),
+            restores,
+            steps,
+            removed,
+            moved_ports,
+            failure: None,
+            seq: 0,
+            changed: now.at,
+            started: now.wall,
+            end: None,
+        })
+    }
+
+    fn draft_step(
+        &self,
+        now: Now,
+        app: &AppName,
+        mut member: Member,
+        last: Option<&Release>,
+    ) -> Result<Step, Rejection> {
+        let name = member.spec.name.clone();
+        let once = member.spec.update.once.take();
+        let service = self.service_named(&name).filter(|service| !service.deleting);
+        if let Some(other) = service.filter(|service| service.app.as_ref() != Some(app)) {
+            let owner = other.app.as_ref().map_or("no app", AppName::as_str);
+            return Err(Rejection::NotNow(format!(
+                "service {name} exists already, and belongs to {owner}: rename it, or delete the other one"
+            )));
+        }
+        // What an unfinished release has changed is no state to return to.
+        let unfinished = last.and_then(|last| {
+            let (_, step) = last.step(&name)?;
+            let is_open = last.end.is_none() && step.is_applied && step.progress != Progress::Kept;
+            (is_open || step.progress == Progress::Stopped).then_some(step)
+        });
+        let before = match unfinished {
+            Some(step) => step.before.clone(),
+            None => service.map(|service| stable_spec(service)),
+        };
+        if let (true, Mode::Replicated { .. }, Some(mode @ Mode::Replicated { .. })) =
+            (member.keeps_replicas, member.spec.mode, before.as_ref().map(|spec| spec.mode))
+        {
+            member.spec.mode = mode;
+        }
+        service.inspect(|service| service.adapt(&mut member.spec));
+        let is_same = service.is_some_and(|it| {
+            it.spec == ServiceSpec { advance: it.spec.advance, ..member.spec.clone() }
+                && it.is_settled()
+                && !it.stopped
+        });
+        let is_restart = service.is_some_and(|service| {
+            service.stopped && service.spec.template == member.spec.template
+        });
+        Ok(Step {
+            member,
+            once,
+            before,
+            is_restart,
+            is_applied: unfinished.is_some(),
+            is_converted: service.is_some_and(|service| self.is_converted_by_job(service)),
+            progress: if is_same { Progress::Unchanged } else { Progress::Pending },
+            since: now.at,
+            revision: None,
+            rollout: None,
+            run: None,
+            detail: String::new(),
+        })
+    }
+
+    /// Checks a spec and reserves its ports, in a copy of the state.
+    fn try_member(&mut self, now: Now, spec: &ServiceSpec) -> Result<(), Rejection> {
+        let Some(service) = self.service_named(&spec.name).cloned() else {
+            return self.create_service(now, spec.clone(), Actor::warren()).map(drop);
+        };
+        if !service.deleting {
+            self.check_update(&service.spec, spec)?;
+        }
+        self.set_spec(now, service.id, spec.clone()).map(drop)
+    }
+
+    /// Whether a job has to run: it or a dependent changes, or its last run didn't succeed.
+    fn is_due(&self, job: &Step, steps: &[Step]) -> bool {
+        let name = &job.member.spec.name;
+        let is_changed = |step: &Step| {
+            let service = self.service_named(&step.member.spec.name);
+            service.is_none_or(|service| service.spec.template != step.member.spec.template)
+        };
+        let has_succeeded = self.service_named(name).is_some_and(|service| {
+            let last = service.runs.kept.iter().rev().find(|run| run.cause.is_job());
+            last.is_some_and(|run| Some(run) == service.runs.last_success())
+        });
+        let mut dependents = steps.iter().filter(|step| step.member.depends_on(name));
+        job.member.runs && (is_changed(job) || !has_succeeded || dependents.any(is_changed))
+    }
+}
+
+/// Whether a service that would keep its tasks must restart, because one of the `earlier` steps replaces a dependency.
+fn follows_restart(step: &Step, earlier: &[Step]) -> bool {
+    let mut named =
+        earlier.iter().filter(|other| step.member.restarts_with.contains(&other.member.spec.name));
+    !step.changes_template()
+        && step.member.spec.mode != Mode::Job
+        && named.any(|other| other.changes_template() || other.is_restart)
+}
+
+/// The spec of a service, without the rollout that's in progress.
+fn stable_spec(service: &Service) -> ServiceSpec {
+    let stable = service.stable.and_then(|stable| service.revisions.get(&stable));
+    let template = stable.map_or(&service.spec.template, |stable| &stable.template).clone();
+    ServiceSpec { template, ..service.spec.clone() }
+}
+
+/// Sorts members topologically, and otherwise by name.
+fn in_order(mut left: Vec<Member>) -> Result<Vec<Member>, Rejection> {
+    left.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    if let Some(pair) = left.windows(2).find(|pair| pair[0].spec.name == pair[1].spec.name) {
+        return Err(Rejection::Unfit(format!("{} is listed twice", pair[0].spec.name)));
+    }
+    let mut sorted: Vec<Member> = Vec::with_capacity(left.len());
+    while let Some(first) = left.first() {
+        let is_met = |(name, condition): &(_, Condition)| {
+            let other = sorted.iter().find(|other| other.spec.name == *name);
+            other.is_some_and(|other| {
+                *condition != Condition::Completed || other.spec.mode == Mode::Job
+            })
+        };
+        let Some(next) = left.iter().position(|member| member.after.iter().all(is_met)) else {
+            return Err(Rejection::Unfit(format!(
+                "{} can never start: its dependencies form a cycle, aren't in the release, or must complete but \
+                 aren't jobs",
+                first.spec.name
+            )));
+        };
+        sorted.push(left.remove(next));
+    }
+    Ok(sorted)
+}
