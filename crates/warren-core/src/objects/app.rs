@@ -271,9 +271,14 @@ impl App {
     /// rollback goes further back, rather than undoing the first.
     #[must_use]
     pub fn previous(&self, to: Option<u32>) -> Option<&Arc<Release>> {
-        let last = self.releases.last().filter(|last| last.outcome() == Some(Outcome::Succeeded));
-        let below = last.map_or(u32::MAX, |last| last.restores.unwrap_or(last.number));
-        self.succeeded().find(|old| to.map_or(old.number < below, |to| old.number == to))
+        if let Some(to) = to {
+            return self.succeeded().find(|release| release.number == to);
+        }
+
+        let current =
+            self.releases.last().filter(|last| last.outcome() == Some(Outcome::Succeeded));
+        let below = current.map_or(u32::MAX, |current| current.restores.unwrap_or(current.number));
+        self.succeeded().find(|release| release.number < below)
     }
 
     /// The releases that succeeded, newest first.
@@ -298,16 +303,8 @@ impl Release {
     #[must_use]
     pub fn has_members_of(&self, old: &Self) -> bool {
         let is_same = |step: &Step| {
-            old.step(&step.member.spec.name).is_some_and(|(_, old)| {
-                let (old, new) = (&old.member, &step.member);
-                let keeps_replicas = new.keeps_replicas || new.spec.autoscale.is_some();
-                let mode = if keeps_replicas { new.spec.mode } else { old.spec.mode };
-                let spec = ServiceSpec { mode, advance: new.spec.advance, ..old.spec.clone() };
-                spec == new.spec
-                    && old.after == new.after
-                    && old.added_routes == new.added_routes
-                    && old.external_volumes == new.external_volumes
-            })
+            let old_step = old.step(&step.member.spec.name);
+            old_step.is_some_and(|(_, old_step)| step.member.is_repeat_of(&old_step.member))
         };
         self.steps.len() == old.steps.len() && self.steps.iter().all(is_same)
     }
@@ -374,29 +371,42 @@ impl Member {
     /// data, and neither waits for the other.
     #[must_use]
     pub fn is_peer_of(&self, other: &Self) -> bool {
-        let is_independent = |one: &Self, other: &Self| {
-            let is_shared = |mount: &Mount| {
-                other.spec.template.mounts.iter().any(|theirs| theirs.kind == mount.kind)
-            };
-            // A web server and its worker each get a per-task volume if their image has a `VOLUME`.
-            let is_own = |mount: &Mount| {
-                mount.holds_data()
-                    && !matches!(mount.kind, MountKind::VolumePerTask(_))
-                    && !is_shared(mount)
-            };
-            one.spec.mode != Mode::Job
-                && !one.depends_on(&other.spec.name)
-                && one.spec.template.mounts.iter().any(is_own)
-        };
         self.spec.template.image == other.spec.template.image
-            && is_independent(self, other)
-            && is_independent(other, self)
+            && self.is_independent_of(other)
+            && other.is_independent_of(self)
+    }
+
+    /// Whether it's a long-running service that doesn't wait for `other`, and has data that `other` doesn't mount.
+    fn is_independent_of(&self, other: &Self) -> bool {
+        let other_mounts = &other.spec.template.mounts;
+        // A web server and its worker each get a per-task volume if their image has a `VOLUME`.
+        let is_own_data = |mount: &Mount| {
+            mount.holds_data()
+                && !matches!(mount.kind, MountKind::VolumePerTask(_))
+                && !other_mounts.iter().any(|other| other.kind == mount.kind)
+        };
+
+        self.spec.mode != Mode::Job
+            && !self.depends_on(&other.spec.name)
+            && self.spec.template.mounts.iter().any(is_own_data)
     }
 
     /// Whether it waits for the service `name`.
     #[must_use]
     pub fn depends_on(&self, name: &ServiceName) -> bool {
         self.after.iter().any(|(other, _)| other == name)
+    }
+
+    /// Compares two members for [`Release::has_members_of`].
+    fn is_repeat_of(&self, old: &Self) -> bool {
+        let keeps_replicas = self.keeps_replicas || self.spec.autoscale.is_some();
+        let mode = if keeps_replicas { self.spec.mode } else { old.spec.mode };
+        let old_spec = ServiceSpec { mode, advance: self.spec.advance, ..old.spec.clone() };
+
+        old_spec == self.spec
+            && old.after == self.after
+            && old.added_routes == self.added_routes
+            && old.external_volumes == self.external_volumes
     }
 }
 

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 /// The maximum number of sources in a cluster.
 pub const SOURCES_MAX: usize = 256;
+/// The maximum size of a source's variables, and of its trusted keys or certificates.
+const FIELD_BYTES_MAX: usize = 64 * 1024;
 
-/// What an administrator has said about a source.
+/// The configuration of a source.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SourceSettings {
@@ -142,11 +144,20 @@ impl Source {
     #[must_use]
     pub fn holds(&self, next: &Declaration) -> Option<(&ServiceName, &String)> {
         let applied = self.applied.as_ref()?;
-        self.held.iter().find_map(|(name, Hold { why, is_version })| {
-            let [new, old] =
-                [next, applied].map(|it| it.hashes.get(name)?.get(usize::from(*is_version)));
-            (new == old).then_some((name, why))
-        })
+        for (name, hold) in &self.held {
+            if next.held_hash(name, hold) == applied.held_hash(name, hold) {
+                return Some((name, &hold.why));
+            }
+        }
+        None
+    }
+}
+
+impl Declaration {
+    /// The hash of a service that has to change for `hold` to end.
+    fn held_hash(&self, service: &ServiceName, hold: &Hold) -> Option<&String> {
+        let [with_scale, without_scale] = self.hashes.get(service)?;
+        Some(if hold.is_version { without_scale } else { with_scale })
     }
 }
 
@@ -162,46 +173,64 @@ impl SourceSettings {
     /// # Errors
     /// The first invalid field.
     pub fn check(&self) -> Result<(), FieldError> {
-        let is_word = |text: &str, more: &str| {
-            let is_legal =
-                |c: char| c.is_ascii_alphanumeric() || "._/-".contains(c) || more.contains(c);
-            text.len() <= 1024 && !text.starts_with('-') && text.chars().all(is_legal)
-        };
-        let rest = self.url.strip_prefix("https://").or_else(|| self.url.strip_prefix("ssh://"));
-        let is_scp = self
-            .url
-            .split_once(':')
-            .is_some_and(|(host, path)| !host.contains('/') && !path.starts_with("//"));
-        let authority = rest.and_then(|rest| rest.split('/').next()).unwrap_or_default();
-        let has_password = authority
-            .split_once('@')
-            .is_some_and(|(user, _)| self.is_https() || user.contains(':'));
-        let is_url = (rest.is_some() || is_scp)
-            && !self.url.contains("::")
-            && is_word(rest.unwrap_or(&self.url), ":@~%+");
+        let refuse = |field: &str, problem: &str| Err(FieldError::new(field, problem));
+        self.check_url()?;
+
+        if self.branch.is_empty() || !is_safe_argument(&self.branch, "+@") {
+            return refuse("branch", "is not the name of a branch");
+        }
+
         let is_outside =
             self.path.starts_with('/') || self.path.split('/').any(|part| part == "..");
-        let size: usize = self.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
-        let problems = [
-            ("url", !is_url, "write https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH"),
-            ("url", has_password, "has credentials in it: use --username and --password-stdin"),
-            (
-                "branch",
-                self.branch.is_empty() || !is_word(&self.branch, "+@"),
-                "is not the name of a branch",
-            ),
-            (
-                "path",
-                is_outside || !is_word(&self.path, " +@"),
-                "write a path inside the repository, as in deploy/",
-            ),
-            ("every", self.every < Duration::from_secs(1), "write 1s or more"),
-            ("env", size > 64 << 10, "is larger than 64 KiB"),
-            ("trust", self.trust.len() > 64 << 10, "is larger than 64 KiB"),
-        ];
-        let found = problems.into_iter().find(|(_, is_wrong, _)| *is_wrong);
-        found.map_or(Ok(()), |(field, _, problem)| Err(FieldError::new(field, problem)))
+        if is_outside || !is_safe_argument(&self.path, " +@") {
+            return refuse("path", "write a path inside the repository, as in deploy/");
+        }
+
+        if self.every < Duration::from_secs(1) {
+            return refuse("every", "write 1s or more");
+        }
+
+        let env_bytes: usize =
+            self.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+        if env_bytes > FIELD_BYTES_MAX {
+            return refuse("env", "is larger than 64 KiB");
+        }
+        if self.trust.len() > FIELD_BYTES_MAX {
+            return refuse("trust", "is larger than 64 KiB");
+        }
+        Ok(())
     }
+
+    fn check_url(&self) -> Result<(), FieldError> {
+        let refuse = |problem: &str| Err(FieldError::new("url", problem));
+        let url = self.url.as_str();
+
+        let after_scheme = url.strip_prefix("https://").or_else(|| url.strip_prefix("ssh://"));
+        let is_scp_like = url
+            .split_once(':')
+            .is_some_and(|(host, path)| !host.contains('/') && !path.starts_with("//"));
+        // `TRANSPORT::ADDRESS` makes Git run a remote helper, and `ext::` runs any command.
+        let is_valid = (after_scheme.is_some() || is_scp_like)
+            && !url.contains("::")
+            && is_safe_argument(after_scheme.unwrap_or(url), ":@~%+");
+        if !is_valid {
+            return refuse("write https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH");
+        }
+
+        let authority = after_scheme.and_then(|rest| rest.split('/').next()).unwrap_or_default();
+        if let Some((userinfo, _)) = authority.split_once('@')
+            && (self.is_https() || userinfo.contains(':'))
+        {
+            return refuse("has credentials in it: use --username and --password-stdin");
+        }
+        Ok(())
+    }
+}
+
+/// Whether `git` can't mistake `text` for an option, and it only has the characters of a plain path or of `extra`.
+fn is_safe_argument(text: &str, extra: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._/-".contains(c) || extra.contains(c);
+    text.len() <= 1024 && !text.starts_with('-') && text.chars().all(is_allowed)
 }
 
 #[cfg(test)]

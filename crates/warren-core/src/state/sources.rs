@@ -13,6 +13,22 @@ use crate::spec::{Advance, AppName, HostName, ServiceName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// What was rolled back, which decides what kind of change ends the [`Hold`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HoldScope {
+    /// The service's version. Scaling it doesn't end the hold.
+    Version,
+    /// Only its settings.
+    Settings,
+}
+
+impl HoldScope {
+    /// The scope of the hold if `step` is undone.
+    pub(super) fn of(step: &Step) -> Self {
+        if step.changes_template() { Self::Version } else { Self::Settings }
+    }
+}
+
 impl State {
     /// All sources, by name.
     pub fn sources(&self) -> impl Iterator<Item = &Arc<Source>> {
@@ -34,44 +50,57 @@ impl State {
 
     /// Refuses a command that changes what a source declares. Rollbacks, restarts and the autoscaler don't.
     pub(super) fn check_drift(&self, now: Now, command: &Command) -> Result<(), Rejection> {
-        let source = if let Command::ChangeApp { name, change, .. } = command {
-            self.source(name)
-                .ok()
-                .filter(|_| matches!(change, AppChange::Release { .. } | AppChange::Remove))
-        } else if let Command::UpdateService { service, by, .. }
-        | Command::ScaleService { service, by, .. }
-        | Command::Autoscale { service, change: ScaleChange::Fixed { by, .. } }
-        | Command::DeleteService { service, by } = command
-        {
-            let service = self.service(*service).filter(|_| by.is_person());
-            service.and_then(|it| {
-                self.source(it.app.as_ref()?).ok().filter(|source| source.declares(&it.spec.name))
-            })
-        } else {
-            None
-        };
-        let Some(source) = source.filter(|source| !source.is_overridden(now.at)) else {
+        let Some(source) = self.conflicting_source(command) else { return Ok(()) };
+        if source.is_overridden(now.at) {
             return Ok(());
-        };
-        let (name, SourceSettings { url, branch, path, .. }) = (&source.name, &source.settings);
+        }
+
+        let name = &source.name;
+        let SourceSettings { url, branch, path, .. } = &source.settings;
         Err(Rejection::NotNow(format!(
             "{name} is managed by a source: change ./{path} on the branch {branch} of {url}. In an emergency, roll \
              back, or first run `warren source override {name} --for 2h --reason TEXT`"
         )))
     }
 
-    /// Keeps the declared versions of these services out, until a commit changes them or a user retries. Each
-    /// comes with [`Hold::is_version`].
+    /// The source that declares what `command` would change, if any.
+    fn conflicting_source(&self, command: &Command) -> Option<&Arc<Source>> {
+        if let Command::ChangeApp { name, change, .. } = command
+            && matches!(change, AppChange::Release { .. } | AppChange::Remove)
+        {
+            return self.source(name).ok();
+        }
+
+        let (Command::UpdateService { service, by, .. }
+        | Command::ScaleService { service, by, .. }
+        | Command::Autoscale { service, change: ScaleChange::Fixed { by, .. } }
+        | Command::DeleteService { service, by }) = command
+        else {
+            return None;
+        };
+        if !by.is_person() {
+            return None;
+        }
+
+        let service = self.service(*service)?;
+        let source = self.source(service.app.as_ref()?).ok()?;
+        source.declares(&service.spec.name).then_some(source)
+    }
+
+    /// Keeps the declared versions of these services out, until a commit changes them or a user retries.
     pub(super) fn hold(
         &mut self,
         app: &AppName,
-        services: impl IntoIterator<Item = (ServiceName, bool)>,
+        services: impl IntoIterator<Item = (ServiceName, HoldScope)>,
         why: &str,
     ) {
         let Some(source) = self.stored.sources.get_mut(app).map(Arc::make_mut) else { return };
-        for (name, is_version) in
-            services.into_iter().filter(|it| source.declares(&it.0)).collect::<Vec<_>>()
-        {
+        for (name, scope) in services {
+            if !source.declares(&name) {
+                continue;
+            }
+
+            let is_version = scope == HoldScope::Version;
             source.held.entry(name).or_insert_with(|| Hold { why: why.to_owned(), is_version });
             source.seq += 1;
         }
@@ -81,7 +110,7 @@ impl State {
         if let Some(service) = self.service(id).cloned()
             && let Some(app) = &service.app
         {
-            self.hold(app, [(service.spec.name.clone(), true)], why);
+            self.hold(app, [(service.spec.name.clone(), HoldScope::Version)], why);
         }
     }
 
@@ -99,62 +128,86 @@ impl State {
             }
             (_, Err(error)) => return Err(error),
         };
-        let (mut result, mut event) = (Applied::Done, None);
+
+        let mut result = Applied::Done;
         match change {
             SourceChange::Set { settings, .. } => {
                 self.check_sealed(&settings.credential)?;
-                (source.settings, source.is_stale, event) = (settings, true, Some("configured"));
+                source.settings = settings;
+                source.is_stale = true;
+                self.record_source(now, name, by, "configured");
             }
             SourceChange::Remove => {
                 self.stored.sources.remove(name);
-                self.record_app(now, name, by, AppEvent::Source("removed".to_owned()));
-                return Ok(result);
+                self.record_source(now, name, by, "removed");
+                return Ok(Applied::Done);
             }
-            SourceChange::Pause(pauses) => {
-                (source.is_paused, event) =
-                    (pauses, Some(if pauses { "paused" } else { "resumed" }))
+            SourceChange::Pause(is_paused) => {
+                source.is_paused = is_paused;
+                self.record_source(now, name, by, if is_paused { "paused" } else { "resumed" });
             }
             SourceChange::Retry => {
-                (source.held, source.is_stale, event) = (BTreeMap::new(), true, Some("retried"))
+                source.held.clear();
+                source.is_stale = true;
+                self.record_source(now, name, by, "retried");
             }
-            SourceChange::Override(span, reason) => {
-                source.overridden = (!span.is_zero()).then(|| (now.at.after(span), reason));
-                (source.is_stale, event) =
-                    (true, Some(if span.is_zero() { "resumed" } else { "overridden" }));
+            SourceChange::Override(duration, reason) => {
+                let is_lifted = duration.is_zero();
+                source.overridden =
+                    if is_lifted { None } else { Some((now.at.after(duration), reason)) };
+                source.is_stale = true;
+                self.record_source(now, name, by, if is_lifted { "resumed" } else { "overridden" });
             }
-            SourceChange::Resealed(credential)
-                if !self.is_sealed_now(&source.settings.credential) =>
-            {
-                self.check_sealed(&credential)?;
-                source.settings.credential = credential;
+            SourceChange::Resealed(credential) => {
+                // An administrator may have set a new credential in the meantime.
+                if !self.is_sealed_now(&source.settings.credential) {
+                    self.check_sealed(&credential)?;
+                    source.settings.credential = credential;
+                }
             }
-            SourceChange::Resealed(_) => {}
             SourceChange::Sync { seq, declaration, members, node, is_confirmed } => {
                 source.check_sync(seq, &declaration)?;
-                // The event has to precede those of the release, which may still be refused.
+
+                // Work on a copy: the commit's event has to precede those of the release, which may still be refused.
                 let mut next = self.clone();
-                if source.applied.as_ref().is_none_or(|old| old.commit != declaration.commit) {
-                    let seen = AppEvent::Commit(declaration.commit.clone());
-                    next.record_app(now, name, by.clone(), seen);
-                }
-                (source.applied, source.is_stale) = (Some(declaration), false);
-                (source.held, source.overridden) = (BTreeMap::new(), None);
+                next.record_commit(now, &mut source, declaration, &by);
                 if let Some(members) = members {
-                    let by = by.clone();
                     result = next.release_commit(now, &source, members, node, is_confirmed, by)?;
                 }
                 *self = next;
+
                 if let Applied::Release { number, .. } = result {
                     source.release = number;
                 }
             }
         }
-        if let Some(word) = event {
-            self.record_app(now, name, by, AppEvent::Source(word.to_owned()));
-        }
+
         source.seq += 1;
         self.stored.sources.insert(name.clone(), Arc::new(source));
         Ok(result)
+    }
+
+    fn record_source(&mut self, now: Now, name: &AppName, by: Actor, verb: &str) {
+        self.record_app(now, name, by, AppEvent::Source(verb.to_owned()));
+    }
+
+    /// Makes `declaration` the source's applied commit, which ends its holds and its override.
+    fn record_commit(
+        &mut self,
+        now: Now,
+        source: &mut Source,
+        declaration: Declaration,
+        by: &Actor,
+    ) {
+        if source.applied.as_ref().is_none_or(|old| old.commit != declaration.commit) {
+            let event = AppEvent::Commit(declaration.commit.clone());
+            self.record_app(now, &source.name, by.clone(), event);
+        }
+
+        source.applied = Some(declaration);
+        source.is_stale = false;
+        source.held.clear();
+        source.overridden = None;
     }
 
     fn new_source(
@@ -170,17 +223,18 @@ impl State {
                 "the app {name} exists already: add --adopt to let the source take it over"
             )));
         }
+
         // Starting at the log index keeps `seq` above any that a deleted source of this name had.
-        let (name, seq, held) = (name.clone(), now.index.0 << 16, BTreeMap::new());
+        let seq = now.index.0 << 16;
         Ok(Source {
-            name,
+            name: name.clone(),
             settings,
             seq,
             is_paused: false,
             applied: None,
             release: 0,
             is_stale: true,
-            held,
+            held: BTreeMap::new(),
             overridden: None,
         })
     }
@@ -203,31 +257,15 @@ impl State {
         }
 
         let mut release = self.draft(now, name, members.clone(), None, by.clone())?;
-        // `git revert` of a release is a rollback: it's fast, and runs no migration again. That's not so if it has a
-        // ceiling, or if the release before had been rolled back by hand, so that something else ran in its place.
-        let is_revert = |old: &&Arc<Release>| {
-            let last = self.app(name).ok().and_then(|app| app.releases.last());
-            let ran = |step: &Step| {
-                let before =
-                    last.and_then(|last| last.step(&step.member.spec.name)?.1.before.as_ref());
-                step.member.spec.advance == Advance::Finished
-                    && before.is_none_or(|before| before.template == step.member.spec.template)
-            };
-            release.has_members_of(old) && release.steps.iter().all(ran)
-        };
-        if let Some(old) = self.app(name).ok().and_then(|app| app.previous(None)).filter(is_revert)
-        {
-            release = self.draft(now, name, members, old.restores.or(Some(old.number)), by)?;
+        if let Some(restores) = self.revert_target(name, &release) {
+            release = self.draft(now, name, members, Some(restores), by)?;
         }
-        let has_volume = |name| {
-            self.service_named(name)
-                .is_some_and(|it| it.spec.template.volumes(Slot(1)).next().is_some())
-        };
-        let is_risky =
-            release.removed.iter().any(has_volume) || release.removed.len() > release.steps.len();
-        if !is_confirmed && (is_risky || !source.settings.prune) {
+
+        let may_prune = is_confirmed || (source.settings.prune && !self.is_risky_prune(&release));
+        if !may_prune {
             release.removed.clear();
         }
+
         self.check_downgrades(name, &release)?;
         self.check_interruptions(&release)?;
 
@@ -238,6 +276,35 @@ impl State {
 
         let reason = format!("commit {commit:.12}");
         self.begin_release(now, name, Release { reason, ..release }, node)
+    }
+
+    /// The number of the release that `release` restores, if its commit reverts the last one.
+    ///
+    /// `git revert` of a release is a rollback: it's fast, and runs no migration again. That's not so if it has a
+    /// ceiling, or if the release before had been rolled back by hand, so that something else ran in its place.
+    fn revert_target(&self, name: &AppName, release: &Release) -> Option<u32> {
+        let app = self.app(name).ok()?;
+        let previous = app.previous(None)?;
+        let last = app.releases.last()?;
+
+        let undoes_last = |step: &Step| {
+            let spec = &step.member.spec;
+            let before = last.step(&spec.name).and_then(|(_, step)| step.before.as_ref());
+            spec.advance == Advance::Finished
+                && before.is_none_or(|before| before.template == spec.template)
+        };
+        if !release.has_members_of(previous) || !release.steps.iter().all(undoes_last) {
+            return None;
+        }
+        Some(previous.restores.unwrap_or(previous.number))
+    }
+
+    /// Whether a release would delete a service with a volume, or more services than it keeps.
+    fn is_risky_prune(&self, release: &Release) -> bool {
+        let mut removed = release.removed.iter().filter_map(|name| self.service_named(name));
+        let has_volume =
+            removed.any(|service| service.spec.template.volumes(Slot(1)).next().is_some());
+        has_volume || release.removed.len() > release.steps.len()
     }
 }
 

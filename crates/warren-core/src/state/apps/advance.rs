@@ -8,6 +8,7 @@ use crate::objects::service::{Actor, Service};
 use crate::rollout::Back;
 use crate::spec::{AppName, ServiceName, ServiceSpec};
 use crate::state::queue::Update;
+use crate::state::sources::HoldScope;
 use crate::state::{Now, State};
 use std::sync::Arc;
 
@@ -22,16 +23,22 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let stale = || Rejection::Stale(format!("release {number} of {name} has moved on"));
         let live = self.app(name).ok().and_then(|app| app.live());
-        let live = live.filter(|live| (live.number, live.seq) == (number, seq));
+        let live = live.filter(|live| live.number == number && live.seq == seq);
         let mut release = Release::clone(live.ok_or_else(stale)?);
+
         match to {
             Transition::Step(index, to) => {
                 let mut step = release.steps.get(index).ok_or_else(stale)?.clone();
                 match self.take_step(now, name, &release, &mut step, to) {
-                    Ok(()) => (step.progress, step.since) = (to, now.at),
+                    Ok(()) => {
+                        step.progress = to;
+                        step.since = now.at;
+                    }
                     Err(error @ Rejection::Stale(_)) => return Err(error),
+                    // A service that can't be reverted keeps its new spec, and the rollback goes on.
                     Err(error) if to == Progress::Reverting => {
-                        (step.progress, step.detail) = (Progress::Kept, error.to_string());
+                        step.progress = Progress::Kept;
+                        step.detail = error.to_string();
                     }
                     Err(error) => self.fail(now, name, &mut release, index, &error.to_string()),
                 }
@@ -39,14 +46,13 @@ impl State {
             }
             Transition::Keep(index, why) => {
                 let step = release.steps.get_mut(index).ok_or_else(stale)?;
-                (step.progress, step.detail) = (Progress::Kept, why);
+                step.progress = Progress::Kept;
+                step.detail = why;
             }
             Transition::Fail(index, why) => self.fail(now, name, &mut release, index, &why),
             Transition::End(outcome) => {
-                for gone in release.removed.iter().filter(|_| outcome == Outcome::Succeeded) {
-                    if let Some(service) = self.own_service(name, gone) {
-                        self.delete_service(now, service.id, release.by.clone())?;
-                    }
+                if outcome == Outcome::Succeeded {
+                    self.prune_services(now, name, &release)?;
                 }
                 self.restart_probations(now, name);
                 self.end_release(now, name, outcome);
@@ -58,11 +64,27 @@ impl State {
             self.hand_back(now, name, &release)?;
         }
 
-        (release.seq, release.changed) = (seq + 1, now.at);
+        release.seq = seq + 1;
+        release.changed = now.at;
         if let Some(live) = self.last_release(name) {
             *live = release;
         }
         Ok(Applied::Done)
+    }
+
+    /// Deletes the app's services that are no longer members.
+    fn prune_services(
+        &mut self,
+        now: Now,
+        app: &AppName,
+        release: &Release,
+    ) -> Result<(), Rejection> {
+        for name in &release.removed {
+            if let Some(service) = self.own_service(app, name) {
+                self.delete_service(now, service.id, release.by.clone())?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn end_release(&mut self, now: Now, name: &AppName, outcome: Outcome) {
@@ -77,26 +99,22 @@ impl State {
         app.releases.last_mut().map(Arc::make_mut)
     }
 
+    /// Marks a release as failed because of the step at `index`. If it has failed before, the first reason stays.
     fn fail(&mut self, now: Now, name: &AppName, release: &mut Release, index: usize, why: &str) {
         let Some(step) = release.steps.get(index) else { return };
         let service = step.member.spec.name.clone();
         let event = AppEvent::Failed(release.number, format!("{service}: {why}"));
+
         // The first release of an app isn't rolled back, so a source has nothing to keep out.
         if self.app(name).is_ok_and(|app| app.succeeded().next().is_some()) {
-            let is_suspect = |other: &&Step| match step.changes_template() {
-                true => other.member.spec.name == service,
-                false => {
-                    other.progress != Progress::Unchanged
-                        && other.before.as_ref() != Some(&other.member.spec)
-                }
-            };
-            let suspects = release.steps.iter().filter(is_suspect);
-            self.hold(
-                name,
-                suspects.map(|it| (it.member.spec.name.clone(), it.changes_template())),
-                why,
-            );
+            let suspects = release
+                .steps
+                .iter()
+                .filter(|other| is_suspect(other, step))
+                .map(|suspect| (suspect.member.spec.name.clone(), HoldScope::of(suspect)));
+            self.hold(name, suspects, why);
         }
+
         let mut why = why.to_owned();
         if let Some(stranded) = release.steps.iter().find(|step| step.is_stranded()) {
             why += &format!(
@@ -105,9 +123,9 @@ impl State {
                 stranded.member.spec.name
             );
         }
-        for gone in &release.removed {
-            if let Err(error) = self.restore_pruned(now, name, release, gone) {
-                why += &format!("; {gone} was pruned, and can't be restored: {error}");
+        for pruned in &release.removed {
+            if let Err(error) = self.restore_pruned(now, name, release, pruned) {
+                why += &format!("; {pruned} was pruned, and can't be restored: {error}");
             }
         }
 
@@ -161,6 +179,7 @@ impl State {
         self.service_named(name).filter(|service| service.app.as_ref() == Some(app)).cloned()
     }
 
+    /// Does what it takes for `step` to reach the progress `to`.
     fn take_step(
         &mut self,
         now: Now,
@@ -248,6 +267,8 @@ impl State {
             }
             service => state.put_service(now, app, service, update),
         })?;
+
+        // A new round replaces the tasks although their template stays.
         if step.is_restart
             && let Some(old) = service.filter(|old| old.is_settled())
         {
@@ -277,7 +298,9 @@ impl State {
             })?,
             // A job that has run stays for its logs. It does nothing on its own.
             None if step.run.is_some() && service.spec.job.schedule.is_none() => {}
-            None => drop(self.delete_service(now, service.id, Actor::warren())?),
+            None => {
+                self.delete_service(now, service.id, Actor::warren())?;
+            }
         }
         Ok(())
     }
@@ -306,12 +329,13 @@ impl State {
             update.spec.update.once.is_some() && service.stable != Some(service.current);
         // The fix for a failure may be in another service, or in a setting.
         let has_failed = service.rollout.as_ref().is_some_and(|live| live.is_paused_by_failure());
-        let is_retry =
-            is_overruled || has_failed || (service.stable.is_none() && service.rollout.is_none());
+        let has_never_deployed = service.stable.is_none() && service.rollout.is_none();
+        let is_retry = is_overruled || has_failed || has_never_deployed;
         if is_retry && service.spec.template == update.spec.template {
             self.check_update(&service.spec, &update.spec)?;
             return self.roll_out(now, service.id, update, None).map(drop);
         }
+
         let Update { spec, by, cause, .. } = update;
         self.update_service(now, service.id, service.generation, spec, by, cause, None).map(drop)
     }
@@ -331,6 +355,7 @@ impl State {
         else {
             return Err(Rejection::NotNow("its previous version is no longer kept".to_owned()));
         };
+
         let settings = ServiceSpec { template: service.spec.template.clone(), ..before.clone() };
         if settings != service.spec {
             self.set_spec(now, id, settings)?;
@@ -354,4 +379,14 @@ impl State {
 fn has_accepted(service: &Service, spec: &ServiceSpec) -> bool {
     let mut accepted = service.accepted.iter().filter_map(|number| service.revisions.get(number));
     !service.deleting && accepted.any(|old| old.template == spec.template)
+}
+
+/// Whether `step` may have caused the failure of `failed`. If the failed service got a new template, that's to blame.
+/// Otherwise any service whose spec has changed may be.
+fn is_suspect(step: &Step, failed: &Step) -> bool {
+    if failed.changes_template() {
+        step.member.spec.name == failed.member.spec.name
+    } else {
+        step.progress != Progress::Unchanged && step.before.as_ref() != Some(&step.member.spec)
+    }
 }

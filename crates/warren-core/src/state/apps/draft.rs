@@ -4,7 +4,7 @@ use super::handover::check_distinct_ports;
 use crate::command::Rejection;
 use crate::objects::app::{Condition, MEMBERS_MAX, Member, Progress, Release, Step};
 use crate::objects::service::{Actor, Service};
-use crate::spec::{AppName, Mode, ServiceSpec};
+use crate::spec::{AppName, Mode, ServiceName, ServiceSpec};
 use crate::state::ports::check_new_targets;
 use crate::state::{Now, State};
 use std::sync::Arc;
@@ -24,9 +24,10 @@ impl State {
         check_distinct_ports(&members)?;
         let moved_ports = self.moved_ports(name, &members);
 
+        // Each member is tried on a copy of the state that already has the members before it.
         let mut trial = self.clone();
         let mut steps = Vec::new();
-        for mut member in in_order(members)? {
+        for mut member in sort_by_dependencies(members)? {
             self.pin_files(&mut member.spec.template)?;
             if restores.is_none()
                 && let Some(service) = self.own_service(name, &member.spec.name)
@@ -49,14 +50,24 @@ impl State {
             steps.push(step);
         }
 
-        let due = steps.iter().map(|step| restores.is_none() && self.is_due(step, &steps));
-        for (is_due, step) in due.collect::<Vec<_>>().into_iter().zip(&mut steps) {
-            step.member.runs &= is_due;
-            step.progress = if is_due { Progress::Pending } else { step.progress };
+        // A rollback runs no jobs.
+        let due: Vec<bool> =
+            steps.iter().map(|step| restores.is_none() && self.is_due(step, &steps)).collect();
+        for (step, is_due) in steps.iter_mut().zip(due) {
+            if is_due {
+                step.progress = Progress::Pending;
+            } else {
+                step.member.runs = false;
+            }
         }
-        let others = self.services_of(name).filter(|service| !service.deleting);
-        let is_gone = |name: &_| steps.iter().all(|step| step.member.spec.name != *name);
-        let removed = others.map(|service| service.spec.name.clone()).filter(is_gone).collect();
+
+        let removed = self
+            .services_of(name)
+            .filter(|service| !service.deleting)
+            .map(|service| service.spec.name.clone())
+            .filter(|service| steps.iter().all(|step| step.member.spec.name != *service))
+            .collect();
+
         Ok(Release {
             number: last.map_or(1, |last| last.number + 1),
             by,
@@ -82,37 +93,44 @@ impl State {
     ) -> Result<Step, Rejection> {
         let name = member.spec.name.clone();
         let once = member.spec.update.once.take();
+
         let service = self.service_named(&name).filter(|service| !service.deleting);
-        if let Some(other) = service.filter(|service| service.app.as_ref() != Some(app)) {
+        if let Some(other) = service
+            && other.app.as_ref() != Some(app)
+        {
             let owner = other.app.as_ref().map_or("no app", AppName::as_str);
             return Err(Rejection::NotNow(format!(
                 "service {name} exists already, and belongs to {owner}: rename it, or delete the other one"
             )));
         }
-        // What an unfinished release has changed is no state to return to.
-        let unfinished = last.and_then(|last| {
-            let (_, step) = last.step(&name)?;
-            let is_open = last.end.is_none() && step.is_applied && step.progress != Progress::Kept;
-            (is_open || step.progress == Progress::Stopped).then_some(step)
-        });
+
+        // A rollback must not return to what an unfinished release has changed, so inherit that release's `before`.
+        let unfinished = last.and_then(|last| unfinished_step(last, &name));
         let before = match unfinished {
             Some(step) => step.before.clone(),
             None => service.map(|service| stable_spec(service)),
         };
-        if let (true, Mode::Replicated { .. }, Some(mode @ Mode::Replicated { .. })) =
-            (member.keeps_replicas, member.spec.mode, before.as_ref().map(|spec| spec.mode))
+
+        if member.keeps_replicas
+            && matches!(member.spec.mode, Mode::Replicated { .. })
+            && let Some(before) = &before
+            && matches!(before.mode, Mode::Replicated { .. })
         {
-            member.spec.mode = mode;
+            member.spec.mode = before.mode;
         }
-        service.inspect(|service| service.adapt(&mut member.spec));
-        let is_same = service.is_some_and(|it| {
-            it.spec == ServiceSpec { advance: it.spec.advance, ..member.spec.clone() }
-                && it.is_settled()
-                && !it.stopped
+        if let Some(service) = service {
+            service.adapt(&mut member.spec);
+        }
+
+        // A change of `advance` alone needs no step: it's applied when the release begins.
+        let is_unchanged = service.is_some_and(|service| {
+            let desired = ServiceSpec { advance: service.spec.advance, ..member.spec.clone() };
+            service.spec == desired && service.is_settled() && !service.stopped
         });
         let is_restart = service.is_some_and(|service| {
             service.stopped && service.spec.template == member.spec.template
         });
+
         Ok(Step {
             member,
             once,
@@ -120,7 +138,7 @@ impl State {
             is_restart,
             is_applied: unfinished.is_some(),
             is_converted: service.is_some_and(|service| self.is_converted_by_job(service)),
-            progress: if is_same { Progress::Unchanged } else { Progress::Pending },
+            progress: if is_unchanged { Progress::Unchanged } else { Progress::Pending },
             since: now.at,
             revision: None,
             rollout: None,
@@ -151,6 +169,7 @@ impl State {
             let last = service.runs.kept.iter().rev().find(|run| run.cause.is_job());
             last.is_some_and(|run| Some(run) == service.runs.last_success())
         });
+
         let mut dependents = steps.iter().filter(|step| step.member.depends_on(name));
         job.member.runs && (is_changed(job) || !has_succeeded || dependents.any(is_changed))
     }
@@ -158,11 +177,18 @@ impl State {
 
 /// Whether a service that would keep its tasks must restart, because one of the `earlier` steps replaces a dependency.
 fn follows_restart(step: &Step, earlier: &[Step]) -> bool {
-    let mut named =
+    let mut dependencies =
         earlier.iter().filter(|other| step.member.restarts_with.contains(&other.member.spec.name));
     !step.changes_template()
         && step.member.spec.mode != Mode::Job
-        && named.any(|other| other.changes_template() || other.is_restart)
+        && dependencies.any(|other| other.changes_template() || other.is_restart)
+}
+
+/// The step of a service that `release` has changed without bringing it to a final state.
+fn unfinished_step<'a>(release: &'a Release, service: &ServiceName) -> Option<&'a Step> {
+    let (_, step) = release.step(service)?;
+    let is_open = release.end.is_none() && step.is_applied && step.progress != Progress::Kept;
+    (is_open || step.progress == Progress::Stopped).then_some(step)
 }
 
 /// The spec of a service, without the rollout that's in progress.
@@ -173,27 +199,28 @@ fn stable_spec(service: &Service) -> ServiceSpec {
 }
 
 /// Sorts members topologically, and otherwise by name.
-fn in_order(mut left: Vec<Member>) -> Result<Vec<Member>, Rejection> {
-    left.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
-    if let Some(pair) = left.windows(2).find(|pair| pair[0].spec.name == pair[1].spec.name) {
+fn sort_by_dependencies(mut unsorted: Vec<Member>) -> Result<Vec<Member>, Rejection> {
+    unsorted.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    if let Some(pair) = unsorted.windows(2).find(|pair| pair[0].spec.name == pair[1].spec.name) {
         return Err(Rejection::Unfit(format!("{} is listed twice", pair[0].spec.name)));
     }
-    let mut sorted: Vec<Member> = Vec::with_capacity(left.len());
-    while let Some(first) = left.first() {
+
+    let mut sorted: Vec<Member> = Vec::with_capacity(unsorted.len());
+    while let Some(first) = unsorted.first() {
         let is_met = |(name, condition): &(_, Condition)| {
-            let other = sorted.iter().find(|other| other.spec.name == *name);
-            other.is_some_and(|other| {
-                *condition != Condition::Completed || other.spec.mode == Mode::Job
+            let dependency = sorted.iter().find(|member| member.spec.name == *name);
+            dependency.is_some_and(|dependency| {
+                *condition != Condition::Completed || dependency.spec.mode == Mode::Job
             })
         };
-        let Some(next) = left.iter().position(|member| member.after.iter().all(is_met)) else {
+        let Some(next) = unsorted.iter().position(|member| member.after.iter().all(is_met)) else {
             return Err(Rejection::Unfit(format!(
                 "{} can never start: its dependencies form a cycle, aren't in the release, or must complete but \
                  aren't jobs",
                 first.spec.name
             )));
         };
-        sorted.push(left.remove(next));
+        sorted.push(unsorted.remove(next));
     }
     Ok(sorted)
 }

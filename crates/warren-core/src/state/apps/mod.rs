@@ -6,12 +6,14 @@ mod handover;
 mod stop;
 mod volumes;
 
+use super::sources::HoldScope;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::objects::app::{
     APP_LABEL, App, AppChange, AppEvent, Outcome, Progress, RELEASES_KEPT, Release, Step,
 };
 use crate::objects::event::EventKind;
+use crate::objects::secret::StoredFile;
 use crate::objects::service::{Actor, Service};
 use crate::spec::{Advance, AppName, HostName, IngressRoute, Mode, ServiceName, ServiceSpec};
 use std::collections::BTreeMap;
@@ -40,7 +42,7 @@ impl State {
     /// release that was rolled back, and those that somebody has since removed from their service.
     #[must_use]
     pub fn added_routes(&self, app: &AppName) -> BTreeMap<ServiceName, Vec<IngressRoute>> {
-        let mut all = BTreeMap::new();
+        let mut by_service = BTreeMap::new();
         for release in self.app(app).into_iter().flat_map(|app| &app.releases) {
             if release.outcome() == Some(Outcome::RolledBack) {
                 continue;
@@ -56,10 +58,10 @@ impl State {
                         served.iter().any(|own| own.is_at(&route.host, &route.path))
                     });
                 }
-                all.insert(member.spec.name.clone(), routes);
+                by_service.insert(member.spec.name.clone(), routes);
             }
         }
-        all
+        by_service
     }
 
     pub(super) fn change_app(
@@ -72,12 +74,13 @@ impl State {
         match change {
             AppChange::Release { members, node, prune, reason } => {
                 let release = Release { reason, ..self.draft(now, name, members, None, by)? };
-                if let Some(gone) = release.removed.first().filter(|_| !prune) {
+                if !prune && let Some(orphan) = release.removed.first() {
                     return Err(Rejection::NotNow(format!(
-                        "{gone} belongs to {name}, but isn't in this release. Check the files and profiles, or add \
+                        "{orphan} belongs to {name}, but isn't in this release. Check the files and profiles, or add \
                          --prune to delete it"
                     )));
                 }
+
                 self.check_downgrades(name, &release)?;
                 self.begin_release(now, name, release, node)
             }
@@ -88,17 +91,22 @@ impl State {
             AppChange::SetStopped { services, stopped } => {
                 self.set_stopped(now, name, &services, stopped, &by)
             }
-            AppChange::Remove => {
-                self.app(name)?;
-                for id in self.services_of(name).map(|service| service.id).collect::<Vec<_>>() {
-                    self.delete_service(now, id, by.clone())?;
-                }
-                self.stored.apps.remove(name);
-                self.record_app(now, name, by, AppEvent::Removed);
-                self.remove_uploads(name);
-                Ok(Applied::Done)
-            }
+            AppChange::Remove => self.remove_app(now, name, by),
         }
+    }
+
+    fn remove_app(&mut self, now: Now, name: &AppName, by: Actor) -> Result<Applied, Rejection> {
+        self.app(name)?;
+
+        let services: Vec<_> = self.services_of(name).map(|service| service.id).collect();
+        for id in services {
+            self.delete_service(now, id, by.clone())?;
+        }
+
+        self.stored.apps.remove(name);
+        self.record_app(now, name, by, AppEvent::Removed);
+        self.remove_uploads(name);
+        Ok(Applied::Done)
     }
 
     /// Deletes the secrets and configs of a deleted app, as soon as no service uses them.
@@ -122,37 +130,57 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let app = Arc::clone(self.app(name)?);
-        let Some(old) = app.previous(to) else {
+        let Some(target) = app.previous(to) else {
             let which =
                 to.map_or_else(|| "earlier release".to_owned(), |to| format!("release {to}"));
             return Err(Rejection::NotNow(format!(
                 "{name} has no {which} that succeeded: see `warren app history {name}`"
             )));
         };
-        let mut members: Vec<_> = old.steps.iter().map(|step| step.member.clone()).collect();
-        members.iter_mut().for_each(|member| member.spec.advance = Advance::Finished);
-        let release = self.draft(now, name, members, old.restores.or(Some(old.number)), by)?;
-        let is_downgrade = |step: &&Step| {
-            let Some(service) = self.service_named(&step.member.spec.name) else { return false };
-            let current = &service.spec.template;
-            let is_older =
-                current.writes_data() && !current.has_image_of(&step.member.spec.template);
-            step.member.spec.mode != Mode::Job
-                && (is_older || step.is_converted || service.has_changed_mounts())
-        };
-        let downgraded = release.steps.iter().filter(is_downgrade);
-        let downgraded: Vec<_> = downgraded.map(|step| step.member.spec.name.as_str()).collect();
+
+        let mut members: Vec<_> = target.steps.iter().map(|step| step.member.clone()).collect();
+        for member in &mut members {
+            member.spec.advance = Advance::Finished;
+        }
+        let restores = target.restores.unwrap_or(target.number);
+        let release = self.draft(now, name, members, Some(restores), by)?;
+
+        let downgraded: Vec<_> = release
+            .steps
+            .iter()
+            .filter(|step| self.is_downgrade(step))
+            .map(|step| step.member.spec.name.as_str())
+            .collect();
         if !force && !downgraded.is_empty() {
             return Err(Rejection::Downgrade(downgraded.join(", ")));
         }
-        let changed = release.steps.iter().filter(|step| step.progress != Progress::Unchanged);
-        let undone: Vec<_> = changed
-            .map(|step| (step.member.spec.name.clone(), step.changes_template()))
-            .chain(release.removed.iter().map(|name| (name.clone(), true)))
-            .collect();
+
+        // The app's source must not reapply what the rollback undoes.
+        let mut undone = Vec::new();
+        for step in &release.steps {
+            if step.progress != Progress::Unchanged {
+                undone.push((step.member.spec.name.clone(), HoldScope::of(step)));
+            }
+        }
+        for service in &release.removed {
+            undone.push((service.clone(), HoldScope::Version));
+        }
         let why = format!("{} rolled the app back", release.by);
-        self.begin_release(now, name, release, app.node.clone())
-            .inspect(|_| self.hold(name, undone, &why))
+
+        let applied = self.begin_release(now, name, release, app.node.clone())?;
+        self.hold(name, undone, &why);
+        Ok(applied)
+    }
+
+    /// Whether a step of a rollback would run an older image on data that a newer one may have changed.
+    fn is_downgrade(&self, step: &Step) -> bool {
+        let spec = &step.member.spec;
+        let Some(service) = self.service_named(&spec.name) else { return false };
+
+        let current = &service.spec.template;
+        let changes_image = current.writes_data() && !current.has_image_of(&spec.template);
+        spec.mode != Mode::Job
+            && (changes_image || step.is_converted || service.has_changed_mounts())
     }
 
     pub(super) fn begin_release(
@@ -162,15 +190,18 @@ impl State {
         release: Release,
         node: Option<HostName>,
     ) -> Result<Applied, Rejection> {
+        // Repeating the last release starts no new one, but may change its `advance`.
         if let Some(last) = self.app(name).ok().and_then(|app| app.releases.last())
             && Self::is_repeat(&release, last)
         {
             let number = last.number;
-            return Ok(Applied::Release {
-                number,
-                changed: self.steer_release(now, name, &release, true),
-            });
+            let mut changed = false;
+            for step in &release.steps {
+                changed |= self.apply_advance(now, name, &release, step);
+            }
+            return Ok(Applied::Release { number, changed });
         }
+
         self.check_writers(name, &release)?;
         self.check_volumes(name, &release)?;
         self.check_driver_opts(&release)?;
@@ -183,54 +214,61 @@ impl State {
         if self.app(name).is_ok_and(|app| app.live().is_some()) {
             self.end_release(now, name, Outcome::Superseded);
         }
-        let (number, by) = (release.number, release.by.clone());
-        let mut releases = self.app(name).map(|app| app.releases.clone()).unwrap_or_default();
-        let good = self.app(name).ok().and_then(|app| Some(app.succeeded().next()?.number));
-        let old = releases.len().saturating_sub(RELEASES_KEPT - 1);
-        let first = releases.get(old).map_or(number, |release| release.number);
-        releases.retain(|release| release.number >= first || Some(release.number) == good);
+        let number = release.number;
+        let mut releases = self.app(name).map(|app| retained_releases(app)).unwrap_or_default();
         releases.push(Arc::new(release.clone()));
         self.stored.apps.insert(name.clone(), Arc::new(App { name: name.clone(), node, releases }));
-        self.record_app(now, name, by, AppEvent::Started(number));
-        self.steer_release(now, name, &release, false);
+        self.record_app(now, name, release.by.clone(), AppEvent::Started(number));
+
+        // The other members get their `advance` with their update.
+        for step in &release.steps {
+            if step.progress == Progress::Unchanged {
+                self.apply_advance(now, name, &release, step);
+            }
+        }
         Ok(Applied::Release { number, changed: true })
     }
 
-    /// Applies the `advance` of the members that get no update from `new`. If it `is_repeat`, that's all of them, and
-    /// the last release gets the values too. Returns whether anything changed.
-    fn steer_release(&mut self, now: Now, app: &AppName, new: &Release, is_repeat: bool) -> bool {
-        let mut is_changed = false;
-        for step in
-            new.steps.iter().filter(|step| is_repeat || step.progress == Progress::Unchanged)
-        {
-            let ServiceSpec { name, advance, template, .. } = &step.member.spec;
-            let steps = self.last_release(app).into_iter().flat_map(|last| &mut last.steps);
-            for old in steps
-                .filter(|old| old.member.spec.name == *name && old.progress == Progress::Pending)
-            {
-                is_changed |= std::mem::replace(&mut old.member.spec.advance, *advance) != *advance;
-            }
-            if let Some(service) =
-                self.own_service(app, name).filter(|it| it.spec.template == *template)
-            {
-                is_changed |= self.declare(now, service.id, *advance, &new.by, &new.reason);
+    /// Applies a member's `advance` without updating it: to its pending step in the app's last release, and to its
+    /// service if that already has the member's template. Returns whether anything changed.
+    fn apply_advance(&mut self, now: Now, app: &AppName, release: &Release, step: &Step) -> bool {
+        let ServiceSpec { name, advance, template, .. } = &step.member.spec;
+        let mut changed = false;
+
+        if let Some(last) = self.last_release(app) {
+            for stored in &mut last.steps {
+                if stored.member.spec.name == *name && stored.progress == Progress::Pending {
+                    changed |= stored.member.spec.advance != *advance;
+                    stored.member.spec.advance = *advance;
+                }
             }
         }
-        is_changed
+
+        if let Some(service) = self.own_service(app, name)
+            && service.spec.template == *template
+        {
+            changed |= self.declare(now, service.id, *advance, &release.by, &release.reason);
+        }
+        changed
     }
 
     /// Whether `last` has achieved what `new` wants, or is still working on it.
     fn is_repeat(new: &Release, last: &Release) -> bool {
-        let has_same = new.has_members_of(last);
-        let is_idle = |step: &Step| step.progress == Progress::Unchanged;
-        let overrules = |step: &Step| {
+        let has_same_members = new.has_members_of(last);
+        let is_unchanged = |step: &Step| step.progress == Progress::Unchanged;
+        let overrules_checks = |step: &Step| {
             let before = last.step(&step.member.spec.name).and_then(|(_, old)| old.once);
             step.once.is_some() && step.once != before
         };
+
         match last.outcome() {
-            None => has_same && last.failure.is_none() && !new.steps.iter().any(overrules),
+            None => {
+                has_same_members
+                    && last.failure.is_none()
+                    && !new.steps.iter().any(overrules_checks)
+            }
             Some(Outcome::Succeeded) => {
-                has_same && new.removed.is_empty() && new.steps.iter().all(is_idle)
+                has_same_members && new.removed.is_empty() && new.steps.iter().all(is_unchanged)
             }
             Some(
                 Outcome::RolledBack
@@ -246,10 +284,24 @@ impl State {
     }
 }
 
-impl crate::objects::secret::StoredFile {
+/// The releases that stay when another one is added: the newest, and the last that succeeded.
+fn retained_releases(app: &App) -> Vec<Arc<Release>> {
+    let last_success = app.succeeded().next().map(|release| release.number);
+    let surplus = app.releases.len().saturating_sub(RELEASES_KEPT - 1);
+
+    let mut retained = Vec::new();
+    for (index, release) in app.releases.iter().enumerate() {
+        if index >= surplus || Some(release.number) == last_success {
+            retained.push(Arc::clone(release));
+        }
+    }
+    retained
+}
+
+impl StoredFile {
     /// Whether a release of this app has created it.
     #[must_use]
     pub fn belongs_to(&self, app: &AppName) -> bool {
-        self.labels.iter().any(|(key, of)| key.as_str() == APP_LABEL && of == app.as_str())
+        self.labels.iter().any(|(key, value)| key.as_str() == APP_LABEL && value == app.as_str())
     }
 }

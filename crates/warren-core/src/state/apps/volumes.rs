@@ -26,14 +26,17 @@ impl State {
         &'s self,
         app: &'s AppName,
     ) -> impl Iterator<Item = &'s VolumeName> {
-        let owned = self.volumes().filter(move |volume| volume.app.as_ref() == Some(app));
-        owned.map(|volume| &volume.name).filter(move |name| {
-            let others = self.services().filter(|service| service.app.as_ref() != Some(app));
-            let mut templates = others.flat_map(|service| {
-                let kept = service.revisions.values().map(|revision| &revision.template);
-                kept.chain([&service.spec.template])
-            });
-            !templates.any(|template| template.may_mount(name))
+        self.volumes()
+            .filter(move |volume| volume.app.as_ref() == Some(app))
+            .map(|volume| &volume.name)
+            .filter(move |name| !self.is_mounted_outside(app, name))
+    }
+
+    fn is_mounted_outside(&self, app: &AppName, volume: &VolumeName) -> bool {
+        let mut others = self.services().filter(|service| service.app.as_ref() != Some(app));
+        others.any(|service| {
+            service.revisions.values().any(|revision| revision.template.may_mount(volume))
+                || service.spec.template.may_mount(volume)
         })
     }
 
@@ -176,16 +179,12 @@ impl State {
         for old in self.services_of(app).filter(|old| old.spec.mode != Mode::Job) {
             let name = &old.spec.name;
             let next = release.step(name).map(|(_, step)| &step.member.spec);
-            let mut left =
-                written(&old.spec).filter(|mount| next.is_none_or(|it| !writes_to(it, mount)));
-            let takes_over = |mount| {
-                let mut specs = release.steps.iter().map(|step| &step.member.spec);
-                let is_new = |new: &ServiceSpec| {
-                    self.service_named(&new.name).is_none_or(|now| !writes_to(&now.spec, mount))
-                };
-                specs.find(|new| writes_to(new, mount) && is_new(new)).map(|new| (new, mount))
-            };
-            if let Some((new, mount)) = left.find_map(takes_over) {
+            let mut abandoned = writable_mounts(&old.spec)
+                .filter(|mount| next.is_none_or(|next| !writes_to(next, mount)));
+
+            let takeover =
+                abandoned.find_map(|mount| Some((self.new_writer(release, mount)?, mount)));
+            if let Some((new, mount)) = takeover {
                 return Err(Rejection::NotNow(format!(
                     "{} would write to the data at {} of {name} while that still runs. Run `warren service rm \
                      {name}` first, which keeps the data",
@@ -195,13 +194,21 @@ impl State {
         }
         Ok(())
     }
+
+    /// A member of `release` that will write to `mount`, and doesn't yet.
+    fn new_writer<'r>(&self, release: &'r Release, mount: &Mount) -> Option<&'r ServiceSpec> {
+        release.steps.iter().map(|step| &step.member.spec).find(|spec| {
+            let current = self.service_named(&spec.name);
+            writes_to(spec, mount) && current.is_none_or(|current| !writes_to(&current.spec, mount))
+        })
+    }
 }
 
-fn written(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+fn writable_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let mounts = spec.template.mounts.iter();
     mounts.filter(|mount| !mount.read_only && !matches!(mount.kind, MountKind::Tmpfs { .. }))
 }
 
 fn writes_to(spec: &ServiceSpec, mount: &Mount) -> bool {
-    written(spec).any(|own| own.kind == mount.kind)
+    writable_mounts(spec).any(|own| own.kind == mount.kind)
 }
