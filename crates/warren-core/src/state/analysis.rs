@@ -79,19 +79,22 @@ impl State {
         rollout: RolloutId,
         text: String,
     ) -> Result<Applied, Rejection> {
-        let is_due =
-            |service: &&Arc<Service>| service.released(now.at).is_some_and(|it| it.id == rollout);
+        let is_watched = |service: &&Arc<Service>| {
+            service.released(now.at).is_some_and(|released| released.id == rollout)
+        };
         let stale = || Rejection::Stale(format!("{rollout} is no longer watched"));
-        let before = Arc::clone(self.service(id).filter(is_due).ok_or_else(stale)?);
+        let before = Arc::clone(self.service(id).filter(is_watched).ok_or_else(stale)?);
+
         let service = self.service_mut(id)?;
-        let release =
+        let watched =
             service.rollout.as_mut().or_else(|| service.past.last_mut()).ok_or_else(stale)?;
         let what = RolloutEvent::Alerted { text: text.clone() };
-        let moment = TimelineEntry { at: now.at, wall: now.wall, by: Actor::warren(), what };
-        Arc::make_mut(release).alert = Some(text);
-        Arc::make_mut(release).note(moment.clone());
-        let release = Arc::clone(release);
-        self.announce(now, &before, &release, moment);
+        let entry = TimelineEntry { at: now.at, wall: now.wall, by: Actor::warren(), what };
+        Arc::make_mut(watched).alert = Some(text);
+        Arc::make_mut(watched).note(entry.clone());
+
+        let watched = Arc::clone(watched);
+        self.announce(now, &before, &watched, entry);
         Ok(Applied::Done)
     }
 
@@ -113,33 +116,36 @@ impl State {
         measured: Measurements,
     ) {
         let step = (live.attempt, live.step);
-        let known = live.tallies().cloned();
-        let mut tallies = known.unwrap_or_else(|| Tallies { step, metrics: Vec::new() });
-        let holds = matches!(live.phase, Phase::Holding | Phase::Gating | Phase::Monitoring);
+        let stored = live.tallies().cloned();
+        let mut tallies = stored.unwrap_or_else(|| Tallies { step, metrics: Vec::new() });
+        let is_holding = matches!(live.phase, Phase::Holding | Phase::Gating | Phase::Monitoring);
         let rules = live.rules();
         tallies.metrics.resize_with(rules.len(), Tally::default);
-        let mut news = Vec::new();
+
+        let mut messages = Vec::new();
         for (position, measurement) in measured.found {
             let position = position as usize;
-            let known = rules.get(position).zip(tallies.metrics.get_mut(position));
-            let Some((rule, tally)) = known else { continue };
+            let Some(rule) = rules.get(position) else { continue };
+            let Some(tally) = tallies.metrics.get_mut(position) else { continue };
+
             // A slow leader may have measured twice before the first result was stored.
             if tally.last.is_some() && measured.at < tally.at.after(METRIC_SPAN_MIN) {
                 continue;
             }
-            let about = format!("{} is {}", rule.check.name, measurement.text);
+
             let is_first = match measurement.verdict {
                 Verdict::Warn => tally.warned == 0,
                 Verdict::Fail => tally.failed == 0,
                 Verdict::Pass | Verdict::NoData | Verdict::Error => false,
             };
             if is_first {
-                news.push(about);
+                messages.push(format!("{} is {}", rule.check.name, measurement.text));
             }
-            tally.add(measurement, measured.at, holds);
+            tally.add(measurement, measured.at, is_holding);
         }
+
         self.edit(id, |rollout| rollout.tallies = Some(tallies));
-        for text in news {
+        for text in messages {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
     }

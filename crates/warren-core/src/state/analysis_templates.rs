@@ -63,27 +63,35 @@ impl State {
         template: Option<AnalysisTemplate>,
         by: Actor,
     ) -> Result<Applied, Rejection> {
-        let known = self.analysis_template(&name);
-        let change = match (known, &template) {
+        let existing = self.analysis_template(&name);
+        let change = match (existing, &template) {
             (None, None) => return Err(Rejection::NoAnalysisTemplate(name)),
-            (Some(known), Some(template)) if **known == *template => return Ok(Applied::Done),
+            (Some(existing), Some(template)) if **existing == *template => {
+                return Ok(Applied::Done);
+            }
             (None, Some(_)) => AnalysisTemplateChange::Created,
             (Some(_), Some(_)) => AnalysisTemplateChange::Changed,
             (Some(_), None) => AnalysisTemplateChange::Deleted,
         };
+
         let mut templates = self.stored.analysis_templates.clone();
         match template {
             Some(template) => templates.insert(name.clone(), Arc::new(template)),
             None => templates.remove(&name),
         };
         Rejection::limit("analysis templates", templates.len(), ANALYSIS_TEMPLATES_MAX)?;
+
         // A rollout must not lose its thresholds because someone who doesn't know the service edits a template.
         for spec in self.users_of_template(&name) {
             if let Err(error) = expand(&templates, &spec.update) {
-                let (service, why) = (spec.name.clone(), error.to_string());
-                return Err(Rejection::AnalysisTemplateInUse { name, service, why });
+                return Err(Rejection::AnalysisTemplateInUse {
+                    name,
+                    service: spec.name.clone(),
+                    why: error.to_string(),
+                });
             }
         }
+
         self.stored.analysis_templates = templates;
         self.record(now, EventKind::AnalysisTemplate { name, by, change });
         Ok(Applied::Done)
@@ -96,20 +104,23 @@ fn expand(templates: &Templates, update: &UpdateSettings) -> Result<UpdateSettin
     if metrics.templates.is_empty() {
         return Ok(update.clone());
     }
+
     let mut expanded = MetricSettings { templates: Vec::new(), ..metrics.clone() };
     for (i, used) in metrics.templates.iter().enumerate() {
-        let within = format!("templates[{i}]");
+        let field = format!("templates[{i}]");
         let template = templates.get(&used.name).ok_or_else(|| {
             let problem = format!("there is no analysis template {}", used.name);
-            FieldError::new(within.clone(), problem)
+            FieldError::new(field.clone(), problem)
         })?;
-        let checks = template.checks_for(used).map_err(|error| error.within(&within))?;
+
+        let checks = template.checks_for(used).map_err(|error| error.within(&field))?;
         for check in checks {
             if expanded.named(&check.name).is_none() {
                 expanded.checks.push(check);
             }
         }
     }
+
     let mut update = update.clone();
     update.analysis.metrics = expanded;
     update.check().map_err(|error| {

@@ -24,11 +24,14 @@ impl State {
         if self.service(id).is_none_or(|service| service.spec.advance == to) {
             return false;
         }
+
         let Ok(service) = self.service_mut(id) else { return false };
         service.spec.advance = to;
         touch(service, now, by);
+
         let action = AuditAction::advance(by, &service.spec.name, to, cause);
         self.stored.audit.add(action, now.index, now.wall, String::new());
+
         // A step that was planned under the old ceiling must not be taken.
         self.edit(id, |rollout| rollout.seq += 1);
         self.record_service(now, id, by.clone(), ServiceChange::Declared(to, cause.to_owned()));
@@ -45,12 +48,15 @@ impl State {
     ) -> Result<(), Rejection> {
         self.edit(id, |rollout| {
             rollout.retreated_from = rollout.retreated_from.max(rollout.weight);
-            (rollout.step, rollout.weight, rollout.tallies) = (step, weight, None);
+            rollout.step = step;
+            rollout.weight = weight;
+            rollout.tallies = None;
             // It has passed this step before.
             rollout.skip = Skip::Step;
         });
-        let share = self.service(id).and_then(|service| service.split.weight_of(live.to));
-        if share.is_some_and(|share| share > weight) {
+
+        let current = self.service(id).and_then(|service| service.split.weight_of(live.to));
+        if current.is_some_and(|current| current > weight) {
             return self.shift(now, id, live, weight, Phase::Shifting);
         }
         self.enter(now, id, Phase::Scaling);

@@ -16,33 +16,38 @@ impl State {
         by: Actor,
         seen: Option<&Freeze>,
     ) -> Result<Applied, Rejection> {
-        let (name, holds) = match id {
+        let (name, current) = match id {
             None => (None, self.stored.freeze.clone()),
             Some(id) => {
                 let service = self.writable(id, None)?;
                 (Some(service.spec.name.clone()), service.frozen.clone())
             }
         };
-        match (&holds, &reason) {
-            (None, None) => return Err(Rejection::NotFrozen { service: name }),
-            (Some(Freeze { by, reason, .. }), Some(_)) if holds.as_ref() != seen => {
-                let (by, reason) = (by.clone(), reason.clone());
+
+        if current.is_none() && reason.is_none() {
+            return Err(Rejection::NotFrozen { service: name });
+        }
+        if current.as_ref() != seen {
+            if reason.is_some()
+                && let Some(Freeze { by, reason, .. }) = current
+            {
                 return Err(Rejection::FrozenAlready { service: name, by, reason });
             }
-            _ if holds.as_ref() != seen => {
-                return Err(Rejection::Stale("another freeze holds by now".to_owned()));
-            }
-            _ => {}
+            return Err(Rejection::Stale("another freeze holds by now".to_owned()));
         }
-        let made =
-            |reason: String| Freeze { by: by.clone(), reason, since: now.at, wall: now.wall };
-        let freeze = reason.clone().map(made);
+
+        let freeze = reason.clone().map(|reason| Freeze {
+            by: by.clone(),
+            reason,
+            since: now.at,
+            wall: now.wall,
+        });
         match id {
             None => self.stored.freeze = freeze,
             Some(id) => self.service_mut(id)?.frozen = freeze,
         }
         self.record(now, EventKind::Freeze { service: name, reason, by });
-        Ok(Applied::Freeze { replaced: holds })
+        Ok(Applied::Freeze { replaced: current })
     }
 
     /// The freeze of all rollouts, if any.

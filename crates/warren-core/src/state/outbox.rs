@@ -23,10 +23,11 @@ impl State {
         now: Now,
         service: &Service,
         live: &Rollout,
-        moment: TimelineEntry,
+        entry: TimelineEntry,
     ) {
-        self.tell(service, live, HookPoint::Event, &moment);
-        let TimelineEntry { by, what, .. } = moment;
+        self.tell(service, live, HookPoint::Event, &entry);
+
+        let TimelineEntry { by, what, .. } = entry;
         let kind = EventKind::Rollout {
             id: live.id,
             service: service.id,
@@ -55,10 +56,11 @@ impl State {
         {
             hooks.push(Hook::new(on, url));
         }
+
         let Some(revision) = service.revisions.get(&live.to).cloned() else {
             return BTreeSet::new();
         };
-        let mut made = BTreeSet::new();
+        let mut ids = BTreeSet::new();
         for hook in hooks {
             let id = HookCallId(self.next_id());
             let has_step = !live.steps.is_empty();
@@ -80,17 +82,19 @@ impl State {
                 moment: moment.clone(),
             };
             self.stored.outbox.insert(id, Arc::new(hook_call));
-            made.insert(id);
+            ids.insert(id);
         }
+
         self.bound_outbox();
-        made
+        ids
     }
 
     fn bound_outbox(&mut self) {
         while self.stored.outbox.len() > NOTICES_MAX {
             let outbox = &self.stored.outbox;
-            let mut telling = outbox.values().filter(|hook_call| !hook_call.hook.on.is_gate());
-            let Some(oldest) = telling.next().map(|hook_call| hook_call.id) else { return };
+            let mut notifications =
+                outbox.values().filter(|hook_call| !hook_call.hook.on.is_gate());
+            let Some(oldest) = notifications.next().map(|hook_call| hook_call.id) else { return };
             self.stored.outbox.remove(&oldest);
         }
     }
@@ -103,25 +107,30 @@ impl State {
     ) -> Applied {
         for (id, failure) in results {
             let Some(hook_call) = self.stored.outbox.remove(&id) else { continue };
-            let mut heard = None;
+
+            let mut failed_gate = None;
             self.edit(hook_call.service, |rollout| {
-                let Some(called) =
-                    rollout.called.as_mut().filter(|_| rollout.id == hook_call.rollout)
-                else {
+                if rollout.id != hook_call.rollout {
                     return;
-                };
-                if called.pending.remove(&id)
-                    && let Some(why) = &failure
-                {
-                    called.failed.get_or_insert_with(|| why.clone());
-                    heard = Some(called.on);
-                    let room = HOOK_RESPONSES_KEPT.saturating_sub(rollout.hook_responses.len());
-                    rollout.hook_responses.extend(responses.get(&id).filter(|_| room > 0).cloned());
                 }
+                let Some(called) = &mut rollout.called else { return };
+
+                let was_pending = called.pending.remove(&id);
+                if was_pending && let Some(why) = &failure {
+                    called.failed.get_or_insert_with(|| why.clone());
+                    failed_gate = Some(called.on);
+                    if rollout.hook_responses.len() < HOOK_RESPONSES_KEPT
+                        && let Some(response) = responses.get(&id)
+                    {
+                        rollout.hook_responses.push(response.clone());
+                    }
+                }
+
                 rollout.progress_at = now.at;
                 rollout.seq += 1;
             });
-            if let (Some(on), Some(why)) = (heard, failure) {
+
+            if let (Some(on), Some(why)) = (failed_gate, failure) {
                 let what = RolloutEvent::HookFailed { on, why };
                 self.record_rollout(now, hook_call.service, Actor::warren(), what);
             }

@@ -26,18 +26,20 @@ impl State {
             self.service_named(&step.member.spec.name)
                 .is_some_and(|member| member.on_probation().is_some())
         };
-        let answers_for = |front: &Service| {
+        let is_responsible_for = |front: &Service| {
             // One that was updated itself stays its own responsibility, even after a user has decided to keep it.
             let since = front.baseline.as_ref().map(|baseline| baseline.since);
             let accepted = front.latest_rollout().and_then(|rollout| rollout.accepted);
             if front.on_probation().is_some() || accepted > since {
                 return front.id == service.id;
             }
+
             let Some(release) = self.last_release_of(service) else { return false };
             let suspect = release.suspect_for(&front.spec.name, is_on_probation);
             suspect.is_some_and(|index| release.steps[index].member.spec.name == service.spec.name)
         };
-        fronts.retain(|front| front.baseline.is_some() && answers_for(front));
+
+        fronts.retain(|front| front.baseline.is_some() && is_responsible_for(front));
         fronts
     }
 
@@ -116,9 +118,8 @@ impl State {
     /// closed if somebody has changed one of its services since, because its rollback would undo that.
     fn reopen_release(&mut self, id: ServiceId, live: &Rollout) -> bool {
         let Some(service) = self.service(id) else { return false };
-        let Some((app, release)) = service.app.clone().zip(self.last_release_of(service)) else {
-            return false;
-        };
+        let Some(app) = service.app.clone() else { return false };
+        let Some(release) = self.last_release_of(service) else { return false };
         let Some(index) = release.steps.iter().position(|step| step.rollout == Some(live.id))
         else {
             return false;
@@ -179,9 +180,9 @@ impl State {
     }
 
     fn probations_in(&self, app: &AppName) -> Vec<ServiceId> {
-        let is_on = |service: &&Arc<Service>| {
+        let is_on_probation = |service: &&Arc<Service>| {
             service.rollout.as_ref().is_some_and(|live| live.phase == Phase::Probation)
         };
-        self.services_of(app).filter(is_on).map(|service| service.id).collect()
+        self.services_of(app).filter(is_on_probation).map(|service| service.id).collect()
     }
 }

@@ -35,6 +35,7 @@ impl State {
         if live.is_stuck() {
             return self.roll_out(now, id, update, None);
         }
+
         match update.spec.update.on_update {
             OnUpdate::Reject => Err(busy(
                 service,
@@ -76,26 +77,39 @@ impl State {
         update: Update,
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
-        if let Some(waits) = &service.queued
-            && waits.spec == update.spec
-            && waits.freeze_override == update.freeze_override
+        if let Some(queued) = &service.queued
+            && queued.spec == update.spec
+            && queued.freeze_override == update.freeze_override
         {
-            let (generation, behind, rollout) = (service.generation, live.id, waits.id);
-            return Ok(Applied::Queued { id, generation, behind, rollout });
+            return Ok(Applied::Queued {
+                id,
+                generation: service.generation,
+                behind: live.id,
+                rollout: queued.id,
+            });
         }
+
         self.drop_queued(now, id, &update.by, "another update replaced it");
         let rollout = RolloutId(self.next_id());
         let service = self.service_mut(id)?;
         let Update { spec, by, cause, freeze_override } = update;
         touch(service, now, &by);
+
         let base = Box::new(service.spec.clone());
-        let (since, behind) = (now.at, live.id);
-        let waits =
-            QueuedUpdate { id: rollout, spec, base, by: by.clone(), cause, freeze_override, since };
-        service.queued = Some(Box::new(waits));
+        let queued = QueuedUpdate {
+            id: rollout,
+            spec,
+            base,
+            by: by.clone(),
+            cause,
+            freeze_override,
+            since: now.at,
+        };
+        service.queued = Some(Box::new(queued));
+
         let generation = service.generation;
         self.record_service(now, id, by, ServiceChange::Queued);
-        Ok(Applied::Queued { id, generation, behind, rollout })
+        Ok(Applied::Queued { id, generation, behind: live.id, rollout })
     }
 
     /// Starts the queued update after the rollout before it has ended. No other service could take its ports meanwhile.
@@ -106,13 +120,13 @@ impl State {
         expect: Generation,
     ) -> Result<Applied, Rejection> {
         let service = self.planned(id, expect)?;
-        if service
-            .rollout
-            .as_ref()
-            .is_some_and(|live| !live.phase.is_accepted() && !live.is_stuck())
+        if let Some(live) = &service.rollout
+            && !live.phase.is_accepted()
+            && !live.is_stuck()
         {
             return Err(Rejection::Stale("the rollout in progress has not ended".to_owned()));
         }
+
         // The image policy or the data may have changed while it waited.
         let service = service.clone();
         let check = |queued: &QueuedUpdate| {
@@ -123,6 +137,7 @@ impl State {
             self.drop_queued(now, id, &Actor::warren(), &why.to_string());
             return Ok(Applied::Done);
         }
+
         let service = self.service_mut(id)?;
         let Some(queued) = service.queued.take() else {
             return Err(Rejection::Stale("no update is queued".to_owned()));
@@ -134,6 +149,7 @@ impl State {
             cause: queued.cause,
             freeze_override: queued.freeze_override,
         };
+
         if update.spec.template == service.spec.template {
             let service = self.set_spec(now, id, update.spec)?;
             touch(service, now, &update.by);
@@ -152,42 +168,48 @@ impl State {
         why: &str,
     ) -> Option<Actor> {
         let service = self.service_mut(id).ok()?;
-        let QueuedUpdate { id: rollout, by: whose, .. } = *service.queued.take()?;
+        let QueuedUpdate { id: rollout, by: author, .. } = *service.queued.take()?;
+
         let why = why.to_owned();
-        let change = ServiceChange::Unqueued { of: whose.clone(), why: why.clone() };
+        let change = ServiceChange::Unqueued { of: author.clone(), why: why.clone() };
         self.record_service(now, id, by.clone(), change);
-        let what = RolloutEvent::Unqueued { rollout, of: whose.clone(), why };
-        let moment = TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what };
-        self.edit(id, |rollout| rollout.note(moment));
-        Some(whose)
+
+        let what = RolloutEvent::Unqueued { rollout, of: author.clone(), why };
+        let entry = TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what };
+        self.edit(id, |rollout| rollout.note(entry));
+        Some(author)
     }
 }
 
 /// The spec for a queued update as it starts: a three-way merge of its own changes with the service's current settings.
 /// A number of replicas that somebody set in the meantime stays, unless the update sets one itself.
 fn merged_spec(queued: &QueuedUpdate, service: &Service) -> ServiceSpec {
-    let (asked, base, now) = (&queued.spec, &queued.base, &service.spec);
+    let requested = &queued.spec;
+    let base = &queued.base;
+    let current = &service.spec;
+
     let spec = ServiceSpec {
-        name: asked.name.clone(),
-        mode: newest(&asked.mode, &base.mode, &now.mode),
-        autoscale: newest(&asked.autoscale, &base.autoscale, &now.autoscale),
-        template: asked.template.clone(),
-        advance: asked.advance,
-        placement: newest(&asked.placement, &base.placement, &now.placement),
-        restart: newest(&asked.restart, &base.restart, &now.restart),
-        update: newest(&asked.update, &base.update, &now.update),
-        labels: newest(&asked.labels, &base.labels, &now.labels),
-        publish: newest(&asked.publish, &base.publish, &now.publish),
-        routes: newest(&asked.routes, &base.routes, &now.routes),
-        address: newest(&asked.address, &base.address, &now.address),
-        job: newest(&asked.job, &base.job, &now.job),
-        network: newest(&asked.network, &base.network, &now.network),
+        name: requested.name.clone(),
+        mode: merge_field(&requested.mode, &base.mode, &current.mode),
+        autoscale: merge_field(&requested.autoscale, &base.autoscale, &current.autoscale),
+        template: requested.template.clone(),
+        advance: requested.advance,
+        placement: merge_field(&requested.placement, &base.placement, &current.placement),
+        restart: merge_field(&requested.restart, &base.restart, &current.restart),
+        update: merge_field(&requested.update, &base.update, &current.update),
+        labels: merge_field(&requested.labels, &base.labels, &current.labels),
+        publish: merge_field(&requested.publish, &base.publish, &current.publish),
+        routes: merge_field(&requested.routes, &base.routes, &current.routes),
+        address: merge_field(&requested.address, &base.address, &current.address),
+        job: merge_field(&requested.job, &base.job, &current.job),
+        network: merge_field(&requested.network, &base.network, &current.network),
     };
+
     // Each of the two changes was valid on its own. If their combination is not, the update stays as it was written.
-    let fits = spec.check_strategy().is_ok() && spec.clone().checked().is_ok();
-    if fits { spec } else { asked.clone() }
+    let is_valid = spec.check_strategy().is_ok() && spec.clone().checked().is_ok();
+    if is_valid { spec } else { requested.clone() }
 }
 
-fn newest<T: Clone + PartialEq>(asked: &T, base: &T, now: &T) -> T {
-    if asked == base { now.clone() } else { asked.clone() }
+fn merge_field<T: Clone + PartialEq>(requested: &T, base: &T, current: &T) -> T {
+    if requested == base { current.clone() } else { requested.clone() }
 }

@@ -32,19 +32,21 @@ impl State {
                 "the pre_start steps of {to} never succeeded, and a rollback doesn't run them: update the service instead"
             )));
         }
+
         let live = service.rollout.clone().filter(|live| !live.phase.is_accepted());
         if back == Back::Gradual {
             check_gradual(live.as_deref(), to)?;
         }
-        let who = by.clone();
+
         let mut applied = match live {
-            None => self.rollback_accepted(now, id, to, careful, by, reason),
-            Some(live) => self.rollback_live(now, id, &live, to, back, by, reason),
-        }?;
-        self.release_mounts(now, id, &who);
-        let whose = self.drop_queued(now, id, &who, "the service was rolled back");
+            None => self.rollback_accepted(now, id, to, careful, by.clone(), reason)?,
+            Some(live) => self.rollback_live(now, id, &live, to, back, by.clone(), reason)?,
+        };
+
+        self.release_mounts(now, id, &by);
+        let queued_by = self.drop_queued(now, id, &by, "the service was rolled back");
         if let Applied::Rollout { dropped, .. } = &mut applied {
-            *dropped = whose;
+            *dropped = queued_by;
         }
         Ok(applied)
     }
@@ -63,6 +65,7 @@ impl State {
         let Some(from) = live.from else {
             return Err(Rejection::NothingBefore(format!("{} is the first version", live.to)));
         };
+
         // A rollback after acceptance is a rollout of its own. Another request for a rollback only makes it faster. Two
         // things reverse it: the user names the revision that it leaves, or it has failed, even if its settings say to
         // continue after failures.
@@ -72,10 +75,12 @@ impl State {
         if live.kind == Kind::Rollback && to.is_none() && !failed {
             return self.speed_up(id, back);
         }
+
         match to.filter(|to| *to != from) {
             Some(to) if to == live.to => {
                 Err(not_now(live, "it is already rolling out that version"))
             }
+            // A third revision needs a rollout of its own.
             Some(to) => {
                 self.check_ports_of(id, to)?;
                 let begin = without_steps(self.writable(id, None)?, to, by.clone(), reason);
@@ -95,9 +100,8 @@ impl State {
                 self.rollout_applied(id)
             }
             None => {
-                let by_whom = by.clone();
                 let reason = if reason.is_empty() { format!("{by} asked for it") } else { reason };
-                self.abort(now, id, live, Trigger::Manual, reason, back, by_whom)?;
+                self.abort(now, id, live, Trigger::Manual, reason, back, by)?;
                 self.edit(id, |rollout| rollout.seq += 1);
                 self.rollout_applied(id)
             }
@@ -134,8 +138,9 @@ impl State {
             let first = format!("{} is the first version", service.current);
             return Err(Rejection::NothingBefore(first));
         };
-        let before = service.accepted.iter().rev().nth(1).copied();
-        let Some(to) = to.or(before) else {
+
+        let previous = service.accepted.iter().rev().nth(1).copied();
+        let Some(to) = to.or(previous) else {
             return Err(Rejection::NothingBefore(if stable.0 == 1 {
                 format!("{stable} is the first version")
             } else {
@@ -150,14 +155,17 @@ impl State {
             return Err(Rejection::NothingBefore(format!("{to} is already the stable version")));
         }
         self.check_ports_of(id, to)?;
+
+        // A recently accepted revision, within `rollback_window`, skips the steps of the strategy.
         let service = self.service_mut(id)?;
         let distance = service.accepted.iter().rev().position(|number| *number == to);
         let window = service.spec.update.rollback_window as usize;
-        let fast = !careful && distance.is_some_and(|distance| distance <= window);
+        let is_fast = !careful && distance.is_some_and(|distance| distance <= window);
         let mut begin = without_steps(service, to, by.clone(), reason);
-        if !fast {
+        if !is_fast {
             begin.settings = service.spec.update.clone();
         }
+
         touch(service, now, &by);
         self.begin_rollout(now, id, begin);
         self.rollout_applied(id)
@@ -185,23 +193,24 @@ fn without_steps(service: &Service, to: RevisionNumber, by: Actor, cause: String
 /// Checks whether traffic can return gradually. This needs a rollout with a traffic split, and works only towards the
 /// revision from which it started.
 fn check_gradual(live: Option<&Rollout>, to: Option<RevisionNumber>) -> Result<(), Rejection> {
-    let leave = "leave --gradual out";
+    let hint = "leave --gradual out";
     let Some(live) = live else {
         return Err(Rejection::NotNow(format!(
-            "no rollout is in progress, so there is no traffic to move back gradually: {leave} to switch at once, or \
+            "no rollout is in progress, so there is no traffic to move back gradually: {hint} to switch at once, or \
              use the steps of the strategy with --careful"
         )));
     };
+
     if live.phase.is_back() {
-        return Err(not_now(live, &format!("{leave} to move all traffic back at once")));
+        return Err(not_now(live, &format!("{hint} to move all traffic back at once")));
     }
     if !live.is_beside() {
-        let why = format!("it has no traffic weights to move back gradually: {leave}");
+        let why = format!("it has no traffic weights to move back gradually: {hint}");
         return Err(not_now(live, &why));
     }
     if live.kind == Kind::Rollback || to.is_some_and(|to| Some(to) != live.from) {
         let why = format!(
-            "only an update can be rolled back gradually, and only to the version before it: {leave}"
+            "only an update can be rolled back gradually, and only to the version before it: {hint}"
         );
         return Err(not_now(live, &why));
     }

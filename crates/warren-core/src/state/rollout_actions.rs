@@ -15,14 +15,15 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        steer: RolloutAction,
+        action: RolloutAction,
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let service = self.writable(id, None)?;
         let Some(live) = service.rollout.clone() else {
-            return self.steer_ended(now, id, &steer, by);
+            return self.steer_ended(now, id, &action, by);
         };
-        match steer {
+
+        match action {
             RolloutAction::Pause { .. } | RolloutAction::Retry { .. }
                 if live.phase == Phase::Probation =>
             {
@@ -55,6 +56,8 @@ impl State {
                 self.approve(now, id, &live, &roles, comment, &by)?;
             }
         }
+
+        // Whatever was planned before this action is stale now.
         self.edit(id, |rollout| rollout.seq += 1);
         touch(self.service_mut(id)?, now, &by);
         self.rollout_applied(id)
@@ -65,19 +68,20 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        steer: &RolloutAction,
+        action: &RolloutAction,
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
         let last = service.past.last().cloned();
         let failed = last.as_ref().filter(|last| service.stable != Some(last.to));
-        let (RolloutAction::Retry { reason }, Some(failed)) = (steer, failed) else {
+        let (RolloutAction::Retry { reason }, Some(failed)) = (action, failed) else {
             return Err(Rejection::NoRollout {
                 name: service.spec.name.clone(),
                 last: last.as_deref().map(describe_end).unwrap_or_default(),
                 instead: "start one with `warren service update`".to_owned(),
             });
         };
+
         if !service.revisions.contains_key(&failed.to) {
             return Err(not_kept(service, failed.to));
         }
@@ -85,11 +89,9 @@ impl State {
             let why = format!("an update by {} starts now, rollout {}", queued.by, queued.id);
             return Err(Rejection::NotNow(why));
         }
-        let why = match reason.as_str() {
-            "" => String::new(),
-            reason => format!(": {reason}"),
-        };
         self.check_ports_of(id, failed.to)?;
+
+        let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
         let service = self.service_mut(id)?;
         service.failures.retain(|(revision, _), _| *revision != failed.to);
         let begin = Begin {
@@ -98,7 +100,7 @@ impl State {
             to: failed.to,
             settings: service.spec.update.clone(),
             by: by.clone(),
-            cause: format!("another attempt after {}{why}", failed.id),
+            cause: format!("another attempt after {}{suffix}", failed.id),
             freeze_override: None,
         };
         touch(service, now, &by);
@@ -108,13 +110,12 @@ impl State {
 
     pub(super) fn rollout_applied(&self, id: ServiceId) -> Result<Applied, Rejection> {
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
-        let live = service.rollout.as_ref().or_else(|| service.past.last());
-        Ok(match live {
-            Some(live) => {
-                let (rollout, generation) = (live.id, service.generation);
-                Applied::Rollout { id: rollout, service: id, generation, dropped: None }
-            }
-            None => Applied::Done,
+        let Some(rollout) = service.latest_rollout() else { return Ok(Applied::Done) };
+        Ok(Applied::Rollout {
+            id: rollout.id,
+            service: id,
+            generation: service.generation,
+            dropped: None,
         })
     }
 
@@ -130,22 +131,27 @@ impl State {
             let why = "it is not paused: see what it waits for with `warren rollout status`";
             return Err(not_now(live, why));
         }
+
         self.edit(id, |rollout| {
+            // Resuming overrules the failure, and tolerates the slots that have failed so far.
             if rollout.is_paused_by_failure() {
                 rollout.is_overruled = true;
                 rollout.tolerated = u32::try_from(rollout.failed_slots.len()).unwrap_or(u32::MAX);
                 rollout.called = None;
             }
             rollout.is_overruled |= rollout.pauses.contains_key(&Pause::Migration);
+
             // The analysis had no result and won't get one, so the gate opens without it.
-            let has_no_result = [Pause::Inconclusive, Pause::Provider];
-            let is_blind = has_no_result.iter().any(|pause| rollout.pauses.contains_key(pause));
-            if is_blind && rollout.skip == Skip::None {
+            let has_no_result = rollout.pauses.contains_key(&Pause::Inconclusive)
+                || rollout.pauses.contains_key(&Pause::Provider);
+            if has_no_result && rollout.skip == Skip::None {
                 rollout.skip = Skip::Step;
             }
+
             rollout.pauses.clear();
             rollout.progress_at = now.at;
         });
+
         self.record_rollout(now, id, by.clone(), RolloutEvent::Resumed { reason });
         Ok(())
     }
@@ -159,25 +165,32 @@ impl State {
         by: &Actor,
         reason: String,
     ) -> Result<(), Rejection> {
-        if let Some(freeze) = self.freeze_of(id).filter(|_| live.freeze_override.is_none()) {
-            let (by, reason) = (freeze.by.clone(), freeze.reason.clone());
-            let own = self.service(id).filter(|service| service.frozen.is_some());
-            let service = own.map(|service| service.spec.name.clone());
-            return Err(Rejection::Frozen { service, by, reason });
+        if live.freeze_override.is_none()
+            && let Some(freeze) = self.freeze_of(id)
+        {
+            let frozen_service = self.service(id).filter(|service| service.frozen.is_some());
+            let service = frozen_service.map(|service| service.spec.name.clone());
+            return Err(Rejection::Frozen {
+                service,
+                by: freeze.by.clone(),
+                reason: freeze.reason.clone(),
+            });
         }
         check_promotable(live)?;
+
         let advance = self.service(id).map(|service| service.spec.advance).unwrap_or_default();
-        let passes = |ceiling| match how {
+        let exceeds = |ceiling| match how {
             Promotion::Next => live.is_at_ceiling(advance),
             Promotion::To(weight) => weight > ceiling,
             Promotion::Full => true,
         };
-        if live.ceiling(advance).is_some_and(passes) {
+        if live.ceiling(advance).is_some_and(exceeds) {
             return Err(not_now(
                 live,
                 &format!("it may not pass `advance: {advance}`: raise that instead"),
             ));
         }
+
         match how {
             Promotion::Next => self.edit(id, |rollout| rollout.skip = Skip::Step),
             Promotion::Full => self.edit(id, |rollout| rollout.skip = Skip::Full),
@@ -200,50 +213,58 @@ impl State {
             let why = "a rolling update has no traffic weights: each task gets an equal share";
             return Err(not_now(live, why));
         }
+
         if weight <= live.weight {
-            let share = self.service(id).and_then(|service| service.split.weight_of(live.to));
-            let there = share.is_some_and(|share| share >= live.weight);
+            let current = self.service(id).and_then(|service| service.split.weight_of(live.to));
+            let has_shifted = current.is_some_and(|current| current >= live.weight);
             let weight = live.weight;
-            let stands = if there {
+            let status = if has_shifted {
                 format!("it has {weight} already")
             } else {
                 format!("it is on its way to {weight}, once enough tasks are ready")
             };
             let why = format!(
-                "{stands}: choose a larger weight, or roll back with `warren service rollback`"
+                "{status}: choose a larger weight, or roll back with `warren service rollback`"
             );
             return Err(not_now(live, &why));
         }
-        if let Some((step, share)) = missing_approval(live, weight) {
+
+        if let Some((step, cap)) = missing_approval(live, weight) {
             let why = format!(
-                "step {step} must be approved before the new version gets more than {share}: `warren rollout approve`"
+                "step {step} must be approved before the new version gets more than {cap}: `warren rollout approve`"
             );
             return Err(not_now(live, &why));
         }
-        let reached = live.steps.iter().rposition(|step| step.weight.is_some_and(|w| w <= weight));
-        let step = reached.and_then(|at| u32::try_from(at).ok()).unwrap_or(0).max(live.step);
-        let full = weight == Weight::FULL;
+
+        let reached = live
+            .steps
+            .iter()
+            .rposition(|step| step.weight.is_some_and(|step_weight| step_weight <= weight));
+        let step = reached.and_then(|index| u32::try_from(index).ok()).unwrap_or(0).max(live.step);
+        let is_full = weight == Weight::FULL;
         self.edit(id, |rollout| {
             rollout.step = step;
             rollout.weight = weight;
             rollout.available = 0;
             rollout.skip = Skip::None;
         });
-        self.enter(now, id, if full { Phase::Promoting } else { Phase::Scaling });
+        self.enter(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
         Ok(())
     }
 
     fn retry(&mut self, now: Now, id: ServiceId, by: &Actor, reason: String) {
-        let mut attempt = 0;
         if let Ok(service) = self.service_mut(id) {
             let to = service.current;
             service.failures.retain(|(revision, _), _| *revision != to);
         }
+
+        let mut attempt = 0;
         self.edit(id, |rollout| {
             rollout.attempt += 1;
             attempt = rollout.attempt;
             rollout.attempt_at = now.at;
             rollout.progress_at = now.at;
+
             rollout.failed_slots.clear();
             rollout.is_overruled = false;
             rollout.tolerated = 0;
@@ -256,6 +277,7 @@ impl State {
             rollout.evidence = None;
             rollout.suspicion = None;
         });
+
         let what = RolloutEvent::Retried { attempt, reason };
         self.record_rollout(now, id, by.clone(), what);
     }
@@ -272,17 +294,19 @@ impl State {
         let Some((step, rule)) = live.approval_wanted() else {
             return Err(not_now(live, "nothing in it waits for an approval"));
         };
+
         let role = rule.roles.iter().find(|role| roles.contains(role)).cloned();
         if !rule.roles.is_empty() && role.is_none() {
             let names: Vec<_> = rule.roles.iter().map(ToString::to_string).collect();
             return Err(Rejection::NotYours { by: by.clone(), roles: names.join(" or ") });
         }
-        if live.approvals.iter().any(|given| given.step == step && given.by == *by) {
+        if live.approvals.iter().any(|approval| approval.step == step && approval.by == *by) {
             return Err(not_now(
                 live,
                 &format!("{by} has already approved it: it needs approvals from others"),
             ));
         }
+
         let approval = Approval {
             by: by.clone(),
             role: role.clone(),
@@ -330,14 +354,15 @@ fn missing_approval(live: &Rollout, weight: Weight) -> Option<(u32, Weight)> {
     if let Some((step, _)) = live.approval_wanted() {
         return Some((step, live.weight));
     }
-    let mut share = live.weight;
+
+    let mut cap = live.weight;
     for (step, number) in live.steps.iter().zip(1..).skip(live.step as usize + 1) {
-        share = step.weight.unwrap_or(share).max(share);
-        if share >= weight {
+        cap = step.weight.unwrap_or(cap).max(cap);
+        if cap >= weight {
             return None;
         }
         if step.approve.is_some() {
-            return Some((number, share));
+            return Some((number, cap));
         }
     }
     None
@@ -352,9 +377,12 @@ fn expect_step(live: &Rollout, expected: Option<u32>) -> Result<(), Rejection> {
     if expected == step {
         return Ok(());
     }
-    let words = |step| if step == 0 { "the start".to_owned() } else { format!("step {step}") };
-    let (now, meant) = (words(step), words(expected));
-    let why = format!("{now} waits for approval now, not {meant}: check it before you approve it");
+
+    let describe = |step| if step == 0 { "the start".to_owned() } else { format!("step {step}") };
+    let waiting = describe(step);
+    let meant = describe(expected);
+    let why =
+        format!("{waiting} waits for approval now, not {meant}: check it before you approve it");
     Err(not_now(live, &why))
 }
 

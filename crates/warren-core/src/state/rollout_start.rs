@@ -76,8 +76,8 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
 
 /// Sets how long the new version is watched if its requests are analysed, and returns whether they are.
 pub(super) fn prepare_analysis(spec: &ServiceSpec, begin: &mut Begin, timings: Timings) -> bool {
-    let asks = begin.kind != Kind::Deploy && begin.settings.analysis.mode != Analysis::Off;
-    let is_analysed = asks && spec.is_analysed();
+    let is_enabled = begin.kind != Kind::Deploy && begin.settings.analysis.mode != Analysis::Off;
+    let is_analysed = is_enabled && spec.is_analysed();
     if is_analysed {
         begin.settings.monitor = watch(spec, &begin.settings, timings);
     }
@@ -87,15 +87,16 @@ pub(super) fn prepare_analysis(spec: &ServiceSpec, begin: &mut Begin, timings: T
 /// The first phase of a rollout. If it needs no approval, no hook and no preparation, it starts with its tasks.
 /// Comparing the requests to both revisions needs preparation.
 pub(super) fn first_phase(service: &Service, begin: &Begin, compares: bool, frozen: bool) -> Phase {
-    let asks = begin.settings.approve.is_some()
+    let has_gate = begin.settings.approve.is_some()
         || begin.settings.hooks.iter().any(|hook| hook.on == HookPoint::PreRollout);
-    let apart = match begin.settings.strategy {
+    let splits_traffic = match begin.settings.strategy {
         Strategy::Rolling | Strategy::Recreate => compares,
         Strategy::Canary | Strategy::BlueGreen => service.stable.is_some(),
     };
+
     if frozen {
         Phase::Queued
-    } else if asks || apart || !service.split.weights.is_empty() {
+    } else if has_gate || splits_traffic || !service.split.weights.is_empty() {
         Phase::Preparing
     } else {
         Phase::Updating

@@ -33,28 +33,37 @@ impl State {
 
         self.end_current(now, id, &begin);
         self.forget_earlier_attempt(id, begin.to);
+
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
-        let (is_settled, timings) = (self.wants_only_stable(id), self.timings());
+        let is_settled = self.wants_only_stable(id);
+        let timings = self.timings();
         // For a stopped service, a comparison would start the old version again.
         let skips_comparison = is_fix || self.is_resuming(id);
         self.expand_templates(&mut begin.settings);
+
         let Ok(service) = self.service_mut(id) else { return rollout_id };
         service.moves.clear();
         begin.settings.probation = Some(probation::length(&service.spec, &begin.settings, timings));
+
         let mut steps = steps_of(&begin.settings);
         let compares =
             prepare_analysis(&service.spec, &mut begin, timings) && is_settled && !skips_comparison;
-        steps.extend(compares.then(|| trial(&service.spec, timings)).into_iter().flatten());
-        let overrides = begin.freeze_override.clone().filter(|_| begin.kind != Kind::Rollback);
-        let by = begin.by.clone();
-        let awaits_pre_start =
-            begin.kind != Kind::Rollback && service.next_step(begin.to).is_some();
-        let phase = first_phase(service, &begin, compares, frozen);
-        let phase = if awaits_pre_start { phase.min(Phase::Preparing) } else { phase };
+        if compares {
+            steps.extend(trial(&service.spec, timings));
+        }
         if service.stable.is_none() {
             steps.clear();
         }
 
+        let awaits_pre_start =
+            begin.kind != Kind::Rollback && service.next_step(begin.to).is_some();
+        let phase = first_phase(service, &begin, compares, frozen);
+        let phase = if awaits_pre_start { phase.min(Phase::Preparing) } else { phase };
+
+        // Every rollback overrides freezes, so that's not worth an event.
+        let override_reason =
+            if begin.kind == Kind::Rollback { None } else { begin.freeze_override.clone() };
+        let by = begin.by.clone();
         let rollout = Rollout {
             steps,
             phase,
@@ -66,8 +75,9 @@ impl State {
         service.rollout = Some(Arc::new(rollout));
         self.begin_update_baselines(now, id);
         self.stored.traffic_epoch += 1;
+
         self.record_rollout(now, id, by.clone(), RolloutEvent::Started);
-        if let Some(reason) = overrides {
+        if let Some(reason) = override_reason {
             self.record_rollout(now, id, by, RolloutEvent::FreezeOverridden { reason });
         }
         rollout_id
@@ -117,6 +127,7 @@ impl State {
     ) {
         let what = RolloutEvent::Ended { outcome, reason: reason.clone() };
         self.record_rollout(now, id, by.clone(), what);
+
         let Ok(service) = self.service_mut(id) else { return };
         let Some(mut ended) = service.rollout.take() else { return };
         let rollout = Arc::make_mut(&mut ended);
@@ -126,6 +137,7 @@ impl State {
         if let Some(evidence) = &mut rollout.evidence {
             evidence.judges.clear();
         }
+
         service.past.push(ended);
         let surplus = service.past.len().saturating_sub(ROLLOUTS_KEPT);
         service.past.drain(..surplus);
@@ -139,9 +151,11 @@ impl State {
         seq: u64,
         to: Transition,
     ) -> Result<Applied, Rejection> {
+        // An alert may be about a rollout that has ended, so it has a guard of its own.
         if let Transition::Alert { text } = to {
             return self.alert(now, id, rollout, text);
         }
+
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
         let live = service.rollout.as_ref().filter(|live| live.id == rollout && live.seq == seq);
         let Some(live) = live.cloned() else {
@@ -150,11 +164,13 @@ impl State {
         if service.deleting {
             return Err(Rejection::Stale(format!("{id} is being deleted")));
         }
+
         // The plan may be older than the freeze.
         let frozen = live.freeze_override.is_none() && self.freeze_of(id).is_some();
         if frozen && to.passes_gate() {
             return Err(Rejection::Stale(format!("{rollout} is held by a freeze")));
         }
+
         self.perform_transition(now, id, &live, to)?;
         self.edit(id, |rollout| rollout.seq += 1);
         Ok(Applied::Done)
@@ -211,7 +227,9 @@ impl State {
                 self.abort(now, id, live, trigger, reason, back, by)?;
             }
             Transition::Hasten { reason } => self.hasten(now, id, &reason),
-            Transition::Alert { text } => drop(self.alert(now, id, live.id, text)?),
+            Transition::Alert { text } => {
+                self.alert(now, id, live.id, text)?;
+            }
             Transition::Measure(measured) => self.measure(now, id, live, *measured),
             Transition::SmokeTested { revision, report } => {
                 self.store_report(id, live, revision, report)?
@@ -239,11 +257,11 @@ impl State {
         by: Actor,
         what: RolloutEvent,
     ) {
-        let moment = TimelineEntry { at: now.at, wall: now.wall, by, what };
-        self.edit(id, |rollout| rollout.note(moment.clone()));
+        let entry = TimelineEntry { at: now.at, wall: now.wall, by, what };
+        self.edit(id, |rollout| rollout.note(entry.clone()));
         let Some(service) = self.service(id).cloned() else { return };
         if let Some(live) = &service.rollout {
-            self.announce(now, &service, live, moment);
+            self.announce(now, &service, live, entry);
         }
     }
 
@@ -252,25 +270,30 @@ impl State {
         let mut changed = false;
         self.edit(id, |rollout| {
             changed = rollout.phase != phase;
-            let hold = matches!(phase, Phase::Holding | Phase::Monitoring | Phase::Standby);
-            if changed && hold {
+            let is_timed = matches!(phase, Phase::Holding | Phase::Monitoring | Phase::Standby);
+            if changed && is_timed {
                 rollout.eligible_ms = 0;
                 rollout.eligible_since = None;
             }
+
             rollout.phase = phase;
             rollout.since = now.at;
             rollout.progress_at = now.at;
+
             // The hooks of this phase's gate have already been called. A new traffic split is no reason to call them
             // again.
             if changed {
                 rollout.called = None;
             }
+
+            // Events number the steps from 1, and use 0 for none.
             step = if rollout.steps.is_empty() || phase <= Phase::Preparing {
                 0
             } else {
                 rollout.step + 1
             };
         });
+
         if changed {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Entered { phase, step });
         }
@@ -289,6 +312,7 @@ impl State {
         if step < live.step || live.phase.is_back() {
             return Err(Rejection::Stale("steps go forward only".to_owned()));
         }
+
         self.note_missing_metrics(now, id, live);
         let weight = next.weight.unwrap_or(live.weight).max(live.weight);
         self.edit(id, |rollout| {
@@ -299,8 +323,9 @@ impl State {
                 rollout.skip = Skip::None;
             }
         });
-        let full = weight == Weight::FULL;
-        self.enter(now, id, if full { Phase::Promoting } else { Phase::Scaling });
+
+        let is_full = weight == Weight::FULL;
+        self.enter(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
         Ok(())
     }
 
@@ -319,14 +344,16 @@ impl State {
                 "a rollout that rolls back gets no more traffic".to_owned(),
             ));
         }
+
         let weights = match live.from {
             Some(from) if from != live.to => vec![(from, weight.rest()), (live.to, weight)],
             Some(_) | None => vec![(live.to, Weight::FULL)],
         };
         let epoch = self.set_split(now, id, weights)?;
+
         // At the start, the old revision already has all traffic. An entry about this would describe no visible change.
-        let told = before.is_some() || weight > Weight::ZERO || live.phase > Phase::Preparing;
-        if told {
+        let is_visible = before.is_some() || weight > Weight::ZERO || live.phase > Phase::Preparing;
+        if is_visible {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Shifted { weight, epoch });
         }
         self.enter(now, id, next);
@@ -357,14 +384,15 @@ impl State {
     }
 
     fn call_hooks(&mut self, now: Now, id: ServiceId, live: &Rollout, on: HookPoint) {
-        let moment = TimelineEntry {
+        let entry = TimelineEntry {
             at: now.at,
             wall: now.wall,
             by: Actor::warren(),
             what: RolloutEvent::HooksCalled { on, count: 0 },
         };
         let Some(service) = self.service(id).cloned() else { return };
-        let pending: BTreeSet<_> = self.tell(&service, live, on, &moment);
+        let pending: BTreeSet<_> = self.tell(&service, live, on, &entry);
+
         let count = u32::try_from(pending.len()).unwrap_or(u32::MAX);
         self.edit(id, |rollout| {
             rollout.called = Some(Called { on, pending, failed: None });
@@ -381,10 +409,12 @@ impl State {
             // A user may have overruled a failed probation.
             rollout.alert = None;
         });
+
         let Ok(service) = self.service_mut(id) else { return };
         service.accept(live.to, live.kind, now.at);
         self.record_service(now, id, Actor::warren(), ServiceChange::Accepted(live.to));
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::Accepted);
+
         let standby = live.strategy == Strategy::BlueGreen
             && live.from.is_some()
             && live.kind != Kind::Rollback
@@ -407,6 +437,7 @@ impl State {
         if live.phase.is_back() || live.phase.is_accepted() {
             return Err(Rejection::Stale(format!("{} is {} already", live.id, live.phase)));
         }
+
         let service = self.service_mut(id)?;
         let Some(from) = live.from else {
             // There is no earlier revision. The tasks stay, and are retried with backoff.
@@ -415,6 +446,7 @@ impl State {
         };
         service.set_current(from);
         touch(service, now, &by);
+
         let abort = Abort { trigger, reason: reason.clone(), back, by: by.clone(), at: now.at };
         self.edit(id, |rollout| {
             rollout.abort = Some(abort);
@@ -422,23 +454,27 @@ impl State {
             rollout.available = 0;
             rollout.skip = Skip::None;
         });
+
         let what = RolloutEvent::Aborted { trigger, reason: reason.clone(), back };
-        let moment =
+        let entry =
             TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what: what.clone() };
         self.record_rollout(now, id, by.clone(), what);
-        let ends = live.phase <= Phase::Preparing && self.is_stable_alone(id, from);
-        if !ends {
+
+        let has_nothing_to_undo = live.phase <= Phase::Preparing && self.is_stable_alone(id, from);
+        if !has_nothing_to_undo {
             self.enter(now, id, Phase::RollingBack);
         }
+
         // Call the hooks only now, so that they get the rollout as it rolls back, not as it was before.
         if let Some(service) = self.service(id).cloned()
-            && let Some(back) = service.rollout.clone()
+            && let Some(aborted) = service.rollout.clone()
         {
-            self.tell(&service, &back, HookPoint::Rollback, &moment);
+            self.tell(&service, &aborted, HookPoint::Rollback, &entry);
         }
-        if ends {
-            let manual = matches!(trigger, Trigger::Manual | Trigger::Reverted);
-            let outcome = if manual { Outcome::Cancelled } else { Outcome::Failed };
+
+        if has_nothing_to_undo {
+            let is_manual = matches!(trigger, Trigger::Manual | Trigger::Reverted);
+            let outcome = if is_manual { Outcome::Cancelled } else { Outcome::Failed };
             self.set_split(now, id, Vec::new())?;
             self.end_rollout(now, id, outcome, reason, &by);
         }
@@ -448,10 +484,11 @@ impl State {
     /// Whether only the stable revision has tasks and traffic, so that nothing of an earlier rollout is left.
     fn is_stable_alone(&self, id: ServiceId, stable: RevisionNumber) -> bool {
         let split = self.service(id).map(|service| &service.split.weights);
-        let apart =
+        let is_other_weight =
             |(revision, weight): &(_, Weight)| *revision != stable && *weight > Weight::ZERO;
-        let others = |task: &Arc<Task>| task.revision != stable && task.is_live();
-        !split.is_some_and(|weights| weights.iter().any(apart)) && !self.tasks_of(id).any(others)
+        let is_other_task = |task: &Arc<Task>| task.revision != stable && task.is_live();
+        !split.is_some_and(|weights| weights.iter().any(is_other_weight))
+            && !self.tasks_of(id).any(is_other_task)
     }
 
     fn finish(&mut self, now: Now, id: ServiceId, live: &Rollout) -> Result<(), Rejection> {
