@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 /// The addresses that are handed out first. A node whose tasks are processes can only serve these, because it has just
 /// 1,022 loopback addresses for them.
-pub(super) const EVERYWHERE: usize = 1_000;
+pub(super) const PREFERRED_ADDRESSES: usize = 1_000;
 
 /// Allocates addresses from [`VIRTUAL_POOL`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -29,15 +29,18 @@ impl Allocator {
         taken: &BTreeSet<Ipv4Addr>,
     ) -> Option<Ipv4Addr> {
         // Clients such as nginx still have this address.
-        if let Some((&own, _)) = self.retired.iter().find(|(_, was)| *was == name) {
+        if let Some((&own, _)) = self.retired.iter().find(|(_, owner)| *owner == name) {
             self.retired.remove(&own);
             return Some(own);
         }
+
         let address = |offset| Ipv4Addr::from(u32::from(VIRTUAL_POOL.network()) + offset);
-        let max = if taken.len() < EVERYWHERE { EVERYWHERE } else { 2 * SERVICES_MAX };
+        let max =
+            if taken.len() < PREFERRED_ADDRESSES { PREFERRED_ADDRESSES } else { 2 * SERVICES_MAX };
         let max = u32::try_from(max).unwrap_or(u32::MAX);
-        let mut next = (0..max).map(|step| 1 + (self.last + step) % max);
-        self.last = next.find(|offset| !taken.contains(&address(*offset)))?;
+        let mut offsets = (0..max).map(|step| 1 + (self.last + step) % max);
+        self.last = offsets.find(|offset| !taken.contains(&address(*offset)))?;
+
         self.retired.remove(&address(self.last));
         Some(address(self.last))
     }

@@ -9,9 +9,10 @@ impl ServiceSpec {
     /// # Errors
     /// Why it does not, and what to do.
     pub(crate) fn check_strategy(&self) -> Result<(), Rejection> {
-        let (template, strategy) = (&self.template, self.update.strategy);
-        let port = template.ports.iter().find_map(|port| port.host);
+        let strategy = self.update.strategy;
+        let port = self.template.ports.iter().find_map(|port| port.host);
         let name = &self.name;
+
         match (strategy, self.mode, port) {
             (Strategy::Canary | Strategy::BlueGreen, Mode::Global, _) => {
                 Err(Rejection::Unfit(format!(
@@ -58,7 +59,8 @@ impl ServiceSpec {
 
     fn is_blocked_by_port(&self) -> bool {
         let update = &self.update;
-        let none = matches!(update.max_unavailable, Quantity::Count(0) | Quantity::Percent(0));
-        update.order == Order::StartFirst && none
+        let allows_no_downtime =
+            matches!(update.max_unavailable, Quantity::Count(0) | Quantity::Percent(0));
+        update.order == Order::StartFirst && allows_no_downtime
     }
 }

@@ -90,13 +90,14 @@ impl State {
     pub(super) fn check_mounts_after(&mut self, task: &Task) {
         let is_watched =
             self.service(task.service).is_some_and(|service| service.watches_mounts(task.revision));
-        let is_vouched = task.end.as_ref().is_some_and(|end| end.mounts_unchanged);
-        if is_watched && !task.slot.is_run() && !is_vouched {
+        let is_unchanged = task.end.as_ref().is_some_and(|end| end.mounts_unchanged);
+
+        if is_watched && !task.slot.is_run() && !is_unchanged {
             self.note_changed_mounts(task.service);
             // A rollback that was planned without knowing this is stale.
             self.edit(task.service, |rollout| rollout.seq += 1);
         }
-        if task.slot.is_run() && !is_vouched {
+        if task.slot.is_run() && !is_unchanged {
             self.note_conversion_by_job(task.service);
         }
     }
@@ -105,11 +106,10 @@ impl State {
     fn note_conversion_by_job(&mut self, id: ServiceId) {
         let Some(job) = self.service(id).cloned() else { return };
         let Some(release) = job.app.as_ref().and_then(|app| self.last_release(app)) else { return };
-        if release.end.is_some()
-            || release
-                .step(&job.spec.name)
-                .is_none_or(|(_, step)| step.progress != Progress::Running)
-        {
+        let is_running = release
+            .step(&job.spec.name)
+            .is_some_and(|(_, step)| step.progress == Progress::Running);
+        if release.end.is_some() || !is_running {
             return;
         }
 

@@ -54,14 +54,16 @@ impl State {
             {
                 return Err(Rejection::NoFile { kind: FileKind::Secret, name: name.clone() });
             }
-            let others =
-                || self.services().filter(|one| one.spec.name != spec.name && !one.deleting);
+
             let is_same = |held: &IngressRoute| held.is_at(&route.host, &route.path);
-            if let Some(other) = others().find(|one| routes_of(one).any(is_same)) {
+            if let Some(other) =
+                self.other_services(spec).find(|other| routes_of(other).any(is_same))
+            {
                 let service = other.spec.name.clone();
                 return Err(Rejection::RouteTaken { route: route.place(), service });
             }
-            for other in others() {
+
+            for other in self.other_services(spec) {
                 if let Some(held) = routes_of(other).find(|held| held.conflicts_with(route)) {
                     return Err(Rejection::NotNow(format!(
                         "{} has tls={}, but service {} serves {} with tls={}; all routes of a hostname share one \
@@ -75,11 +77,10 @@ impl State {
                 }
             }
         }
-        let others = self.services().filter(|one| one.spec.name != spec.name && !one.deleting);
-        check_redirects(
-            &spec.routes,
-            &others.flat_map(|one| &one.spec.routes).chain(&spec.routes).collect::<Vec<_>>(),
-        )?;
+
+        let other_routes = self.other_services(spec).flat_map(|other| &other.spec.routes);
+        let all_routes: Vec<_> = other_routes.chain(&spec.routes).collect();
+        check_redirects(&spec.routes, &all_routes)?;
         self.check_dashboard_hosts(spec)
     }
 
@@ -91,12 +92,19 @@ impl State {
             let why = "the dashboard needs a hostname: with `*`, any service could claim the one that people use";
             return Err(Rejection::NotNow(why.to_owned()));
         }
-        let others = self.services().filter(|one| one.spec.name != spec.name && !one.deleting);
-        for other in others.filter(|one| is_dashboard || one.spec.name.is_dashboard()) {
+
+        for other in self.other_services(spec) {
+            if !is_dashboard && !other.spec.name.is_dashboard() {
+                continue;
+            }
+
             let is_shared = |held: &&IngressRoute| {
-                spec.routes.iter().any(|route| match is_dashboard {
-                    true => route.host.covers(&held.host),
-                    false => held.host.covers(&route.host),
+                spec.routes.iter().any(|route| {
+                    if is_dashboard {
+                        route.host.covers(&held.host)
+                    } else {
+                        held.host.covers(&route.host)
+                    }
                 })
             };
             if let Some(held) = routes_of(other).find(is_shared) {
@@ -128,8 +136,8 @@ impl State {
         if wanted.is_empty() {
             return Ok(());
         }
-        let others = self.services().filter(|one| one.spec.name != spec.name && !one.deleting);
-        for other in others {
+
+        for other in self.other_services(spec) {
             let conflict = |held: NodePorts| wanted.iter().find_map(|port| port.conflict(&held));
             if let Some((port, protocol)) = held_by(other).find_map(conflict) {
                 let service = other.spec.name.clone();
@@ -137,6 +145,14 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// The services that compete with `spec` for ports and routes.
+    fn other_services<'s>(
+        &'s self,
+        spec: &'s ServiceSpec,
+    ) -> impl Iterator<Item = &'s Arc<Service>> {
+        self.services().filter(move |other| other.spec.name != spec.name && !other.deleting)
     }
 }
 
@@ -186,20 +202,13 @@ fn tcp_targets(spec: &ServiceSpec) -> Vec<u16> {
 fn check_redirects(own: &[IngressRoute], all: &[&IngressRoute]) -> Result<(), Rejection> {
     /// Browsers give up after 20 redirects.
     const HOPS_MAX: usize = 20;
-    let find = |host: &RouteHost, path: &str| {
-        let is_known = all.iter().any(|route| route.host.covers(host));
-        let routes = all
-            .iter()
-            .filter(|route| route.host.covers(host) || (!is_known && route.host.is_catch_all()));
-        let routes = routes.filter(|route| is_below(path, &route.path));
-        routes.max_by_key(|route| (route.host == *host, route.path.len())).copied()
-    };
+
     for first in own {
-        let chain: Vec<_> = std::iter::successors(Some(first), |route| {
-            find(route.rules.redirect.as_ref()?, &first.path)
-        })
-        .take(HOPS_MAX + 1)
-        .collect();
+        let hops = std::iter::successors(Some(first), |route| {
+            find_route(all, route.rules.redirect.as_ref()?, &first.path)
+        });
+        let chain: Vec<_> = hops.take(HOPS_MAX + 1).collect();
+
         if chain.len() > HOPS_MAX {
             let hosts: Vec<_> = chain
                 .iter()
@@ -217,17 +226,34 @@ fn check_redirects(own: &[IngressRoute], all: &[&IngressRoute]) -> Result<(), Re
     Ok(())
 }
 
+/// The route that serves a request: an exact hostname wins, then the longest path. Catch-all routes only serve
+/// hostnames that no route covers.
+fn find_route<'a>(
+    routes: &[&'a IngressRoute],
+    host: &RouteHost,
+    path: &str,
+) -> Option<&'a IngressRoute> {
+    let is_covered = routes.iter().any(|route| route.host.covers(host));
+    let candidates = routes.iter().filter(|route| {
+        let has_host = route.host.covers(host) || (!is_covered && route.host.is_catch_all());
+        has_host && is_below(path, &route.path)
+    });
+    candidates.max_by_key(|route| (route.host == *host, route.path.len())).copied()
+}
+
 /// The ports that a service has now, and those that it gets without another command: when its rollout rolls back, or
 /// when a queued update starts.
 fn held_by(service: &Service) -> impl Iterator<Item = NodePorts> {
     let spec = &service.spec;
     let stable = service.stable.filter(|stable| *stable != service.current);
     let stable = stable.and_then(|stable| service.revisions.get(&stable));
-    let back = stable.map(|stable| NodePorts::of(spec, &stable.template));
+    let after_rollback = stable.map(|stable| NodePorts::of(spec, &stable.template));
+
     let queued = service.queued.as_ref().map(|queued| &queued.spec);
     let queued = queued.map(|queued| NodePorts::of(queued, &queued.template));
-    let now = NodePorts::of(spec, &spec.template);
-    now.chain(back.into_iter().flatten()).chain(queued.into_iter().flatten())
+
+    let current = NodePorts::of(spec, &spec.template);
+    current.chain(after_rollback.into_iter().flatten()).chain(queued.into_iter().flatten())
 }
 
 /// The routes that a service has now, and those that it gets when a queued update starts.

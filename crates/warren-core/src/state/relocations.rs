@@ -28,16 +28,18 @@ impl State {
                 "its rollout moves its tasks: try again when it has finished",
             ));
         }
-        let mut wanted = BTreeMap::new();
+
+        let mut by_slot = BTreeMap::new();
         for (task, to) in moves {
-            let known = self.task(*task).filter(|task| task.service == id && task.is_wanted());
-            let known = known.ok_or_else(|| Rejection::Stale(format!("{task} is gone")))?;
+            let record = self.task(*task).filter(|task| task.service == id && task.is_wanted());
+            let record = record.ok_or_else(|| Rejection::Stale(format!("{task} is gone")))?;
             if !self.node(*to).is_some_and(|node| node.is_open()) {
                 return Err(Rejection::Stale(format!("{to} takes no tasks")));
             }
-            wanted.insert(known.slot, TaskMove { task: *task, to: *to });
+            by_slot.insert(record.slot, TaskMove { task: *task, to: *to });
         }
-        self.planned(id, expect)?.moves.extend(wanted);
+
+        self.planned(id, expect)?.moves.extend(by_slot);
         let count = u32::try_from(moves.len()).unwrap_or(u32::MAX);
         self.record_service(now, id, by, ServiceChange::Moved(count));
         Ok(Applied::Done)
@@ -49,17 +51,19 @@ impl State {
         let Some(service) = self.service(id).filter(|service| !service.moves.is_empty()) else {
             return;
         };
+
         let is_over = |slot: Slot, moving: TaskMove| {
             let wanted = || self.tasks_of(id).filter(|task| task.slot == slot && task.is_wanted());
-            let stays = wanted().any(|task| task.id == moving.task);
-            let succeeded = wanted().any(|task| task.id != moving.task);
-            let open = self.node(moving.to).is_some_and(|node| node.is_open());
-            !open || (!stays && succeeded)
+            let has_original = wanted().any(|task| task.id == moving.task);
+            let has_replacement = wanted().any(|task| task.id != moving.task);
+            let is_open = self.node(moving.to).is_some_and(|node| node.is_open());
+            !is_open || (!has_original && has_replacement)
         };
         let moves = service.moves.iter().filter(|(slot, moving)| is_over(**slot, **moving));
-        let over: Vec<Slot> = moves.map(|(slot, _)| *slot).collect();
+        let finished: Vec<Slot> = moves.map(|(slot, _)| *slot).collect();
+
         let Ok(service) = self.service_mut(id) else { return };
-        for slot in over {
+        for slot in finished {
             service.moves.remove(&slot);
         }
     }

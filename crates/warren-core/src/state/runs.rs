@@ -25,17 +25,9 @@ impl State {
         if service.deleting && !matches!(change, RunChange::Stop { .. }) {
             return Err(Rejection::Deleting(name.clone()));
         }
+
         match change {
-            RunChange::Start { by } => {
-                if service.spec.mode != Mode::Job {
-                    let why = format!("{name} is not a job: use `warren run {name} -- COMMAND`");
-                    return Err(Rejection::NotNow(why));
-                }
-                if let Some(why) = blocked(&service) {
-                    return Err(Rejection::NotNow(format!("{name} can't start, because {why}")));
-                }
-                self.add_run(now, id, job_run(now, &service, Cause::Person(by)))
-            }
+            RunChange::Start { by } => self.start_job(now, &service, by),
             RunChange::Command { revision, spec, attach, by } => {
                 if revision != service.revision_for_runs() {
                     return Err(Rejection::Stale(format!("{name} has a new version: try again")));
@@ -46,40 +38,62 @@ impl State {
                 let commands =
                     service.runs.live().filter(|run| matches!(run.cause, Cause::Command(_)));
                 Rejection::limit("commands in progress", commands.count() + 1, RUNS_LIVE_MAX)?;
-                self.add_run(
-                    now,
-                    id,
-                    Run { attach, ..run(now, revision, Cause::Command(by), *spec) },
-                )
+
+                let command = new_run(now, revision, Cause::Command(by), *spec);
+                self.add_run(now, id, Run { attach, ..command })
             }
             RunChange::Due { after, missed, latest, starts } => {
                 let runs = &service.runs;
                 if runs.scheduled != after || latest <= after || runs.paused_by.is_some() {
                     return Err(Rejection::Stale(format!("the schedule of {name} has moved on")));
                 }
+
                 self.service_mut(id)?.runs.scheduled = latest;
                 self.account_for(now, &service, missed, starts.then_some(latest))
             }
             RunChange::Place { number, node } => self.place_run(now, &service, number, node),
             RunChange::Expire { number, why } => {
-                unplaced(&service, number)?;
-                self.end_run(now, id, number, ended(now, RunOutcome::Failed, why))
+                unplaced_run(&service, number)?;
+                self.end_run(now, id, number, run_end(now, RunOutcome::Failed, why))
             }
             RunChange::Stop { number, by } => self.stop_run(now, &service, number, &by),
-            RunChange::Pause { paused, by } => {
-                if service.spec.job.schedule.is_none() {
-                    return Err(Rejection::NotNow(format!("{name} has no schedule")));
-                }
-                let runs = &mut self.service_mut(id)?.runs;
-                if runs.paused_by.is_some() != paused {
-                    // The times during a pause don't count as missed.
-                    runs.scheduled = runs.scheduled.max(now.wall);
-                    runs.paused_by = paused.then(|| by.clone());
-                    self.record_service(now, id, by, ServiceChange::Paused(paused));
-                }
-                Ok(Applied::Done)
-            }
+            RunChange::Pause { paused, by } => self.set_schedule_paused(now, &service, paused, by),
         }
+    }
+
+    fn start_job(&mut self, now: Now, service: &Service, by: Actor) -> Result<Applied, Rejection> {
+        let name = &service.spec.name;
+        if service.spec.mode != Mode::Job {
+            let why = format!("{name} is not a job: use `warren run {name} -- COMMAND`");
+            return Err(Rejection::NotNow(why));
+        }
+        if let Some(why) = blocking_reason(service) {
+            return Err(Rejection::NotNow(format!("{name} can't start, because {why}")));
+        }
+
+        self.add_run(now, service.id, job_run(now, service, Cause::Person(by)))
+    }
+
+    fn set_schedule_paused(
+        &mut self,
+        now: Now,
+        service: &Service,
+        paused: bool,
+        by: Actor,
+    ) -> Result<Applied, Rejection> {
+        let name = &service.spec.name;
+        if service.spec.job.schedule.is_none() {
+            return Err(Rejection::NotNow(format!("{name} has no schedule")));
+        }
+
+        let runs = &mut self.service_mut(service.id)?.runs;
+        if runs.paused_by.is_some() != paused {
+            // The times during a pause don't count as missed.
+            runs.scheduled = runs.scheduled.max(now.wall);
+            runs.paused_by = paused.then(|| by.clone());
+            self.record_service(now, service.id, by, ServiceChange::Paused(paused));
+        }
+        Ok(Applied::Done)
     }
 
     fn account_for(
@@ -94,15 +108,13 @@ impl State {
                 "{} passed without a leader, or the clock jumped",
                 counted(count, "scheduled time")
             );
-            let end = Some(ended(now, RunOutcome::Missed, why));
-            self.add_run(
-                now,
-                service.id,
-                Run { end, ..job_run(now, service, Cause::Schedule(first)) },
-            )?;
+            let end = Some(run_end(now, RunOutcome::Missed, why));
+            let run = job_run(now, service, Cause::Schedule(first));
+            self.add_run(now, service.id, Run { end, ..run })?;
         }
+
         let Some(due) = due else { return Ok(Applied::Done) };
-        let end = blocked(service).map(|why| ended(now, RunOutcome::Skipped, why));
+        let end = blocking_reason(service).map(|why| run_end(now, RunOutcome::Skipped, why));
         self.add_run(now, service.id, Run { end, ..job_run(now, service, Cause::Schedule(due)) })
     }
 
@@ -118,11 +130,14 @@ impl State {
         let cause = Cause::PreStart { rollout: live.id, attempt: live.attempt, step };
         let is_busy = service.runs.live().any(|run| run.cause.rollout().is_some());
         let is_repeat = service.runs.kept.iter().any(|run| run.cause == cause);
-        let next = service.next_step(live.to).filter(|(next, _)| *next == step);
-        let Some((_, spec)) = next.filter(|_| !is_busy && !is_repeat) else {
-            return Err(Rejection::Stale(format!("{cause} is not due")));
-        };
-        self.add_run(now, id, run(now, live.to, cause, spec.clone())).map(drop)
+
+        match service.next_step(live.to) {
+            Some((next, spec)) if next == step && !is_busy && !is_repeat => {
+                let run = new_run(now, live.to, cause, spec.clone());
+                self.add_run(now, id, run).map(drop)
+            }
+            Some(_) | None => Err(Rejection::Stale(format!("{cause} is not due"))),
+        }
     }
 
     fn add_run(&mut self, now: Now, id: ServiceId, run: Run) -> Result<Applied, Rejection> {
@@ -142,7 +157,7 @@ impl State {
         number: u32,
         node: NodeId,
     ) -> Result<Applied, Rejection> {
-        let revision = unplaced(service, number)?.revision;
+        let revision = unplaced_run(service, number)?.revision;
         if !self.node(node).is_some_and(|node| node.is_open()) {
             return Err(Rejection::Stale(format!("{node} takes no tasks")));
         }
@@ -160,6 +175,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let name = &service.spec.name;
         let run = service.runs.get(number).ok_or_else(|| Rejection::NoRun(name.clone(), number))?;
+
         match (run.outcome(), run.task) {
             (Some(outcome), _) => Err(Rejection::NotNow(format!(
                 "run {number} of {name} has ended already ({outcome})"
@@ -167,7 +183,7 @@ impl State {
             (None, Some(task)) => Ok(self.stop_tasks(now, &[task], StopReason::Requested)),
             (None, None) => {
                 let why = format!("stopped by {by} before it had a node");
-                self.end_run(now, service.id, number, ended(now, RunOutcome::Stopped, why))
+                self.end_run(now, service.id, number, run_end(now, RunOutcome::Stopped, why))
             }
         }
     }
@@ -176,6 +192,7 @@ impl State {
     pub(super) fn task_ends_run(&mut self, now: Now, task: &Task) {
         let run = self.service(task.service).and_then(|service| service.runs.of_task(task.id));
         let (Some(run), Some(end)) = (run, &task.end) else { return };
+
         let outcome = RunOutcome::of(task);
         let message = match task.desired {
             Desired::Stop { reason } if outcome != RunOutcome::Succeeded => {
@@ -183,7 +200,8 @@ impl State {
             }
             Desired::Run | Desired::Drain { .. } | Desired::Stop { .. } => end.message.clone(),
         };
-        let end = RunEnd { code: end.code, ..ended(now, outcome, message) };
+        let end = RunEnd { code: end.code, ..run_end(now, outcome, message) };
+
         // The service and the run exist, so this can't fail.
         let _ended = self.end_run(now, task.service, run.number, end);
     }
@@ -200,16 +218,20 @@ impl State {
         run.end = Some(end.clone());
         let run = run.clone();
         self.record_run(now, id, &run, RunEvent::Ended(end));
+
         let service = self.service_mut(id)?;
         if let (Cause::PreStart { step, .. }, RunOutcome::Succeeded) = (&run.cause, outcome) {
             step_succeeded(now, service, run.revision, *step);
         }
+
         let has_retry = run.cause.is_job() && run.retry < service.spec.job.retries.unwrap_or(0);
         if outcome == RunOutcome::Failed && has_retry && !service.deleting {
             let due = now.at.after(service.spec.restart.backoff(run.retry));
-            let again = Run { retry: run.retry + 1, due, ..job_run(now, service, run.cause) };
-            self.add_run(now, id, again)?;
+            let next_attempt =
+                Run { retry: run.retry + 1, due, ..job_run(now, service, run.cause) };
+            self.add_run(now, id, next_attempt)?;
         }
+
         self.prune_runs(id)?;
         Ok(Applied::Done)
     }
@@ -228,15 +250,23 @@ impl State {
     /// Forgets old runs and their tasks, so that their nodes remove the containers.
     fn prune_runs(&mut self, id: ServiceId) -> Result<(), Rejection> {
         let service = self.service_mut(id)?;
-        let (rollout, runs) = (service.rollout.as_ref().map(|live| live.id), &mut service.runs);
+        let rollout = service.rollout.as_ref().map(|live| live.id);
+        let runs = &mut service.runs;
+
+        // The last success, the last failure and the current rollout's steps stay, however old they are.
         let notable = [runs.last_success(), runs.last(RunOutcome::is_failure)];
         let notable = notable.map(|run| run.map(|run| run.number));
-        let old = runs.kept.iter().rev().filter(|run| run.end.is_some()).skip(RUNS_KEPT);
         let is_awaited = |run: &Run| rollout.is_some() && run.cause.rollout() == rollout;
-        let old = old.filter(|run| !notable.contains(&Some(run.number)) && !is_awaited(run));
-        let old: Vec<_> = old.cloned().collect();
-        runs.kept.retain(|run| old.iter().all(|old| old.number != run.number));
-        old.iter().filter_map(|run| run.task).for_each(|task| self.drop_task(task));
+        let surplus = runs.kept.iter().rev().filter(|run| run.end.is_some()).skip(RUNS_KEPT);
+        let pruned: Vec<_> = surplus
+            .filter(|run| !notable.contains(&Some(run.number)) && !is_awaited(run))
+            .cloned()
+            .collect();
+
+        runs.kept.retain(|run| pruned.iter().all(|old| old.number != run.number));
+        for task in pruned.iter().filter_map(|run| run.task) {
+            self.drop_task(task);
+        }
         Ok(())
     }
 
@@ -257,16 +287,18 @@ fn step_succeeded(now: Now, service: &mut Service, revision: RevisionNumber, ste
     if let Some(revision) = service.revisions.get_mut(&revision) {
         Arc::make_mut(revision).steps_done = step + 1;
     }
+
     let is_last = service.next_step(revision).is_none();
     if let Some(live) = service.rollout.as_mut().filter(|live| live.to == revision && is_last) {
         let live = Arc::make_mut(live);
-        (live.awaits_pre_start, live.progress_at) = (false, now.at);
+        live.awaits_pre_start = false;
+        live.progress_at = now.at;
         live.seq += 1;
     }
 }
 
 /// Why a job can't start another run now.
-fn blocked(service: &Service) -> Option<String> {
+fn blocking_reason(service: &Service) -> Option<String> {
     let overlap = service.spec.job.schedule.as_ref().map(|schedule| schedule.overlap);
     let live: Vec<_> = service.runs.live().filter(|run| run.cause.is_job()).collect();
     match overlap.unwrap_or_default() {
@@ -277,19 +309,18 @@ fn blocked(service: &Service) -> Option<String> {
     }
 }
 
-fn unplaced(service: &Service, number: u32) -> Result<&Arc<Run>, Rejection> {
+fn unplaced_run(service: &Service, number: u32) -> Result<&Arc<Run>, Rejection> {
     let run = service.runs.get(number).filter(|run| run.end.is_none() && run.task.is_none());
     run.ok_or_else(|| Rejection::Stale(format!("run {number} no longer waits for a node")))
 }
 
 fn job_run(now: Now, service: &Service, cause: Cause) -> Run {
     let spec = RunSpec { timeout: service.spec.job.timeout, ..RunSpec::default() };
-    run(now, service.revision_for_runs(), cause, spec)
+    new_run(now, service.revision_for_runs(), cause, spec)
 }
 
 /// A new run. It gets its number when it's added.
-fn run(now: Now, revision: RevisionNumber, cause: Cause, spec: RunSpec) -> Run {
-    let (due, created) = (now.at, now.wall);
+fn new_run(now: Now, revision: RevisionNumber, cause: Cause, spec: RunSpec) -> Run {
     Run {
         number: 0,
         revision,
@@ -297,13 +328,13 @@ fn run(now: Now, revision: RevisionNumber, cause: Cause, spec: RunSpec) -> Run {
         spec,
         attach: None,
         retry: 0,
-        due,
-        created,
+        due: now.at,
+        created: now.wall,
         task: None,
         end: None,
     }
 }
 
-fn ended(now: Now, outcome: RunOutcome, message: String) -> RunEnd {
+fn run_end(now: Now, outcome: RunOutcome, message: String) -> RunEnd {
     RunEnd { outcome, code: None, message, wall: now.wall }
 }

@@ -21,12 +21,15 @@ impl State {
             let name = &service.spec.name;
             return Err(Rejection::NotNow(format!("{name} has no `autoscale`: leave --for out")));
         };
-        let (limits, scaling) = (limits.min..=limits.max, &mut service.scaling);
+
+        let limits = limits.min..=limits.max;
+        let scaling = &mut service.scaling;
         let (to, reason) = match change {
             ScaleChange::Fixed { replicas, span, by } => {
                 Rejection::limit("replicas", replicas as usize, REPLICAS_MAX as usize)?;
                 scaling.fixed_until = Some(now.at.after(span));
                 service.set_replicas(replicas);
+
                 let change = ServiceChange::Scaled { from: count, to: replicas };
                 return self.service_changed(now, id, by, change);
             }
@@ -41,8 +44,8 @@ impl State {
                     Cause::Load => scaling.memory_floor = scaling.memory_floor.min(to),
                     Cause::Memory => scaling.memory_floor = to,
                     Cause::MemoryIgnored => {
-                        (scaling.memory_floor, scaling.ignores_memory_of) =
-                            (0, Some(service.current));
+                        scaling.memory_floor = 0;
+                        scaling.ignores_memory_of = Some(service.current);
                     }
                 }
                 (to, reason)
@@ -51,6 +54,7 @@ impl State {
                 return Err(Rejection::Stale(format!("{id} was scaled in the meantime")));
             }
         };
+
         // The generation stays, so that the autoscaler never makes somebody's update conflict.
         service.set_replicas(to);
         let change = ServiceChange::Autoscaled { from: count, to, reason };

@@ -29,6 +29,7 @@ impl State {
         if service.deleting {
             return Err(Rejection::Deleting(service.spec.name.clone()));
         }
+
         // Without tasks, a rollout would accept any version.
         if service.stopped
             && let Some(app) = &service.app
@@ -38,6 +39,7 @@ impl State {
                 "{name} is stopped: run `warren app start {app}` first"
             )));
         }
+
         match expect {
             Some(expected) if expected != service.generation => Err(Rejection::Conflict {
                 name: service.spec.name.clone(),
@@ -57,11 +59,13 @@ impl State {
         mut spec: ServiceSpec,
     ) -> Result<&mut Service, Rejection> {
         spec.update.once = None;
-        let changes_routing = changes_routing(&self.service_mut(id)?.spec, &spec);
-        self.stored.traffic_epoch += u64::from(changes_routing);
+        if changes_routing(&self.service_mut(id)?.spec, &spec) {
+            self.stored.traffic_epoch += 1;
+        }
         if self.service_mut(id)?.spec.mode != spec.mode {
             self.service_mut(id)?.last_replicas = None;
         }
+
         self.keep_interim_secrets(id, &spec);
         self.service_mut(id)?.replace_spec(spec, now.wall);
         self.give_virtual_address(id);
@@ -184,8 +188,12 @@ impl Service {
         if spec.autoscale.is_none() {
             self.scaling = Scaling::default();
         }
+
         let times = |spec: &ServiceSpec| {
-            spec.job.schedule.as_ref().map(|it| (it.cron.clone(), it.time_zone.clone()))
+            spec.job
+                .schedule
+                .as_ref()
+                .map(|schedule| (schedule.cron.clone(), schedule.time_zone.clone()))
         };
         if times(&spec) != times(&self.spec) {
             self.runs.scheduled = now;
@@ -204,9 +212,10 @@ impl Service {
     /// Makes `revision` the stable one. A rollback removes the revisions that it skips.
     pub(super) fn accept(&mut self, revision: RevisionNumber, kind: Kind, at: ClusterTime) {
         self.stable = Some(revision);
-        let known = self.accepted.iter().position(|number| *number == revision);
-        match (kind, known) {
-            (Kind::Rollback, Some(at)) => self.accepted.truncate(at),
+
+        let position = self.accepted.iter().position(|number| *number == revision);
+        match (kind, position) {
+            (Kind::Rollback, Some(index)) => self.accepted.truncate(index),
             (Kind::Deploy | Kind::Update | Kind::Rollback, _) => {
                 self.accepted.retain(|number| *number != revision);
             }
@@ -214,6 +223,7 @@ impl Service {
         self.accepted.push(revision);
         let surplus = self.accepted.len().saturating_sub(REVISIONS_KEPT);
         self.accepted.drain(..surplus);
+
         if let Some(found) = self.revisions.get_mut(&revision) {
             Arc::make_mut(found).last_good = Some(at);
         }

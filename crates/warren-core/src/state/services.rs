@@ -29,6 +29,7 @@ impl State {
                 Rejection::NameTaken { name: spec.name, id: existing.id }
             });
         }
+
         Rejection::limit("services", self.stored.services.len() + 1, SERVICES_MAX)?;
         spec.check_strategy()?;
         spec.keep_replicas(None, false);
@@ -43,6 +44,7 @@ impl State {
         let service = new_service(id, spec, now, &by);
         self.names.insert(service.spec.name.clone(), id);
         self.stored.traffic_epoch += 1;
+
         let applied = applied(&service, true);
         let begin = Begin {
             reserved: None,
@@ -53,6 +55,7 @@ impl State {
             cause: String::new(),
             freeze_override: None,
         };
+
         let service = Arc::new(service);
         self.stored.services.insert(id, Arc::clone(&service));
         self.note_verified(now, id, &by, &service.spec.template);
@@ -76,6 +79,7 @@ impl State {
         let mut update = Update { spec, by, cause, freeze_override };
         self.writable(id, Some(expect))?;
         self.pin_files(&mut update.spec.template)?;
+
         let service = self.writable(id, Some(expect))?;
         if update.spec.name != service.spec.name {
             return Err(Rejection::NameFixed(service.spec.name.clone()));
@@ -85,29 +89,51 @@ impl State {
         if update.spec == service.spec {
             return Ok(rolled_out(service, false));
         }
+
         super::ports::check_new_targets(service, &update.spec)?;
         let current = service.spec.clone();
         self.check_update(&current, &update.spec)?;
+
         let service = self.service_mut(id)?;
         if update.spec.template == service.spec.template {
-            let is_steered = self.declare(now, id, update.spec.advance, &update.by, &update.cause);
-            let mut result = applied(self.service_mut(id)?, true);
-            if update.spec != self.service_mut(id)?.spec {
-                let change = ServiceChange::Updated(self.set_spec(now, id, update.spec)?.current);
-                result = self.service_changed(now, id, update.by, change)?;
-            }
-            let service = self.service_mut(id)?;
-            let moves = service
-                .rollout
-                .as_ref()
-                .is_some_and(|live| !live.phase.is_accepted() && !live.phase.is_back());
-            return Ok(if is_steered && moves { rolled_out(service, true) } else { result });
+            return self.update_settings(now, id, update);
         }
+
+        // Only a rollout that is still replacing an earlier revision can be in the way.
         let live = service.rollout.clone().filter(|live| !live.phase.is_accepted());
         match live.filter(|live| live.from.is_some()) {
             Some(live) => self.update_during_rollout(now, id, &live, update),
             None => self.roll_out(now, id, update, None),
         }
+    }
+
+    /// Applies an update that keeps the template, and so starts no rollout.
+    fn update_settings(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        update: Update,
+    ) -> Result<Applied, Rejection> {
+        let changed_advance = self.declare(now, id, update.spec.advance, &update.by, &update.cause);
+
+        let service = self.service_mut(id)?;
+        let result = if update.spec == service.spec {
+            applied(service, true)
+        } else {
+            let revision = self.set_spec(now, id, update.spec)?.current;
+            self.service_changed(now, id, update.by, ServiceChange::Updated(revision))?
+        };
+
+        // A new `advance` is carried out by the rollout in progress, so the result names that.
+        let service = self.service_mut(id)?;
+        if changed_advance
+            && let Some(live) = &service.rollout
+            && !live.phase.is_accepted()
+            && !live.phase.is_back()
+        {
+            return Ok(rolled_out(service, true));
+        }
+        Ok(result)
     }
 
     /// Checks whether the spec `new` may replace `current`.
@@ -120,6 +146,7 @@ impl State {
             let why = "mode: a job can't become a service, nor the reverse: delete it, and create it again";
             return Err(Rejection::Unfit(why.to_owned()));
         }
+
         new.check_strategy()?;
         self.admit(self.service_named(&current.name).map(Arc::as_ref), &new.template)?;
         self.check_metric_secrets(new)?;
@@ -140,22 +167,21 @@ impl State {
         self.declare(now, id, update.spec.advance, &update.by, &update.cause);
         remember_replicas(self.service_mut(id)?, update.spec.mode);
         self.keep_interim_secrets(id, &update.spec);
+
         let mut in_use: BTreeSet<_> = self.all_tasks_of(id).map(|task| task.revision).collect();
         let service = self.service_mut(id)?;
         in_use.extend(service.runs.live().map(|run| run.revision));
+
         let Update { mut spec, by, cause, freeze_override } = update;
         // The rollout is set up from the service's spec, so that has the one-off checks until it has begun.
-        let lasting = spec.update.safety();
+        let permanent_checks = spec.update.safety();
         spec.update = spec.update.for_rollout();
-        let known = service.revisions.values().find(|revision| revision.template == spec.template);
-        let number = known.map_or_else(|| RevisionNumber(last_number(service) + 1), |r| r.number);
-        if known.is_none() {
-            let made = revision(number, &spec, now, by.clone(), cause.clone());
-            service.revisions.insert(number, made);
-        }
+
+        let number = find_or_add_revision(service, &spec, now, &by, &cause);
         service.failures.clear();
         service.replace_spec(spec, now.wall);
         touch(service, now, &by);
+
         let begin = Begin {
             reserved,
             kind: if service.stable.is_some() { Kind::Update } else { Kind::Deploy },
@@ -167,13 +193,15 @@ impl State {
         };
         // Only a rollback restores the number, not an update that returns to the same revision.
         service.last_replicas.take_if(|(revision, _)| *revision == number);
+
         let template = service.spec.template.clone();
         self.note_verified(now, id, &by, &template);
         self.record_service(now, id, by, ServiceChange::Updated(number));
         self.give_virtual_address(id);
         self.begin_rollout(now, id, begin);
+
         let service = self.service_mut(id)?;
-        service.spec.update.set_safety(lasting);
+        service.spec.update.set_safety(permanent_checks);
         prune_revisions(service, &in_use);
         Ok(rolled_out(service, true))
     }
@@ -198,10 +226,12 @@ impl State {
             )));
         }
         Rejection::limit("replicas", replicas as usize, REPLICAS_MAX as usize)?;
+
         service.last_replicas = None;
         if from == replicas {
             return Ok(applied(service, false));
         }
+
         service.set_replicas(replicas);
         // A shift that was planned for fewer tasks could now overload the ready ones.
         self.edit(id, |rollout| rollout.seq += 1);
@@ -233,14 +263,11 @@ impl State {
         if service.deleting {
             return Ok(applied(service, false));
         }
-        self.drop_queued(now, id, &by, "the service is being deleted");
-        self.end_rollout(
-            now,
-            id,
-            Outcome::Cancelled,
-            "the service is being deleted".to_owned(),
-            &by,
-        );
+
+        let why = "the service is being deleted";
+        self.drop_queued(now, id, &by, why);
+        self.end_rollout(now, id, Outcome::Cancelled, why.to_owned(), &by);
+
         self.service_mut(id)?.deleting = true;
         self.stored.traffic_epoch += 1;
         self.service_changed(now, id, by, ServiceChange::Deleted)
@@ -263,8 +290,10 @@ impl State {
         if service.rollout.is_some() {
             return Err(Rejection::Stale("a rollout is in progress".to_owned()));
         }
+
         service.accept(number, Kind::Deploy, now.at);
-        let (by, applied) = (service.changed_by.clone(), applied(service, true));
+        let by = service.changed_by.clone();
+        let applied = applied(service, true);
         self.record_service(now, id, by, ServiceChange::Accepted(number));
         Ok(applied)
     }
@@ -274,15 +303,20 @@ impl State {
         if !service.deleting || self.all_tasks_of(id).any(|task| task.is_live()) {
             return Err(Rejection::Stale("the service still has tasks".to_owned()));
         }
-        let (name, by) = (service.spec.name.clone(), service.changed_by.clone());
+
+        let name = service.spec.name.clone();
+        let by = service.changed_by.clone();
         self.record_service(now, id, by, ServiceChange::Removed);
+
         self.names.remove(&name);
         let tasks: Vec<_> = self.all_tasks_of(id).map(|task| task.id).collect();
         for task in tasks {
             self.drop_task(task);
         }
         self.free_virtual_address(id);
-        if let Some(app) = self.stored.services.remove(&id).and_then(|gone| gone.app.clone()) {
+
+        let removed = self.stored.services.remove(&id);
+        if let Some(app) = removed.and_then(|service| service.app.clone()) {
             self.remove_uploads(&app);
         }
         self.stored.traffic_epoch += 1;
@@ -293,8 +327,9 @@ impl State {
 /// The record of a service with its first revision, and no rollout yet.
 fn new_service(id: ServiceId, spec: ServiceSpec, now: Now, by: &Actor) -> Service {
     let number = RevisionNumber(1);
-    let first = revision(number, &spec, now, by.clone(), String::new());
+    let first = new_revision(number, &spec, now, by.clone(), String::new());
     let scheduled = spec.job.schedule.as_ref().map(|_| now.wall).unwrap_or_default();
+
     Service {
         id,
         app: None,
@@ -337,11 +372,25 @@ fn remember_replicas(service: &mut Service, new: Mode) {
     }
 }
 
-fn last_number(service: &Service) -> u32 {
-    service.revisions.keys().next_back().map_or(0, |number| number.0)
+/// The number of the revision with the template of `spec`, which is created unless the service has kept one.
+fn find_or_add_revision(
+    service: &mut Service,
+    spec: &ServiceSpec,
+    now: Now,
+    by: &Actor,
+    cause: &str,
+) -> RevisionNumber {
+    if let Some(kept) = service.revisions.values().find(|kept| kept.template == spec.template) {
+        return kept.number;
+    }
+
+    let last = service.revisions.keys().next_back().map_or(0, |number| number.0);
+    let number = RevisionNumber(last + 1);
+    service.revisions.insert(number, new_revision(number, spec, now, by.clone(), cause.to_owned()));
+    number
 }
 
-fn revision(
+fn new_revision(
     number: RevisionNumber,
     spec: &ServiceSpec,
     now: Now,
@@ -367,13 +416,16 @@ fn revision(
 /// or that belong to the current rollout.
 fn prune_revisions(service: &mut Service, in_use: &BTreeSet<RevisionNumber>) {
     let surplus = service.revisions.len().saturating_sub(REVISIONS_KEPT);
-    let (current, stable) = (service.current, service.stable);
-    let live = service.rollout.as_ref().map(|live| (live.from, live.to));
-    let moving = |number| live.is_some_and(|(from, to)| from == Some(number) || to == number);
     let old: Vec<_> = service.revisions.keys().copied().take(surplus).collect();
+
     for number in old {
-        let held = moving(number) || number == current || Some(number) == stable;
-        if !held && !in_use.contains(&number) {
+        let is_in_rollout = service
+            .rollout
+            .as_ref()
+            .is_some_and(|live| live.from == Some(number) || live.to == number);
+        let is_needed =
+            is_in_rollout || number == service.current || Some(number) == service.stable;
+        if !is_needed && !in_use.contains(&number) {
             service.revisions.remove(&number);
             service.accepted.retain(|accepted| *accepted != number);
         }

@@ -35,26 +35,29 @@ impl State {
     pub(super) fn add_tasks(
         &mut self,
         now: Now,
-        found: &Service,
+        service: &Service,
         placements: &[Placing],
     ) -> Result<Vec<TaskId>, Rejection> {
-        self.check_homes(found, placements)?;
+        self.check_homes(service, placements)?;
         let addresses = self.allocate(placements)?;
-        let (service, round) = (found.id, found.round);
-        let mut made = Vec::with_capacity(placements.len());
-        self.forget_ended(service, placements);
-        // The node starts such a task once it has acknowledged a view with its address.
-        self.stored.traffic_epoch += u64::from(found.spec.network.is_scoped());
+
+        self.forget_ended(service.id, placements);
+        if service.spec.network.is_scoped() {
+            // The node starts such a task once it has acknowledged a view with its address.
+            self.stored.traffic_epoch += 1;
+        }
+
+        let mut ids = Vec::with_capacity(placements.len());
         for (placing, address) in placements.iter().zip(addresses) {
             let id = TaskId(self.next_id());
             let task = Task {
                 id,
-                service,
+                service: service.id,
                 revision: placing.revision,
                 slot: placing.slot,
                 node: placing.node,
                 address,
-                round,
+                round: service.round,
                 phase: TaskPhase::Assigned,
                 desired: Desired::Run,
                 created: now.at,
@@ -64,11 +67,12 @@ impl State {
             self.index_task(&task);
             self.record_task(now, &task, TaskChange::Placed);
             self.stored.tasks.insert(id, Arc::new(task));
-            self.mount_volumes(now, found, placing);
-            made.push(id);
+            self.mount_volumes(now, service, placing);
+            ids.push(id);
         }
-        self.settle_moves(service);
-        Ok(made)
+
+        self.settle_moves(service.id);
+        Ok(ids)
     }
 
     fn check_placements(
@@ -81,29 +85,37 @@ impl State {
         if service.deleting {
             return Err(Rejection::Stale(format!("{id} is being deleted")));
         }
-        let (round, moves, live) =
-            (service.round, service.moves.clone(), service.active_rollout().cloned());
-        if let Some(gone) = placements.iter().find(|p| !service.revisions.contains_key(&p.revision))
+
+        if let Some(unknown) =
+            placements.iter().find(|placing| !service.revisions.contains_key(&placing.revision))
         {
-            return Err(Rejection::Stale(format!("{id} has no {}", gone.revision)));
+            return Err(Rejection::Stale(format!("{id} has no {}", unknown.revision)));
         }
-        let open = |node| self.node(node).is_some_and(|node| node.is_open());
-        // A younger task may start alongside it, to be compared with the new revision.
-        let is_aged = |task: &Task| {
+
+        let round = service.round;
+        let moves = service.moves.clone();
+        let live = service.active_rollout().cloned();
+
+        let is_open = |node| self.node(node).is_some_and(|node| node.is_open());
+        // With a fresh baseline, a new task of the old revision starts beside one that predates the rollout.
+        let needs_fresh_baseline = |task: &Task| {
             live.as_ref().is_some_and(|live| {
                 let is_fresh = live.settings.analysis.metrics.baseline == Baseline::Fresh;
                 is_fresh && live.from == Some(task.revision) && task.created < live.started
             })
         };
+
+        // A task that is about to be replaced doesn't fill its slot.
         let mut filled: BTreeSet<_> = self
             .tasks_of(id)
-            .filter(|task| task.is_wanted() && task.round == round && open(task.node))
-            .filter(|task| !is_aged(task))
+            .filter(|task| task.is_wanted() && task.round == round && is_open(task.node))
+            .filter(|task| !needs_fresh_baseline(task))
             .filter(|task| moves.get(&task.slot).is_none_or(|moving| moving.task != task.id))
             .map(|task| (task.slot, task.revision))
             .collect();
+
         for placing in placements {
-            if !open(placing.node) {
+            if !is_open(placing.node) {
                 return Err(Rejection::Stale(format!("{} takes no tasks", placing.node)));
             }
             if !filled.insert((placing.slot, placing.revision)) {
@@ -121,13 +133,17 @@ impl State {
         for &Placing { node: id, .. } in placements {
             let node = self.node(id).ok_or(Rejection::NoNode(id))?;
             let cursor = cursors.entry(id).or_insert(node.cursor);
-            let used = |address| allocated.contains(&(id, address)) || self.is_in_use(id, address);
+            let is_used =
+                |address| allocated.contains(&(id, address)) || self.is_in_use(id, address);
             let full = || Rejection::Stale(format!("the subnet of {id} is full"));
-            let (address, offset) = node.next_address(*cursor, used).ok_or_else(full)?;
+            let (address, offset) = node.next_address(*cursor, is_used).ok_or_else(full)?;
+
             *cursor = offset;
             allocated.insert((id, address));
             addresses.push(address);
         }
+
+        // The cursors only move once every placement has an address.
         for (id, cursor) in cursors {
             self.node_mut(id)?.cursor = cursor;
         }
@@ -137,7 +153,9 @@ impl State {
     /// Whether a live task on `node` has `address`.
     fn is_in_use(&self, node: NodeId, address: Ipv4Addr) -> bool {
         let mut tasks = self.by_node.get(&node).into_iter().flatten();
-        tasks.any(|(id, its)| *its == address && self.task(*id).is_some_and(|task| task.is_live()))
+        tasks.any(|(id, assigned)| {
+            *assigned == address && self.task(*id).is_some_and(|task| task.is_live())
+        })
     }
 
     pub(super) fn drain_tasks(
@@ -151,6 +169,7 @@ impl State {
         self.planned(service, expect)?;
         self.stored.traffic_epoch += 1;
         let epoch = self.stored.traffic_epoch;
+
         for id in tasks {
             let Some(task) = self.task_mut(*id) else { continue };
             if task.service != service || !task.is_wanted() {
@@ -160,6 +179,7 @@ impl State {
             let task = task.clone();
             self.record_task(now, &task, TaskChange::Draining(reason));
         }
+
         self.settle_moves(service);
         Ok(Applied::Done)
     }
@@ -175,10 +195,13 @@ impl State {
             if !task.is_live() {
                 continue;
             }
-            let served = task.serves();
+
+            let was_routable = task.serves();
             task.desired = Desired::Stop { reason };
             let task = task.clone();
-            self.stored.traffic_epoch += u64::from(served);
+            if was_routable {
+                self.stored.traffic_epoch += 1;
+            }
             self.settle_moves(task.service);
             self.record_task(now, &task, TaskChange::Stopping(reason));
         }
@@ -241,28 +264,34 @@ impl State {
         if task.node != node || task.phase.is_final() || edge.phase <= task.phase {
             return;
         }
+
         let started = (task.phase == TaskPhase::Running).then_some(task.changed);
         task.phase = edge.phase;
         task.changed = now.at;
-        task.end = edge.phase.is_final().then(|| bounded(edge.end.unwrap_or_default()));
+        task.end = edge.phase.is_final().then(|| truncate_message(edge.end.unwrap_or_default()));
         let task = task.clone();
+
         let failed = matches!(edge.phase, TaskPhase::Failed | TaskPhase::Rejected);
-        // If a volume is missing, no other task starts before an operator has decided.
         let is_run = task.slot.is_run();
+        // If a volume is missing, no other task starts before an operator has decided.
         if failed && !is_run && task.desired == Desired::Run && !self.ended_without_volume(&task) {
             self.count_failure(&task, started, now.at);
         }
+
         if matches!(edge.phase, TaskPhase::Running | TaskPhase::Completed | TaskPhase::Failed) {
             self.use_volumes(now, &task);
         }
         if matches!(edge.phase, TaskPhase::Running | TaskPhase::Completed) {
             self.record_image_use(now, &task);
         }
-        self.stored.traffic_epoch += u64::from(edge.phase >= TaskPhase::Running && !is_run);
+        if edge.phase >= TaskPhase::Running && !is_run {
+            self.stored.traffic_epoch += 1;
+        }
         if task.phase.is_final() {
             self.settle_moves(task.service);
             self.check_mounts_after(&task);
         }
+
         let message = task.end.as_ref().map(|end| end.message.clone()).unwrap_or_default();
         self.record_task(now, &task, TaskChange::Reached(edge.phase, message));
         if is_run {
@@ -288,6 +317,7 @@ impl State {
                 ended.entry(task.slot).or_default().push((task.changed, task.id));
             }
         }
+
         for mut tasks in ended.into_values() {
             tasks.sort_unstable();
             tasks.pop();
@@ -303,9 +333,11 @@ impl State {
 
     fn record_task(&mut self, now: Now, task: &Task, change: TaskChange) {
         // A run has events of its own. One that is due every minute would otherwise push all others out.
-        let Some(service) = self.service(task.service).filter(|_| !task.slot.is_run()) else {
+        if task.slot.is_run() {
             return;
-        };
+        }
+
+        let Some(service) = self.service(task.service) else { return };
         let kind = EventKind::Task {
             id: task.id,
             service: task.service,
@@ -319,7 +351,7 @@ impl State {
     }
 }
 
-fn bounded(mut end: TaskEnd) -> TaskEnd {
+fn truncate_message(mut end: TaskEnd) -> TaskEnd {
     end.message.truncate(end.message.floor_char_boundary(END_MESSAGE_BYTES_MAX));
     end
 }

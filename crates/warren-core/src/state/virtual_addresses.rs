@@ -7,10 +7,13 @@ use crate::spec::AddressMode;
 impl State {
     /// Gives a service a virtual address if it needs one and has none.
     pub(super) fn give_virtual_address(&mut self, id: ServiceId) {
-        let asks = self.service(id).filter(|one| one.spec.address != AddressMode::Tasks);
-        let Some(service) = asks.filter(|one| one.virtual_address.is_none()) else { return };
+        let Some(service) = self.service(id) else { return };
+        if service.spec.address == AddressMode::Tasks || service.virtual_address.is_some() {
+            return;
+        }
+
         let name = service.spec.name.clone();
-        let taken = self.services().filter_map(|one| one.virtual_address).collect();
+        let taken = self.services().filter_map(|other| other.virtual_address).collect();
         let address = self.stored.virtual_addresses.allocate(&name, &taken);
         if let Ok(service) = self.service_mut(id) {
             service.virtual_address = address;
@@ -19,9 +22,12 @@ impl State {
 
     /// Frees the virtual address of a service that is about to be removed.
     pub(super) fn free_virtual_address(&mut self, id: ServiceId) {
-        let freed =
-            self.service(id).and_then(|one| Some((one.virtual_address?, one.spec.name.clone())));
-        self.stored.virtual_addresses.retired.extend(freed);
+        if let Some(service) = self.service(id)
+            && let Some(address) = service.virtual_address
+        {
+            let name = service.spec.name.clone();
+            self.stored.virtual_addresses.retired.insert(address, name);
+        }
     }
 }
 
@@ -33,7 +39,7 @@ mod tests {
     use crate::observed::Observed;
     use crate::spec::tests::service;
     use crate::spec::{Port, Protocol, ServiceSpec};
-    use crate::state::address_allocator::EVERYWHERE;
+    use crate::state::address_allocator::PREFERRED_ADDRESSES;
     use crate::state::tests::Feed;
     use crate::traffic::service_traffic;
     use std::collections::BTreeSet;
@@ -91,7 +97,7 @@ mod tests {
     #[test]
     fn every_service_has_an_address_of_its_own() {
         let mut feed = Feed::cluster();
-        let all: Vec<_> = (0..EVERYWHERE + 10)
+        let all: Vec<_> = (0..PREFERRED_ADDRESSES + 10)
             .map(|number| create(&mut feed, &format!("s{number}")).unwrap())
             .collect();
         let addresses =

@@ -38,8 +38,8 @@ impl State {
     /// The tasks that mount a volume and have not exited.
     #[must_use]
     pub fn users(&self, volume: &Volume) -> Vec<&Arc<Task>> {
-        let has_it = |node: NodeId| volume.node.is_none_or(|home| home == node);
-        let nodes = self.nodes().filter(|node| has_it(node.id));
+        let has_volume = |node: NodeId| volume.node.is_none_or(|home| home == node);
+        let nodes = self.nodes().filter(|node| has_volume(node.id));
         let tasks = nodes.flat_map(|node| self.tasks_on(node.id)).filter(|task| task.is_live());
         tasks.filter(|task| self.mounted(task).contains(&volume.name)).collect()
     }
@@ -49,7 +49,8 @@ impl State {
     pub fn existing_volumes(&self, task: &Task) -> Vec<VolumeName> {
         let mut names = self.mounted(task);
         names.retain(|name| {
-            self.volume(name).is_some_and(|one| one.node == Some(task.node) && one.used.is_some())
+            self.volume(name)
+                .is_some_and(|volume| volume.node == Some(task.node) && volume.used.is_some())
         });
         names
     }
@@ -65,12 +66,12 @@ impl State {
     fn ended_without(&self, volume: &Volume) -> impl Iterator<Item = TaskId> {
         let name = volume.name.clone();
         let tasks = volume.node.into_iter().flat_map(|node| self.tasks_on(node));
-        tasks.filter(move |task| lacked(task, &name)).map(|task| task.id)
+        tasks.filter(move |task| failed_without(task, &name)).map(|task| task.id)
     }
 
     /// Whether a task failed because one of its volumes was missing.
     pub(super) fn ended_without_volume(&self, task: &Task) -> bool {
-        self.mounted(task).iter().any(|name| lacked(task, name))
+        self.mounted(task).iter().any(|name| failed_without(task, name))
     }
 
     /// Whether a task of the service must stay on its node because of a volume.
@@ -79,7 +80,7 @@ impl State {
         let mut live = self.tasks_of(service).filter(|task| task.is_live());
         live.any(|task| {
             let volumes = self.mounted(task);
-            volumes.iter().any(|name| self.volume(name).is_some_and(|one| one.node.is_some()))
+            volumes.iter().any(|name| self.volume(name).is_some_and(|volume| volume.node.is_some()))
         })
     }
 
@@ -108,9 +109,11 @@ impl State {
         if names.is_empty() {
             return Ok(());
         }
+
         // Rejections are stored with their requests, so keep them short.
         let mut named = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
-        if let Some(more) = names.len().checked_sub(NAMED_MAX).filter(|more| *more > 0) {
+        if names.len() > NAMED_MAX {
+            let more = names.len() - NAMED_MAX;
             named = format!("{named} and {more} more");
         }
         Err(Rejection::NotNow(format!(
@@ -143,16 +146,18 @@ impl State {
     /// The first mount that is not possible.
     pub fn check_mounts(&self, spec: &ServiceSpec) -> Result<(), FieldError> {
         let is_full = self.stored.volumes.len() >= VOLUMES_MAX;
-        let mut found: Option<(&VolumeName, NodeId)> = None;
+        let mut first_placed: Option<(&VolumeName, NodeId)> = None;
+
         for (i, mount) in spec.template.mounts.iter().enumerate() {
             let refuse = |problem| Err(FieldError::new(format!("mounts[{i}]"), problem));
-            let first = mount.kind.volume(Slot(1));
-            let known = first.as_ref().and_then(|name| self.volume(name));
-            if is_full && first.is_some() && known.is_none() {
+            let volume_name = mount.kind.volume(Slot(1));
+            let existing = volume_name.as_ref().and_then(|name| self.volume(name));
+            if is_full && volume_name.is_some() && existing.is_none() {
                 return refuse(format!(
                     "the cluster has {VOLUMES_MAX} volumes, which is the limit: delete some with `warren volume rm`"
                 ));
             }
+
             if let MountKind::Volume(name) = &mount.kind
                 && spec.mode == Mode::Global
                 && self.volume(name).is_none_or(|volume| volume.node.is_some())
@@ -162,17 +167,24 @@ impl State {
                      volume of its own (--mount source={name},per-task,target=…)"
                 ));
             }
-            let home = known.and_then(|volume| Some((&volume.name, volume.node?)));
-            match (found, home.filter(|_| spec.mode != Mode::Global)) {
-                (Some((other, there)), Some((name, here))) if there != here => {
-                    let (there, here) = (self.host(there), self.host(here));
+
+            // A task runs on one node, so all of its volumes must be on the node of the first.
+            if spec.mode != Mode::Global
+                && let Some(volume) = existing
+                && let Some(home) = volume.node
+            {
+                let name = &volume.name;
+                let (other, other_home) = *first_placed.get_or_insert((name, home));
+                if other_home != home {
+                    let here = self.host(home);
+                    let there = self.host(other_home);
                     return refuse(format!(
                         "volume {name} is on {here}, and volume {other} is on {there}: no task can mount both"
                     ));
                 }
-                (_, home) => found = found.or(home),
             }
         }
+
         self.check_constraints_allow_volumes(spec)
     }
 
@@ -213,7 +225,7 @@ impl State {
     ) -> Result<(), Rejection> {
         let mut new = BTreeMap::new();
         for placing in placements {
-            for name in wanted(service, placing) {
+            for name in volumes_of(service, placing) {
                 let home = match self.volume(&name) {
                     Some(volume) => volume.node.unwrap_or(placing.node),
                     None => *new.entry(name.clone()).or_insert(placing.node),
@@ -228,10 +240,10 @@ impl State {
 
     /// Records the new volumes of a task. From then on, they belong to the task's node.
     pub(super) fn mount_volumes(&mut self, now: Now, service: &Service, placing: &Placing) {
-        for name in wanted(service, placing) {
+        for name in volumes_of(service, placing) {
             if self.volume(&name).is_none() {
-                let (node, creator) = (Some(placing.node), Some(service.spec.name.clone()));
-                self.add_volume(now, &name, node, creator, Actor::warren());
+                let creator = Some(service.spec.name.clone());
+                self.add_volume(now, &name, Some(placing.node), creator, Actor::warren());
             }
         }
     }
@@ -253,24 +265,9 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         match change {
-            VolumeChange::Created(node) => {
-                // If the node of a volume was removed, its machine may have joined again as another node.
-                let is_there = |home| self.node(home).is_some();
-                if let Some(known) = self.volume(&name) {
-                    if known.node.is_none_or(is_there) && !self.is_missing(known) {
-                        return Err(Rejection::VolumeTaken(name));
-                    }
-                    self.unused_volume(&name)?;
-                }
-                Rejection::limit("volumes", self.stored.volumes.len() + 1, VOLUMES_MAX)?;
-                if let Some(missing) = node.filter(|node| self.node(*node).is_none()) {
-                    return Err(Rejection::NoNode(missing));
-                }
-                self.forget_missing(&name);
-                self.add_volume(now, &name, node, None, by);
-            }
+            VolumeChange::Created(node) => self.create_volume(now, &name, node, by)?,
             VolumeChange::Adopted(node) => {
-                self.change_volume(now, name.clone(), VolumeChange::Created(Some(node)), by)?;
+                self.create_volume(now, &name, Some(node), by)?;
                 if let Some(volume) = self.stored.volumes.get_mut(&name) {
                     let volume = Arc::make_mut(volume);
                     volume.used = Some(now.wall);
@@ -294,6 +291,35 @@ impl State {
         Ok(Applied::Done)
     }
 
+    /// Creates a volume for a user. It may replace an unused one that is missing, or whose node is gone.
+    fn create_volume(
+        &mut self,
+        now: Now,
+        name: &VolumeName,
+        node: Option<NodeId>,
+        by: Actor,
+    ) -> Result<(), Rejection> {
+        if let Some(existing) = self.volume(name) {
+            // If the node of a volume was removed, its machine may have joined again as another node.
+            let has_home = existing.node.is_none_or(|home| self.node(home).is_some());
+            if has_home && !self.is_missing(existing) {
+                return Err(Rejection::VolumeTaken(name.clone()));
+            }
+            self.unused_volume(name)?;
+        }
+
+        Rejection::limit("volumes", self.stored.volumes.len() + 1, VOLUMES_MAX)?;
+        if let Some(node) = node
+            && self.node(node).is_none()
+        {
+            return Err(Rejection::NoNode(node));
+        }
+
+        self.forget_missing(name);
+        self.add_volume(now, name, node, None, by);
+        Ok(())
+    }
+
     /// Drops the reports that a volume is missing, because an operator has resolved it.
     fn forget_missing(&mut self, name: &VolumeName) {
         let Some(volume) = self.volume(name) else { return };
@@ -311,12 +337,14 @@ impl State {
         service: Option<ServiceName>,
         by: Actor,
     ) {
-        let (name, created) = (name.clone(), now.wall);
+        let name = name.clone();
         // If it was known before, its data must be on the new node.
         let used = self.volume(&name).and_then(|known| known.used);
         let app = service.as_ref().and_then(|service| self.owner_of_new_volume(service, &name));
         let app = app.or_else(|| self.volume(&name)?.app.clone());
-        let volume = Volume { name: name.clone(), node, service, app, created, used, size: None };
+
+        let volume =
+            Volume { name: name.clone(), node, service, app, created: now.wall, used, size: None };
         self.stored.volumes.insert(name.clone(), Arc::new(volume));
         let change = VolumeChange::Created(node);
         self.record(now, EventKind::Volume { name, by, change });
@@ -324,12 +352,12 @@ impl State {
 }
 
 /// Whether a task failed because this volume was missing.
-fn lacked(task: &Task, name: &VolumeName) -> bool {
+fn failed_without(task: &Task, name: &VolumeName) -> bool {
     task.end.as_ref().is_some_and(|end| end.missing_volume.as_ref() == Some(name))
 }
 
 /// The volumes that a new task mounts.
-fn wanted(service: &Service, placing: &Placing) -> Vec<VolumeName> {
+fn volumes_of(service: &Service, placing: &Placing) -> Vec<VolumeName> {
     let revision = service.revisions.get(&placing.revision);
     revision.into_iter().flat_map(|revision| revision.template.volumes(placing.slot)).collect()
 }
