@@ -24,9 +24,13 @@ impl State {
         if let Once { request, command } = command {
             return self.once(now, request, *command);
         }
+
+        // Describe the action first, because the command may delete what it names.
         let action = AuditAction::of(&command, self);
         let applied =
             self.check_drift(now, &command).and_then(|()| self.apply_command(now, command));
+
+        // Warren retries its own refused actions, and clients retry outdated ones, so neither is recorded.
         let refused = applied.as_ref().err();
         if let Some(action) = action
             && refused.is_none_or(|refused| !action.is_own() && !refused.is_outdated())
@@ -41,7 +45,11 @@ impl State {
     /// commands change nothing, and the real time and the IDs of new objects will differ.
     #[must_use]
     pub(crate) fn foresee(&self, commands: &[Command], at: ClusterTime) -> Option<Self> {
-        let mut state = (!commands.is_empty()).then(|| self.clone())?;
+        if commands.is_empty() {
+            return None;
+        }
+
+        let mut state = self.clone();
         for command in commands {
             let entry =
                 Entry { index: self.applied(), at, wall: WallTime(0), command: command.clone() };

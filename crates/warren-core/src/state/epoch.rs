@@ -34,6 +34,7 @@ impl State {
             Rejection::Stale(format!("epoch {expect} is not the one that the cluster is in"))
         })?;
         let next = crate::Cluster { epoch: expect + 1, ..cluster.as_ref().clone() };
+
         let node = self.node_mut(manager)?;
         node.role = Role::Manager;
         if let Some(key) = key {
@@ -41,17 +42,21 @@ impl State {
             self.by_key.remove(&old);
             self.by_key.insert(key, manager);
         }
+
         self.stored.cluster = Some(Arc::new(next));
         self.record(now, EventKind::EpochBegan { epoch: expect + 1, manager });
+
         let others = self.nodes().filter(|node| node.role == Role::Manager && node.id != manager);
         let others: Vec<NodeId> = others.map(|node| node.id).collect();
         for id in others {
             self.drop_node(now, id);
         }
+
         self.stored.last_id = next_epoch_start(self.stored.last_id);
         self.stored.traffic_epoch = next_epoch_start(self.stored.traffic_epoch);
         // Otherwise, machines could join with a token that was revoked after the backup.
         self.stored.join_tokens.clear();
+
         let ids: Vec<NodeId> = self.nodes().map(|node| node.id).collect();
         for id in ids {
             let node = self.node_mut(id)?;
@@ -74,11 +79,13 @@ impl State {
             let phase = crate::objects::task::TaskPhase::Lost;
             self.advance(now, id, crate::command::TaskEdge { task, phase, end: Some(end) });
         }
+
         self.record_node(now, id, NodeChange::Removed);
-        let gone = self.stored.nodes.remove(&id);
+        let removed = self.stored.nodes.remove(&id);
         // The key may already belong to another node, if a machine took over that node's place.
-        if let Some(gone) = gone.filter(|gone| self.by_key.get(&gone.key) == Some(&id)) {
-            self.by_key.remove(&gone.key);
+        if let Some(removed) = removed.filter(|removed| self.by_key.get(&removed.key) == Some(&id))
+        {
+            self.by_key.remove(&removed.key);
         }
         self.stored.traffic_epoch += 1;
     }

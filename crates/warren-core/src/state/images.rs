@@ -80,16 +80,20 @@ impl State {
     /// Records an image, and forgets those that have expired.
     pub(super) fn push_image(&mut self, now: Now, new: PushedImage) -> Result<Applied, Rejection> {
         let used: BTreeSet<_> = self.used_images().into_iter().map(|(image, _)| image).collect();
+
+        // Newest first, so a name that was seen before now refers to another image.
         let mut names = BTreeSet::from([&new.name]);
         let mut kept = imbl::Vector::new();
         for image in self.images().rev() {
-            let span = if names.insert(&image.name) { UNUSED_KEPT } else { REPLACED_KEPT };
-            let is_recent = now.wall.0.saturating_sub(image.at.0) < millis(span);
-            let is_same = (&image.name, &image.config) == (&new.name, &new.config);
+            let is_newest = names.insert(&image.name);
+            let retention = if is_newest { UNUSED_KEPT } else { REPLACED_KEPT };
+            let is_recent = now.wall.0.saturating_sub(image.at.0) < millis(retention);
+            let is_same = image.name == new.name && image.config == new.config;
             if !is_same && (is_recent || used.contains(&image.pinned())) {
                 kept.push_front(Arc::clone(image));
             }
         }
+
         Rejection::limit("pushed images", kept.len() + 1, IMAGES_MAX)?;
         kept.push_back(Arc::new(PushedImage { at: now.wall, ..new }));
         self.stored.images = kept;
@@ -100,15 +104,19 @@ impl State {
     pub(super) fn remove_image(&mut self, name: &Image) -> Result<Applied, Rejection> {
         let name = self.image_named(name).ok_or_else(|| Rejection::NoImage(name.clone()))?;
         let name = name.name.clone();
+
+        // An image that's in use may lose this name, as long as it has another.
         let is_last_name = |pinned: &PinnedImage| {
             let mut names = self.images().filter(|image| image.pinned() == *pinned).peekable();
             names.peek().is_some() && names.all(|image| image.name == name)
         };
-        if let Some((_, service)) = self.used_images().iter().find(|it| is_last_name(&it.0)) {
+        let used = self.used_images();
+        if let Some((_, service)) = used.iter().find(|(pinned, _)| is_last_name(pinned)) {
             return Err(Rejection::NotNow(format!(
                 "a kept version of {service} runs {name}, so a rollback may need it"
             )));
         }
+
         self.stored.images.retain(|image| image.name != name);
         Ok(Applied::Done)
     }

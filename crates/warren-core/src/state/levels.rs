@@ -29,10 +29,12 @@ impl State {
         to: FeatureLevel,
         force: bool,
     ) -> Result<Applied, Rejection> {
-        let is_supported = self.level_to_raise_to(force) == Some(to);
-        let Some(cluster) = self.stored.cluster.as_mut().filter(|_| is_supported) else {
-            return Err(Rejection::Stale(format!("the feature level can't rise to {to}")));
-        };
+        let stale = || Rejection::Stale(format!("the feature level can't rise to {to}"));
+        if self.level_to_raise_to(force) != Some(to) {
+            return Err(stale());
+        }
+
+        let cluster = self.stored.cluster.as_mut().ok_or_else(stale)?;
         Arc::make_mut(cluster).level = to;
         self.record(now, EventKind::LevelRaised { to });
         Ok(Applied::Done)

@@ -43,11 +43,13 @@ impl State {
                 self.check_sealed(&password)?;
                 let others = self.logins().filter(|(other, _)| **other != prefix).count();
                 Rejection::limit("registry logins", others + 1, LOGINS_MAX)?;
+
                 let login = RegistryLogin { username, password, by, since: now.at, wall: now.wall };
                 self.stored.logins.insert(prefix, login);
             }
             LoginChange::Resealed(password) => {
                 self.check_sealed(&password)?;
+
                 // An administrator may have set a new password in the meantime.
                 if self.logins_sealed_before().any(|(old, _)| *old == prefix) {
                     self.stored.logins[&prefix].password = password;

@@ -32,7 +32,8 @@ type TaskIndex<K> = OrdMap<K, OrdMap<TaskId, std::net::Ipv4Addr>>;
 
 impl From<Stored> for State {
     fn from(stored: Stored) -> Self {
-        let names = stored.services.iter().map(|(id, s)| (s.spec.name.clone(), *id)).collect();
+        let names =
+            stored.services.iter().map(|(id, service)| (service.spec.name.clone(), *id)).collect();
         let by_key = stored.nodes.iter().map(|(id, node)| (node.key.clone(), *id)).collect();
         let mut state = Self {
             stored,
@@ -41,6 +42,7 @@ impl From<Stored> for State {
             by_node: OrdMap::default(),
             by_key,
         };
+
         let tasks = state.stored.tasks.clone();
         for task in tasks.values() {
             state.index_task(task);
@@ -230,7 +232,8 @@ impl State {
     /// and a watcher must see all of them or none.
     fn compact_events(&mut self, newest: LogIndex) {
         let events = &mut self.stored.events;
-        let Some(oldest) = events.front().map(|event| event.index).filter(|i| *i < newest) else {
+        let Some(oldest) = events.front().map(|event| event.index).filter(|index| *index < newest)
+        else {
             return;
         };
         while events.front().is_some_and(|event| event.index == oldest) {

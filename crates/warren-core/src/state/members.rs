@@ -52,7 +52,7 @@ impl State {
         match &self.stored.trust {
             None => {}
             Some(_) if replaces.is_empty() => return Err(Rejection::AlreadyInitialised),
-            Some(known) if known.authority != replaces => {
+            Some(current) if current.authority != replaces => {
                 return Err(Rejection::Stale("the CA was replaced by somebody else".to_owned()));
             }
             // Managers keep only one seal key besides the current one.
@@ -64,6 +64,7 @@ impl State {
             // Join tokens pin the old CA.
             Some(_) => self.stored.join_tokens.clear(),
         }
+
         self.stored.trust = Some(Arc::new(trust));
         Ok(Applied::Done)
     }
@@ -98,20 +99,23 @@ impl State {
                 "Warren itself acts as `warren`: choose another name".into(),
             ));
         }
+
         // As above, expired tokens are only deleted to make room.
         let is_full = self.stored.access_tokens.len() >= ACCESS_TOKENS_MAX;
-        let ended = self.access_tokens().filter(|known| known.expires <= now.wall);
-        let ended = ended.filter(|known| is_full || known.name == token.name);
-        let ended: Vec<RoleName> = ended.map(|known| known.name.clone()).collect();
-        for name in ended {
+        let expired = self.access_tokens().filter(|existing| existing.expires <= now.wall);
+        let expired = expired.filter(|existing| is_full || existing.name == token.name);
+        let expired: Vec<RoleName> = expired.map(|existing| existing.name.clone()).collect();
+        for name in expired {
             self.stored.access_tokens.remove(&name);
         }
+
         if self.stored.access_tokens.contains_key(&token.name) {
             return Err(Rejection::AccessNameTaken(token.name));
         }
         let count = self.stored.access_tokens.len() + 1;
         Rejection::limit("access tokens", count, ACCESS_TOKENS_MAX)?;
         Rejection::limit("roles of a token", token.roles.len(), ACCESS_ROLES_MAX)?;
+
         self.stored.access_tokens.insert(token.name.clone(), Arc::new(token));
         Ok(Applied::Done)
     }
@@ -142,9 +146,10 @@ impl State {
         labels: BTreeMap<LabelKey, String>,
     ) -> Result<Applied, Rejection> {
         let refuse = |why: &str| Rejection::NotAdmitted(why.to_owned());
-        let given = self.join_tokens().find(|known| known.hash == *token);
-        let given = given.map(|known| known.labels.clone()).unwrap_or_default();
+        let join_token = self.join_tokens().find(|known| known.hash == *token);
+        let token_labels = join_token.map(|token| token.labels.clone()).unwrap_or_default();
         let role = self.role_of_token(token, now.wall)?;
+
         let is_new = self.node_with_key(&key).is_none();
         if self.node_with_key(&key).is_some_and(|known| known.role != role) {
             return Err(refuse(
@@ -152,19 +157,20 @@ impl State {
                  `warren node demote` change that",
             ));
         }
+
         let hostname = &facts.hostname;
-        let taken = |node: &&Arc<crate::objects::node::Node>| {
-            node.facts.hostname == *hostname && node.key != key
-        };
-        if let Some(other) = self.nodes().find(taken) {
+        let namesake =
+            self.nodes().find(|node| node.facts.hostname == *hostname && node.key != key);
+        if let Some(other) = namesake {
             return Err(refuse(&format!(
                 "{} is already called {hostname}: choose another name with --hostname, or remove that node",
                 other.id
             )));
         }
+
         let admitted = self.admit_node(now, key, role, facts, subnet, labels)?;
-        if let (true, Applied::Node { id }) = (is_new, &admitted) {
-            self.node_mut(*id)?.labels = given;
+        if is_new && let Applied::Node { id } = &admitted {
+            self.node_mut(*id)?.labels = token_labels;
         }
         Ok(admitted)
     }
@@ -179,6 +185,7 @@ impl State {
         if node.role == role {
             return Ok(Applied::Node { id });
         }
+
         // Only managers report a port. A demoted manager deletes its log when it becomes a worker, and the other
         // managers must not rely on that log any more.
         if role == Role::Manager && node.facts.port != 0 {
@@ -187,6 +194,7 @@ impl State {
                 "{hostname} was a manager and has not become a worker yet: start it if it is down, and try again"
             )));
         }
+
         let managers = self.nodes().filter(|node| node.role == Role::Manager).count();
         if role == Role::Worker && managers <= 1 {
             let hostname = &node.facts.hostname;
@@ -194,6 +202,7 @@ impl State {
                 "{hostname} is the only manager: promote another node first"
             )));
         }
+
         self.node_mut(id)?.role = role;
         self.record_node(now, id, NodeChange::Role(role));
         Ok(Applied::Node { id })
@@ -214,21 +223,23 @@ impl State {
                 "{hostname} is a manager: run `warren node demote {hostname}` first"
             )));
         }
+
         let live = self.tasks_on(id).filter(|task| task.is_live()).count();
         if !force && (node.up || live > 0) {
-            let tasks = match live {
+            let why = match live {
                 0 => "it is up".to_owned(),
                 1 => "it runs a task".to_owned(),
                 count => format!("it runs {count} tasks"),
             };
             return Err(Rejection::NotNow(format!(
-                "{hostname} cannot be removed, {tasks}: drain it and stop Warren there first, or give its tasks up \
+                "{hostname} cannot be removed, {why}: drain it and stop Warren there first, or give its tasks up \
                  with --force"
             )));
         }
         if !force {
             self.check_without_volumes(id)?;
         }
+
         self.drop_node(now, id);
         self.settle_all_moves();
         Ok(Applied::Done)

@@ -21,17 +21,19 @@ const NODE_PREFIX_LEN: u8 = 24;
 
 /// Rejects a worker that reconnects with a subnet other than the one that its tasks use.
 fn check_subnet_stays(
-    known: &Node,
-    containers: bool,
+    node: &Node,
+    has_containers: bool,
     asked: Option<Ipv4Net>,
 ) -> Result<(), Rejection> {
-    let (id, subnet) = (known.id, known.subnet);
-    if containers != known.facts.has_containers() {
+    let id = node.id;
+    let subnet = node.subnet;
+    if has_containers != node.facts.has_containers() {
         let why = format!(
             "{id} has {subnet} for its runtime, and cannot change to another: join it again"
         );
         return Err(Rejection::NoSubnet(why));
     }
+
     match asked.filter(|asked| asked.trunc() != subnet) {
         None => Ok(()),
         Some(asked) => {
@@ -57,8 +59,9 @@ impl State {
         if self.stored.trust.is_none() || self.stored.nodes.is_empty() {
             return self.admit_node(now, key, role, facts, subnet, labels);
         }
-        let known = self.node_with_key(&key).map(|node| node.role);
-        let role = known.ok_or_else(|| {
+
+        let stored_role = self.node_with_key(&key).map(|node| node.role);
+        let role = stored_role.ok_or_else(|| {
             Rejection::NotAdmitted(
                 "this machine is not a node of the cluster, or was removed: join it with an empty data directory and a \
                  token of `warren cluster token`"
@@ -82,13 +85,17 @@ impl State {
         {
             return Err(Rejection::NotAdmitted(why));
         }
-        let containers = facts.has_containers();
-        if let Some(known) = self.node_with_key(&key).cloned() {
+
+        let has_containers = facts.has_containers();
+
+        // A node that registers again keeps its ID and its subnet.
+        if let Some(existing) = self.node_with_key(&key).cloned() {
             if role == Role::Worker {
-                check_subnet_stays(&known, containers, subnet)?;
+                check_subnet_stays(&existing, has_containers, subnet)?;
             }
-            let known = known.id;
-            let node = self.node_mut(known)?;
+
+            let id = existing.id;
+            let node = self.node_mut(id)?;
             let was_up = node.up;
             node.facts = facts;
             node.role = role;
@@ -96,14 +103,16 @@ impl State {
             node.up = true;
             if !was_up {
                 node.since = now.at;
-                self.record_node(now, known, NodeChange::Up);
+                self.record_node(now, id, NodeChange::Up);
             }
-            return Ok(Applied::Node { id: known });
+            return Ok(Applied::Node { id });
         }
+
         let subnet = match subnet {
-            Some(asked) => self.check_subnet(asked, containers)?,
+            Some(requested) => self.check_subnet(requested, has_containers)?,
             None => self.free_subnet()?,
         };
+
         // The first node creates the cluster, so no other node has a lower feature level.
         if self.stored.nodes.is_empty()
             && let Some(cluster) = self.stored.cluster.as_mut()
@@ -111,6 +120,7 @@ impl State {
             let cluster = Arc::make_mut(cluster);
             cluster.level = cluster.level.max(facts.level);
         }
+
         let id = NodeId(self.next_id());
         let node = Node {
             id,
@@ -127,6 +137,7 @@ impl State {
             subnet,
             cursor: 1,
         };
+
         self.by_key.insert(node.key.clone(), id);
         self.stored.nodes.insert(id, Arc::new(node));
         self.stored.traffic_epoch += 1;
@@ -136,8 +147,8 @@ impl State {
 
     /// Checks the subnet that a new node asks for. Other nodes send it all packets for these addresses. So it only gets
     /// an unused subnet of the pool, or loopback addresses.
-    fn check_subnet(&self, asked: Ipv4Net, containers: bool) -> Result<Ipv4Net, Rejection> {
-        let (pool, length) = if containers {
+    fn check_subnet(&self, asked: Ipv4Net, has_containers: bool) -> Result<Ipv4Net, Rejection> {
+        let (pool, length) = if has_containers {
             let pool = self.pool()?;
             (pool, NODE_PREFIX_LEN.max(pool.prefix_len()))
         } else {
@@ -149,6 +160,7 @@ impl State {
             );
             return Err(Rejection::NoSubnet(why));
         }
+
         let asked = asked.trunc();
         let overlaps =
             |node: &&Arc<Node>| node.subnet.contains(&asked) || asked.contains(&node.subnet);
@@ -168,17 +180,19 @@ impl State {
 
     fn free_subnet(&self) -> Result<Ipv4Net, Rejection> {
         let pool = self.pool()?;
-        let shares = pool.subnets(NODE_PREFIX_LEN.max(pool.prefix_len()));
-        let mut shares = shares.map_err(|error| Rejection::NoSubnet(error.to_string()))?;
+        let subnets = pool.subnets(NODE_PREFIX_LEN.max(pool.prefix_len()));
+        let mut subnets = subnets.map_err(|error| Rejection::NoSubnet(error.to_string()))?;
+
         // The subnets of nodes do not overlap, so one pass over both lists finds the first gap.
         let taken = self.nodes().map(|node| (node.subnet.network(), node.subnet.broadcast()));
         let mut taken: Vec<_> = taken.collect();
         taken.sort_unstable();
         let mut taken = taken.into_iter().peekable();
-        let free = shares.find(|share| {
-            while taken.next_if(|(_, last)| *last < share.network()).is_some() {}
-            taken.peek().is_none_or(|(first, _)| *first > share.broadcast())
+        let free = subnets.find(|subnet| {
+            while taken.next_if(|(_, last)| *last < subnet.network()).is_some() {}
+            taken.peek().is_none_or(|(first, _)| *first > subnet.broadcast())
         });
+
         free.ok_or_else(|| {
             let nodes = counted(self.stored.nodes.len(), "node");
             Rejection::NoSubnet(format!("the pool {pool} is used up by {nodes}"))
@@ -190,14 +204,17 @@ impl State {
     /// address, and probe its liveness there.
     #[must_use]
     pub fn foreign_address(&self, key: &str, claimed: IpAddr, from: IpAddr) -> Option<String> {
-        let (claimed, from) = (claimed.to_canonical(), from.to_canonical());
+        let claimed = claimed.to_canonical();
+        let from = from.to_canonical();
         if claimed == from || claimed.is_loopback() {
             return None;
         }
-        let has_it =
+
+        let has_address =
             |node: &&Arc<Node>| node.key != key && node.facts.address.to_canonical() == claimed;
-        let other = self.nodes().find(has_it)?;
-        let (id, name) = (other.id, &other.facts.hostname);
+        let other = self.nodes().find(has_address)?;
+        let id = other.id;
+        let name = &other.facts.hostname;
         Some(format!(
             "{claimed} is the address of {id} ({name}), and this machine calls from {from}: name its own address with \
              --advertise"
@@ -214,11 +231,13 @@ impl State {
         if node.up == up {
             return Ok(Applied::Done);
         }
+
         node.up = up;
         node.since = now.at;
         self.stored.traffic_epoch += 1;
         self.settle_all_moves();
         self.record_node(now, id, if up { NodeChange::Up } else { NodeChange::Down });
+
         if !up {
             self.node_mut(id)?.known_managers = self.manager_ids();
             self.note_lost_runs(now, id);
@@ -234,8 +253,12 @@ impl State {
         within: Option<Duration>,
     ) -> Result<Applied, Rejection> {
         let node = self.node_mut(id)?;
-        let within = within.filter(|_| availability == Availability::Drain);
+        let within = match availability {
+            Availability::Drain => within,
+            Availability::Active => None,
+        };
         let drain_until = within.map(|within| now.at.after(within));
+
         if node.availability != availability || node.drain_until != drain_until {
             node.availability = availability;
             node.drain_until = drain_until;
@@ -253,11 +276,13 @@ impl State {
         remove: &BTreeSet<LabelKey>,
     ) -> Result<Applied, Rejection> {
         let labels = &mut self.node_mut(id)?.labels;
-        let gone = remove.iter().filter(|key| labels.contains_key(key) && !set.contains_key(key));
-        let gone = gone.count();
+        let removed =
+            remove.iter().filter(|key| labels.contains_key(key) && !set.contains_key(key));
+        let removed = removed.count();
         let added = set.keys().filter(|key| !labels.contains_key(key)).count();
-        Rejection::limit("labels of a node", labels.len() + added - gone, LABELS_MAX)?;
-        if gone > 0 || set.iter().any(|(key, value)| labels.get(key) != Some(value)) {
+        Rejection::limit("labels of a node", labels.len() + added - removed, LABELS_MAX)?;
+
+        if removed > 0 || set.iter().any(|(key, value)| labels.get(key) != Some(value)) {
             labels.retain(|key, _| !remove.contains(key));
             labels.extend(set);
             self.record_node(now, id, NodeChange::Labels);

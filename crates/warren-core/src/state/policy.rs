@@ -69,8 +69,13 @@ impl State {
     ) -> Result<(), Rejection> {
         let is_enforced = self.image_policy().is_some_and(|(policy, _)| !policy.warn);
         let is_new = !service.is_some_and(|service| service.has_kept(template));
-        let violation = (is_enforced && is_new).then(|| self.violation(template)).flatten();
-        violation.map_or(Ok(()), |why| Err(Rejection::NotNow(why)))
+        if is_enforced
+            && is_new
+            && let Some(why) = self.violation(template)
+        {
+            return Err(Rejection::NotNow(why));
+        }
+        Ok(())
     }
 
     /// Stores the result for the image of a new revision with that revision, and announces it.
@@ -81,14 +86,16 @@ impl State {
         by: &Actor,
         template: &Template,
     ) {
-        let Some(result) = Subject::all(template).find_map(|it| self.verified(&it.key())).cloned()
-        else {
-            return;
-        };
+        let result = Subject::all(template).find_map(|subject| self.verified(&subject.key()));
+        let Some(result) = result.cloned() else { return };
+
         let Ok(service) = self.service_mut(id) else { return };
-        if let Some(revision) = service.revisions.values_mut().find(|it| it.template == *template) {
+        if let Some(revision) =
+            service.revisions.values_mut().find(|revision| revision.template == *template)
+        {
             Arc::make_mut(revision).verified = Some(Arc::clone(&result));
         }
+
         let text = format!("{}: {}", template.image, result.summary);
         self.record_service(now, id, by.clone(), ServiceChange::Verified(text));
     }
@@ -112,19 +119,24 @@ impl State {
                 ));
             }
             PolicyChange::Record(result) => {
+                // Make room by dropping the old results of images that no revision has.
                 let revisions = self.services().flat_map(|service| service.revisions.values());
-                let used: BTreeSet<_> =
-                    revisions.flat_map(|it| Subject::all(&it.template)).map(Subject::key).collect();
+                let used: BTreeSet<_> = revisions
+                    .flat_map(|revision| Subject::all(&revision.template))
+                    .map(Subject::key)
+                    .collect();
                 let is_kept = |old: &Verified| {
                     used.contains(&old.image)
                         || now.wall.0.saturating_sub(old.at.0) < UNUSED_KEPT_MS
                 };
                 admission.results =
                     admission.results.into_iter().filter(|(_, old)| is_kept(old)).collect();
+
                 admission.results.insert(result.image.clone(), Arc::new(result));
                 Rejection::limit("verified images", admission.results.len(), RESULTS_MAX)?;
             }
         }
+
         self.stored.admission = admission;
         Ok(Applied::Done)
     }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of results kept per caller: ten writes a second, for longer than anybody retries. They take about 300 KB.
-const OUTCOMES_KEPT: usize = 1_024;
+const RESULTS_KEPT: usize = 1_024;
 
 /// How long a result is kept, in cluster time: several times the timeout of any client.
-const OUTCOME_LIFETIME: Duration = Duration::from_secs(600);
+const RESULT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The result of a request.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -47,37 +47,43 @@ impl RequestResults {
         now: ClusterTime,
     ) {
         self.forget_old(now);
-        let own = self.by_caller.entry(request.by.clone()).or_default();
-        own.push_back(request.key);
-        let surplus = if own.len() > OUTCOMES_KEPT { own.pop_front() } else { None };
-        if let Some(oldest) = surplus {
+
+        let keys = self.by_caller.entry(request.by.clone()).or_default();
+        keys.push_back(request.key);
+        if keys.len() > RESULTS_KEPT
+            && let Some(oldest) = keys.pop_front()
+        {
             self.by_key.remove(&oldest);
         }
+
         self.by_key.insert(request.key, Arc::new(StoredResult { request, at: now, result }));
     }
 
     fn forget_old(&mut self, now: ClusterTime) {
-        let by_key = &mut self.by_key;
-        let mut is_old = |key: &RequestKey| {
-            let old = by_key.get(key).is_none_or(|known| now.since(known.at) > OUTCOME_LIFETIME);
-            if old {
-                by_key.remove(key);
+        let mut callers = Vec::new();
+        for (caller, keys) in &self.by_caller {
+            if keys.front().is_none_or(|oldest| is_expired(self.by_key.get(oldest), now)) {
+                callers.push(caller.clone());
             }
-            old
-        };
-        let begins_old =
-            self.by_caller.iter().filter(|(_, own)| own.front().is_none_or(&mut is_old));
-        let callers: Vec<String> = begins_old.map(|(caller, _)| caller.clone()).collect();
+        }
+
         for caller in callers {
-            let Some(own) = self.by_caller.get_mut(&caller) else { continue };
-            while own.front().is_some_and(&mut is_old) {
-                own.pop_front();
+            let Some(keys) = self.by_caller.get_mut(&caller) else { continue };
+            while let Some(&oldest) = keys.front()
+                && is_expired(self.by_key.get(&oldest), now)
+            {
+                keys.pop_front();
+                self.by_key.remove(&oldest);
             }
-            if own.is_empty() {
+            if keys.is_empty() {
                 self.by_caller.remove(&caller);
             }
         }
     }
+}
+
+fn is_expired(result: Option<&Arc<StoredResult>>, now: ClusterTime) -> bool {
+    result.is_none_or(|result| now.since(result.at) > RESULT_LIFETIME)
 }
 
 #[cfg(test)]
@@ -108,14 +114,14 @@ mod tests {
         let mut outcomes = RequestResults::default();
         let start = ClusterTime::START;
         outcomes.keep(request(0, "ann"), Ok(Applied::Done), start);
-        let flood = u32::try_from(OUTCOMES_KEPT).unwrap() + 5;
+        let flood = u32::try_from(RESULTS_KEPT).unwrap() + 5;
         for number in 1..=flood {
             outcomes.keep(request(number, "bob"), Ok(Applied::Done), start);
         }
         assert!(outcomes.of(&request(0, "ann")).is_some());
         assert!(outcomes.of(&request(5, "bob")).is_none(), "his oldest are gone");
         assert!(outcomes.of(&request(6, "bob")).is_some());
-        assert_eq!(outcomes.by_key.len(), OUTCOMES_KEPT + 1);
+        assert_eq!(outcomes.by_key.len(), RESULTS_KEPT + 1);
     }
 
     #[test]
@@ -125,7 +131,7 @@ mod tests {
         for number in 0..3 {
             outcomes.keep(request(number, "ann"), Ok(Applied::Done), start);
         }
-        let later = start.after(OUTCOME_LIFETIME);
+        let later = start.after(RESULT_LIFETIME);
         outcomes.keep(request(3, "bob"), Ok(Applied::Done), later);
         assert!(outcomes.of(&request(0, "ann")).is_some());
         outcomes.keep(request(4, "bob"), Ok(Applied::Done), later.after(Duration::from_millis(1)));

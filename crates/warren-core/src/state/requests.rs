@@ -14,9 +14,10 @@ impl State {
         request: Request,
         command: Command,
     ) -> Result<Applied, Rejection> {
-        if let Some(known) = self.outcome(&request) {
-            return known;
+        if let Some(result) = self.outcome(&request) {
+            return result;
         }
+
         let result = self.perform(now, command);
         // If a command lost a race with another writer, its guard never becomes valid again. The API reads the state
         // again, and tries another command for the same request.
@@ -39,10 +40,14 @@ impl State {
     pub fn record_of(&self, applied: &Applied) -> Option<Record> {
         if let Some((id, generation)) = applied.service() {
             let service = self.service(id)?;
-            let same = service.generation == generation;
-            let then = || Arc::new(Service { generation, ..service.as_ref().clone() });
-            return Some(Record::Service(if same { Arc::clone(service) } else { then() }));
+            let record = if service.generation == generation {
+                Arc::clone(service)
+            } else {
+                Arc::new(Service { generation, ..service.as_ref().clone() })
+            };
+            return Some(Record::Service(record));
         }
+
         match applied {
             Applied::Node { id } => self.node(*id).cloned().map(Record::Node),
             Applied::File { kind, name } => self.item(*kind, name).cloned().map(Record::File),

@@ -14,13 +14,16 @@ impl State {
     #[must_use]
     pub fn restricted(&self, scope: &TokenScope) -> Self {
         let all = &self.stored;
-        let owns = |app: Option<&AppName>| app.is_some_and(|app| scope.has_app(app.as_str()));
-        let services = filtered(&all.services, |_, service| owns(service.app.as_ref()));
+        let is_in_scope =
+            |app: Option<&AppName>| app.is_some_and(|app| scope.has_app(app.as_str()));
+
+        let services = filtered(&all.services, |_, service| is_in_scope(service.app.as_ref()));
         let tasks = services.keys().flat_map(|id| self.all_tasks_of(*id));
-        let is_own = |event: &&Arc<Event>| {
-            matches!(&event.kind, EventKind::App { name, .. } if owns(Some(name)))
+        let is_visible = |event: &&Arc<Event>| {
+            matches!(&event.kind, EventKind::App { name, .. } if is_in_scope(Some(name)))
                 || event.kind.service().is_some_and(|id| services.contains_key(&id))
         };
+
         Self::from(Stored {
             applied: all.applied,
             time: all.time,
@@ -32,11 +35,11 @@ impl State {
             // These can only be looked up by a digest, and decide where global services belong.
             image_facts: all.image_facts.clone(),
             freeze: all.freeze.clone(),
-            apps: filtered(&all.apps, |name, _| owns(Some(name))),
+            apps: filtered(&all.apps, |name, _| is_in_scope(Some(name))),
             files: filtered(&all.files, |(_, name), _| scope.has_object(name.as_str())),
-            volumes: filtered(&all.volumes, |_, volume| owns(volume.app.as_ref())),
+            volumes: filtered(&all.volumes, |_, volume| is_in_scope(volume.app.as_ref())),
             images: self.images().filter(|image| scope.has_image(&image.name)).cloned().collect(),
-            events: self.events().filter(is_own).cloned().collect(),
+            events: self.events().filter(is_visible).cloned().collect(),
             tasks: tasks.map(|task| (task.id, Arc::clone(task))).collect(),
             services,
             ..Stored::default()

@@ -42,7 +42,8 @@ impl State {
     pub fn interim_secret(&self, host: &RouteHost) -> Option<&FileName> {
         let name = self.stored.certificates.interim.get(host)?;
         let is_issued = self.host_certificate(host).is_some_and(|known| known.issued.is_some());
-        self.item(FileKind::Secret, name).filter(|_| !is_issued).map(|_| name)
+        let exists = self.item(FileKind::Secret, name).is_some();
+        (exists && !is_issued).then_some(name)
     }
 
     /// Remembers the secrets of the routes that `next`, the service's new spec, switches to `tls=auto`.
@@ -54,6 +55,7 @@ impl State {
                 |host: &RouteHost| hosts.contains_key(host) && self.interim_secret(host).is_some();
             interim = interim.into_iter().filter(|(host, _)| is_needed(host)).collect();
         }
+
         for route in self.service(id).into_iter().flat_map(|service| &service.spec.routes) {
             if let RouteTls::Secret(name) = &route.tls
                 && RouteTls::of_host(&route.host, &next.routes) == RouteTls::Auto
@@ -143,10 +145,13 @@ impl State {
             }
             CertificateChange::Resealed { host, key } => {
                 self.check_sealed(&key)?;
+
                 // If the certificate was renewed in the meantime, this is the private key of the old one.
                 let is_old = self.certificates_sealed_before().any(|(old, _)| *old == host);
-                let known = self.stored.certificates.hosts.get_mut(&host).filter(|_| is_old);
-                if let Some(issued) = known.and_then(|known| Arc::make_mut(known).issued.as_mut()) {
+                if is_old
+                    && let Some(certificate) = self.stored.certificates.hosts.get_mut(&host)
+                    && let Some(issued) = &mut Arc::make_mut(certificate).issued
+                {
                     issued.key = key;
                 }
                 Ok(Applied::Done)
@@ -204,6 +209,7 @@ impl State {
         let is_valid =
             |known: &HostCertificate| known.issued.as_ref().is_some_and(|issued| issued.to > now);
         let stays = |known: &HostCertificate| has_room && is_valid(known);
+
         let hosts = self.stored.certificates.hosts.iter();
         let unused = hosts.filter(|(host, known)| !used.contains_key(host) && !stays(known));
         let unused: Vec<RouteHost> = unused.map(|(host, _)| host.clone()).collect();

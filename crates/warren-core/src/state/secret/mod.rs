@@ -2,7 +2,7 @@
 
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
-use crate::id::{NodeId, TaskId};
+use crate::id::{NodeId, RevisionNumber, TaskId};
 use crate::objects::event::{EventKind, FileChange};
 use crate::objects::secret::{
     CONFIG_BYTES_MAX, CONTENT_BYTES_MAX, FileUse, ITEMS_MAX, NewVersion, Resealed,
@@ -40,12 +40,18 @@ impl State {
     /// There is no such secret or config, or no such version of it.
     pub fn pin_files(&self, template: &mut Template) -> Result<(), Rejection> {
         for file in &mut template.files {
-            let (kind, name) = (file.kind, &file.name);
+            let kind = file.kind;
+            let name = &file.name;
             let item = self.item(kind, name).ok_or_else(|| no_item(kind, name))?;
+
             let version = *file.version.get_or_insert(item.newest);
             if !item.versions.contains_key(&version) {
-                let (kept, name) = (item.newest, name.clone());
-                return Err(Rejection::NoFileVersion { kind, name, version, newest: kept });
+                return Err(Rejection::NoFileVersion {
+                    kind,
+                    name: name.clone(),
+                    version,
+                    newest: item.newest,
+                });
             }
         }
         Ok(())
@@ -83,36 +89,38 @@ impl State {
     /// The kept revisions, queued updates, routes and metrics that use a secret or a config.
     #[must_use]
     pub fn uses(&self, kind: FileKind, name: &FileName) -> Vec<FileUse> {
-        let mut uses = Vec::new();
-        // Routes and metrics belong to no revision, and always get the newest version.
         let secret = self.item(kind, name).filter(|item| item.kind == FileKind::Secret);
+
+        let mut uses = BTreeSet::new();
         for service in self.services() {
-            let of_service =
-                secret.filter(|_| self.secrets_beside_tasks(&service.spec).contains(name));
-            if let Some(version) = of_service.map(|secret| secret.newest) {
-                let (service, revision) = (service.spec.name.clone(), Some(service.current));
-                uses.push(FileUse { service, revision, version, current: true });
+            let file_use = |revision: Option<RevisionNumber>, version: FileVersion| FileUse {
+                service: service.spec.name.clone(),
+                revision,
+                version,
+                current: revision == Some(service.current),
+            };
+
+            // Routes and metrics belong to no revision, and always get the newest version.
+            if let Some(secret) = secret
+                && self.secrets_beside_tasks(&service.spec).contains(name)
+            {
+                uses.insert(file_use(Some(service.current), secret.newest));
             }
-            let kept = service.revisions.values().map(|revision| {
-                let current = revision.number == service.current;
-                (Some(revision.number), &revision.template, current)
-            });
-            let waits = service.queued.iter().map(|queued| (None, &queued.spec.template, false));
-            for (revision, template, current) in kept.chain(waits) {
-                let named = |file: &&FileRef| file.kind == kind && file.name == *name;
-                let versions = template.files.iter().filter(named).filter_map(|file| file.version);
-                let versions: BTreeSet<FileVersion> = versions.collect();
-                uses.extend(versions.into_iter().map(|version| FileUse {
-                    service: service.spec.name.clone(),
-                    revision,
-                    version,
-                    current,
-                }));
+
+            let kept = service.revisions.values().map(|kept| (Some(kept.number), &kept.template));
+            let queued = service.queued.as_ref().map(|queued| (None, &queued.spec.template));
+            for (revision, template) in kept.chain(queued) {
+                for file in &template.files {
+                    if file.kind == kind
+                        && file.name == *name
+                        && let Some(version) = file.version
+                    {
+                        uses.insert(file_use(revision, version));
+                    }
+                }
             }
         }
-        uses.sort();
-        uses.dedup();
-        uses
+        uses.into_iter().collect()
     }
 
     /// The content of a secret or a config, for a node. `None` unless the node has this live task, and the task uses
@@ -128,10 +136,10 @@ impl State {
     ) -> Option<&Arc<StoredVersion>> {
         let task = self.task(task).filter(|task| task.node == node && task.is_live())?;
         let revision = self.service(task.service)?.revisions.get(&task.revision)?;
-        let asked = |file: &&FileRef| {
+        let is_requested = |file: &&FileRef| {
             file.kind == kind && file.name == *name && file.version == Some(version)
         };
-        self.content(revision.template.files.iter().find(asked)?)
+        self.content(revision.template.files.iter().find(is_requested)?)
     }
 
     /// The versions of secrets that are sealed with a key other than the current one.
@@ -144,13 +152,16 @@ impl State {
 
     pub(super) fn reseal(&mut self, secrets: Vec<Resealed>) -> Applied {
         let seal = self.trust().map(|trust| trust.seal_id().to_vec()).unwrap_or_default();
-        let is_new = |body: &StoredContent| body.0.starts_with(&seal);
+        let has_current_seal = |body: &StoredContent| body.0.starts_with(&seal);
+
         for Resealed { name, version, body } in secrets {
             let item = self.stored.files.get_mut(&(FileKind::Secret, name));
             let content = item.and_then(|item| Arc::make_mut(item).versions.get_mut(&version));
             // In the meantime, the key may have been replaced again, or the secret by another one with its name.
-            let content = content.filter(|known| is_new(&body) && !is_new(&known.body));
-            if let Some(content) = content {
+            if let Some(content) = content
+                && has_current_seal(&body)
+                && !has_current_seal(&content.body)
+            {
                 Arc::make_mut(content).body = body;
             }
         }
@@ -163,17 +174,20 @@ impl State {
         new: NewVersion,
         labels: BTreeMap<LabelKey, String>,
     ) -> Result<Applied, Rejection> {
-        let (kind, name) = (new.kind, new.name.clone());
+        let kind = new.kind;
+        let name = new.name.clone();
         if self.item(kind, &name).is_some() {
             return Err(Rejection::FileTaken { kind, name });
         }
         Rejection::limit(format!("{kind}s"), self.items(kind).count() + 1, ITEMS_MAX)?;
         self.check_content(&new, 0)?;
+
         let version = FileVersion(1);
         let by = new.by.clone();
         let versions = BTreeMap::from([(version, Arc::new(content(now, new)))]);
         let item = StoredFile { kind, name: name.clone(), labels, versions, newest: version };
         self.stored.files.insert((kind, name.clone()), Arc::new(item));
+
         let change = FileChange::Created;
         self.record(now, EventKind::File { kind, name: name.clone(), by, change });
         Ok(Applied::File { kind, name })
@@ -187,19 +201,24 @@ impl State {
         new: NewVersion,
         version: FileVersion,
     ) -> Result<Applied, Rejection> {
-        let (kind, name) = (new.kind, new.name.clone());
+        let kind = new.kind;
+        let name = new.name.clone();
         let item = self.item(kind, &name).ok_or_else(|| no_item(kind, &name))?;
         let newest = item.newest;
         if version.0 != newest.0.saturating_add(1) {
             return Err(Rejection::Stale(format!("{kind} {name} is at version {newest}")));
         }
-        let used: BTreeSet<_> = self.uses(kind, &name).into_iter().map(|one| one.version).collect();
+
+        // The oldest versions make room for the new one, unless a service uses them.
+        let used: BTreeSet<_> =
+            self.uses(kind, &name).into_iter().map(|file_use| file_use.version).collect();
         let old = item.versions.keys().copied();
         let surplus = (item.versions.len() + 1).saturating_sub(VERSIONS_KEPT);
         let unused: Vec<_> = old.take(surplus).filter(|version| !used.contains(version)).collect();
         let freed = unused.iter().filter_map(|old| item.versions.get(old));
         let freed = freed.map(|old| old.body.0.len()).sum();
         self.check_content(&new, freed)?;
+
         let by = new.by.clone();
         if let Some(item) = self.stored.files.get_mut(&(kind, name.clone())) {
             let item = Arc::make_mut(item);
@@ -207,6 +226,7 @@ impl State {
             item.versions.insert(version, Arc::new(content(now, new)));
             item.newest = version;
         }
+
         let change = FileChange::Updated(version);
         self.record(now, EventKind::File { kind, name: name.clone(), by, change });
         Ok(Applied::File { kind, name })
@@ -226,6 +246,7 @@ impl State {
         if !uses.is_empty() {
             return Err(Rejection::FileInUse { kind, name, by: describe_uses(&uses) });
         }
+
         self.stored.files.remove(&(kind, name.clone()));
         self.record(now, EventKind::File { kind, name, by, change: FileChange::Removed });
         Ok(Applied::Done)
@@ -234,18 +255,19 @@ impl State {
     /// Checks the seal and the size of a new version. Old versions of `freed` bytes are removed for it.
     fn check_content(&self, new: &NewVersion, freed: usize) -> Result<(), Rejection> {
         let kind = new.kind;
-        let most = match kind {
+        let bytes_max = match kind {
             FileKind::Secret => {
                 self.check_sealed(&new.body)?;
                 SECRET_BYTES_MAX
             }
             FileKind::Config => CONFIG_BYTES_MAX,
         };
-        Rejection::limit(format!("bytes of a {kind}"), new.bytes as usize, most)?;
+        Rejection::limit(format!("bytes of a {kind}"), new.bytes as usize, bytes_max)?;
+
         let versions = self.stored.files.values().flat_map(|item| item.versions.values());
         let kept: usize = versions.map(|content| content.body.0.len()).sum();
-        let all = (kept + new.body.0.len()).saturating_sub(freed);
-        Rejection::limit("bytes of all secrets and configs", all, CONTENT_BYTES_MAX)
+        let total = (kept + new.body.0.len()).saturating_sub(freed);
+        Rejection::limit("bytes of all secrets and configs", total, CONTENT_BYTES_MAX)
     }
 }
 
@@ -276,17 +298,19 @@ const USERS_NAMED_MAX: usize = 20;
 /// Formats the services that use a file, as in `web (v1, v3), api (v2)`.
 fn describe_uses(uses: &[FileUse]) -> String {
     let mut services: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for one in uses {
-        let revision = one.revision.map(|number| number.to_string());
+    for file_use in uses {
+        let revision = file_use.revision.map(|number| number.to_string());
         let revision = revision.unwrap_or_else(|| "a queued update".to_owned());
-        let revisions = services.entry(one.service.as_str()).or_default();
+        let revisions = services.entry(file_use.service.as_str()).or_default();
         if !revisions.contains(&revision) {
             revisions.push(revision);
         }
     }
+
     let more = services.len().saturating_sub(USERS_NAMED_MAX);
-    let each = services.iter().map(|(name, of)| format!("{name} ({})", of.join(", ")));
-    let named = each.take(USERS_NAMED_MAX).collect::<Vec<_>>().join(", ");
+    let entries =
+        services.iter().map(|(name, revisions)| format!("{name} ({})", revisions.join(", ")));
+    let named = entries.take(USERS_NAMED_MAX).collect::<Vec<_>>().join(", ");
     if more == 0 { named } else { format!("{named} and {more} more") }
 }
 
