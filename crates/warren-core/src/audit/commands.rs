@@ -25,8 +25,12 @@ use crate::units::Weight;
 
 impl AuditAction {
     fn new(by: &Actor, action: impl Into<String>, target: impl ToString) -> Self {
-        let (by, target) = (by.clone(), target.to_string());
-        Self { by, action: action.into(), target, detail: String::new() }
+        Self {
+            by: by.clone(),
+            action: action.into(),
+            target: target.to_string(),
+            detail: String::new(),
+        }
     }
 
     fn with(self, detail: impl ToString) -> Self {
@@ -57,9 +61,10 @@ impl AuditAction {
                 Self::new(by, "service create", &spec.name).with(summary(spec))
             }
             Command::UpdateService { service: id, spec, by, cause, freeze_override, .. } => {
-                let over = freeze_override.as_deref().unwrap_or_default();
-                let detail =
-                    summary(spec) + &quoted("reason", cause) + &quoted("override_freeze", over);
+                let override_reason = freeze_override.as_deref().unwrap_or_default();
+                let detail = summary(spec)
+                    + &quoted("reason", cause)
+                    + &quoted("override_freeze", override_reason);
                 Self::new(by, "service update", service(*id)).with(detail)
             }
             Command::ScaleService { service: id, replicas, by, .. } => {
@@ -82,7 +87,7 @@ impl AuditAction {
                 Self::new(by, "service delete", service(*id))
             }
             Command::SteerRollout { service: id, steer, by } => {
-                let (action, detail) = steered(steer);
+                let (action, detail) = describe_rollout_action(steer);
                 Self::new(by, action, service(*id)).with(detail)
             }
             Command::RollbackService { service: id, to, by, reason, .. } => {
@@ -98,7 +103,8 @@ impl AuditAction {
             }
             Command::MoveRollout { service: id, to, .. } => {
                 let live = state.service(*id).and_then(|service| service.rollout.as_deref());
-                Self::new(&Actor::warren(), "rollout", service(*id)).with(moved(to, live)?)
+                Self::new(&Actor::warren(), "rollout", service(*id))
+                    .with(describe_transition(to, live)?)
             }
             Command::StartQueued { service: id, .. } => {
                 Self::new(&Actor::warren(), "rollout", service(*id)).with("start-queued")
@@ -118,9 +124,10 @@ fn of_runs(change: &RunChange, service: String) -> Option<AuditAction> {
         RunChange::Start { by } => AuditAction::new(by, "job run", service),
         RunChange::Command { spec, by, .. } => {
             // Only the first word, because arguments may contain secrets.
-            let program = spec.command.iter().chain(&spec.args).next().map_or("", String::as_str);
-            let program = &program[..program.floor_char_boundary(256)];
-            AuditAction::new(by, "run", service).with(quoted("command", program))
+            let executable =
+                spec.command.iter().chain(&spec.args).next().map_or("", String::as_str);
+            let executable = &executable[..executable.floor_char_boundary(256)];
+            AuditAction::new(by, "run", service).with(quoted("command", executable))
         }
         RunChange::Stop { number, by } => {
             AuditAction::new(by, "job stop", service).with(format!("run={number}"))
@@ -152,8 +159,8 @@ fn of_members(command: &Command, state: &State) -> Option<AuditAction> {
         Command::LabelNode { node: id, set, remove, by } => {
             let set = set.iter().map(|(key, value)| format!("{key}={value}"));
             let removed = remove.iter().map(|key| format!("{key}-"));
-            let words: Vec<String> = set.chain(removed).collect();
-            AuditAction::new(by, "node label", node(*id)).with(words.join(" "))
+            let changes: Vec<String> = set.chain(removed).collect();
+            AuditAction::new(by, "node label", node(*id)).with(changes.join(" "))
         }
         Command::AddJoinToken { token } => AuditAction::new(&token.by, "cluster token", token.role),
         Command::RevokeJoinTokens { role, by } => {
@@ -301,7 +308,7 @@ fn percent(weight: Weight) -> String {
     format!("{}%", f32::from(weight.per_mille()) / 10.0)
 }
 
-fn steered(steer: &RolloutAction) -> (&'static str, String) {
+fn describe_rollout_action(steer: &RolloutAction) -> (&'static str, String) {
     match steer {
         RolloutAction::Pause { reason } => ("rollout pause", quoted("reason", reason)),
         RolloutAction::Resume { reason } => ("rollout resume", quoted("reason", reason)),
@@ -322,9 +329,10 @@ fn steered(steer: &RolloutAction) -> (&'static str, String) {
 }
 
 /// Describes a transition of the rollout `live`. `None` for mere updates of counters.
-fn moved(to: &Transition, live: Option<&Rollout>) -> Option<String> {
+fn describe_transition(to: &Transition, live: Option<&Rollout>) -> Option<String> {
     let new = live.map(|live| live.to.to_string()).unwrap_or_default();
     let why = |reason| quoted("reason", reason);
+
     Some(match to {
         Transition::Enter(phase) => format!("enter phase={phase}"),
         Transition::Step(step) => format!("enter step={}", step + 1),
@@ -382,12 +390,10 @@ fn of_login(prefix: &RegistryPrefix, change: &LoginChange, by: &Actor) -> Option
 fn of_policy(change: &PolicyChange) -> Option<AuditAction> {
     Some(match change {
         PolicyChange::Set(None, by) => AuditAction::new(by, "image policy rm", "the cluster"),
-        PolicyChange::Set(Some(policy), by) => AuditAction::new(
-            by,
-            "image policy apply",
-            "the cluster",
-        )
-        .with(format!("rules={} warn={}", policy.rules.len(), policy.warn)),
+        PolicyChange::Set(Some(policy), by) => {
+            let detail = format!("rules={} warn={}", policy.rules.len(), policy.warn);
+            AuditAction::new(by, "image policy apply", "the cluster").with(detail)
+        }
         PolicyChange::Record(result) => {
             AuditAction::new(result.exempted_by.as_ref()?, "image policy exempt", &result.image)
                 .with(quoted("reason", &result.summary))
@@ -397,11 +403,11 @@ fn of_policy(change: &PolicyChange) -> Option<AuditAction> {
 
 fn of_source(name: &AppName, change: &SourceChange, by: &Actor) -> Option<AuditAction> {
     let (verb, detail) = match change {
-        SourceChange::Set { settings: it, .. } => (
+        SourceChange::Set { settings, .. } => (
             "add",
             format!(
                 "url={} branch={} allow_host={} prune={}",
-                it.url, it.branch, it.allow_host, it.prune
+                settings.url, settings.branch, settings.allow_host, settings.prune
             ),
         ),
         SourceChange::Remove => ("rm", String::new()),
@@ -415,6 +421,7 @@ fn of_source(name: &AppName, change: &SourceChange, by: &Actor) -> Option<AuditA
         }
         SourceChange::Resealed(_) => return None,
     };
+
     Some(AuditAction::new(by, format!("source {verb}"), name).with(detail))
 }
 

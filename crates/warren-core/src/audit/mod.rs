@@ -126,39 +126,42 @@ impl AuditLog {
             wall,
             by,
             action,
-            target: cut(target),
-            detail: cut(detail),
+            target: truncate_line(target),
+            detail: truncate_line(detail),
             refused,
             before: [0; 32],
             hash: [0; 32],
         };
-        let theirs = self.authors.entry(entry.author().to_owned()).or_default();
-        let last = theirs.back().and_then(|number| self.entries.get(number));
+
+        // Link the entry to the end of its author's hash chain.
+        let chain = self.authors.entry(entry.author().to_owned()).or_default();
+        let last = chain.back().and_then(|number| self.entries.get(number));
         entry.before = last.map_or([0; 32], |last| last.hash);
         entry.hash = entry.chained();
-        theirs.push_back(entry.number);
+
+        chain.push_back(entry.number);
         self.entries.insert(entry.number, Arc::new(entry));
         if self.entries.len() > AUDIT_KEPT {
-            self.make_room();
+            self.evict_entry();
         }
     }
 
     /// Drops the oldest entry of the author with the most entries.
-    fn make_room(&mut self) {
-        let most = self.authors.iter().max_by_key(|(_, theirs)| theirs.len());
-        let Some(author) = most.map(|(author, _)| author.clone()) else { return };
-        let Some(theirs) = self.authors.get_mut(&author) else { return };
-        if let Some(oldest) = theirs.pop_front() {
+    fn evict_entry(&mut self) {
+        let busiest = self.authors.iter().max_by_key(|(_, chain)| chain.len());
+        let Some(author) = busiest.map(|(author, _)| author.clone()) else { return };
+        let Some(chain) = self.authors.get_mut(&author) else { return };
+        if let Some(oldest) = chain.pop_front() {
             self.entries.remove(&oldest);
         }
-        if theirs.is_empty() {
+        if chain.is_empty() {
             self.authors.remove(&author);
         }
     }
 }
 
 /// Flattens text to one line and truncates it.
-fn cut(text: String) -> String {
+fn truncate_line(text: String) -> String {
     let mut text = safe_text::line(&text).into_owned();
     if text.len() > TEXT_BYTES_MAX {
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
@@ -171,13 +174,15 @@ fn cut(text: String) -> String {
 /// oldest first. `None` if all entries are intact.
 #[must_use]
 pub fn broken<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Option<u64> {
-    let mut ends = BTreeMap::new();
-    let mut entries = entries.into_iter();
-    let wrong = entries.find(|entry| {
-        let last = ends.insert(entry.author(), entry.hash);
-        last.is_some_and(|last| last != entry.before) || entry.chained() != entry.hash
-    });
-    wrong.map(|entry| entry.number)
+    let mut last_hashes = BTreeMap::new();
+    for entry in entries {
+        let previous = last_hashes.insert(entry.author(), entry.hash);
+        let is_linked = previous.is_none_or(|previous| previous == entry.before);
+        if !is_linked || entry.chained() != entry.hash {
+            return Some(entry.number);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

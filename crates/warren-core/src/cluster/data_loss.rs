@@ -63,12 +63,14 @@ pub fn check<V: PartialOrd>(known: &Known<V>, found: Option<&Found<V>>) -> Resul
         let had_log = known.had_log || known.last.is_some() || known.vote.is_some();
         return if had_log { Err(Loss::Log) } else { Ok(()) };
     };
+
     if let Some(upto) = found.purged.filter(|upto| found.snapshot < Some(*upto)) {
         return Err(Loss::Snapshot { upto });
     }
     if let Some(acknowledged) = known.last.filter(|last| found.last < Some(*last)) {
         return Err(Loss::Entries { found: found.last.unwrap_or(0), acknowledged });
     }
+
     let has_entries = found.last.max(found.snapshot).is_some();
     if found.vote < known.vote || (found.vote.is_none() && has_entries) {
         return Err(Loss::Vote);

@@ -73,23 +73,27 @@ pub enum Conclusion {
 /// needs identical responses from a majority. A new CA also requires that there are at least three of them.
 #[must_use]
 pub fn conclude(known: &[KnownManager], ca: &[u8; 32], reports: &[ManagerReport]) -> Conclusion {
-    let voting = known.iter().any(|manager| manager.votes);
-    let asked = known.iter().filter(|manager| manager.votes || !voting);
-    let asked: BTreeSet<&str> = asked.map(|manager| manager.key.as_str()).collect();
-    let counted = reports.iter().filter(|report| asked.contains(report.from.as_str()));
+    let has_voters = known.iter().any(|manager| manager.votes);
+    let trusted = known.iter().filter(|manager| manager.votes || !has_voters);
+    let trusted: BTreeSet<&str> = trusted.map(|manager| manager.key.as_str()).collect();
+
+    let counted = reports.iter().filter(|report| trusted.contains(report.from.as_str()));
     let counted: BTreeMap<&str, &ManagerReport> =
-        counted.map(|one| (one.from.as_str(), one)).collect();
+        counted.map(|report| (report.from.as_str(), report)).collect();
+
     let named_by = counted.values().filter(|report| report.ca != *ca).count();
-    if named_by > 0 && asked.len() < OUTVOTED_FROM {
+    if named_by > 0 && trusted.len() < OUTVOTED_FROM {
         return Conclusion::Unconfirmed { named_by, needed: None };
     }
-    let needed = asked.len() / 2 + 1;
-    let says_the_same = |one: &ManagerReport| {
-        let same =
-            counted.values().filter(|other| other.ca == one.ca && named(other) == named(one));
-        same.count() >= needed
+
+    let needed = trusted.len() / 2 + 1;
+    let has_majority = |report: &ManagerReport| {
+        let matching = counted.values().filter(|other| {
+            other.ca == report.ca && managers_by_key(other) == managers_by_key(report)
+        });
+        matching.count() >= needed
     };
-    match counted.values().find(|report| says_the_same(report)) {
+    match counted.values().find(|report| has_majority(report)) {
         Some(ManagerReport { managers, ca, .. }) => {
             Conclusion::Changed { managers: managers.clone(), ca: *ca }
         }
@@ -99,7 +103,7 @@ pub fn conclude(known: &[KnownManager], ca: &[u8; 32], reports: &[ManagerReport]
 }
 
 /// The managers by their keys, with addresses and votes. A manager that lies about these could cut a node off.
-fn named(report: &ManagerReport) -> BTreeMap<&str, &KnownManager> {
+fn managers_by_key(report: &ManagerReport) -> BTreeMap<&str, &KnownManager> {
     report.managers.iter().map(|manager| (manager.key.as_str(), manager)).collect()
 }
 

@@ -25,14 +25,14 @@ pub fn clocks_apart(
     manager: WallTime,
     show: impl Fn(WallTime) -> String,
 ) -> Option<String> {
-    let apart = Duration::from_millis(joins.0.abs_diff(manager.0));
-    (apart > CLOCKS_APART_MAX).then(|| {
+    let skew = Duration::from_millis(joins.0.abs_diff(manager.0));
+    (skew > CLOCKS_APART_MAX).then(|| {
         let way = if joins < manager { "behind" } else { "ahead of" };
         format!(
             "the clock of this machine shows {}, {} minutes {way} that of the manager, which shows {}: set the one that \
              is wrong (more than {} minutes are too many) and join again",
             show(joins),
-            apart.as_secs() / 60,
+            skew.as_secs() / 60,
             show(manager),
             CLOCKS_APART_MAX.as_secs() / 60
         )
@@ -129,9 +129,10 @@ impl TokenScope {
     /// Whether it covers the app with this name.
     #[must_use]
     pub fn has_app(&self, app: &str) -> bool {
-        self.apps
-            .iter()
-            .any(|own| own.strip_suffix('*').map_or(own == app, |it| app.starts_with(it)))
+        self.apps.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => app.starts_with(prefix),
+            None => pattern == app,
+        })
     }
 
     /// Whether it covers a secret, a config or a network, which are named `APP_NAME`.

@@ -141,7 +141,9 @@ impl<'a> Subject<'a> {
     /// The digest in a registry that nodes will run, as in `sha256:…`.
     #[must_use]
     pub fn digest(self) -> Option<&'a str> {
-        Some(self.pinned.map_or(self.image.as_str(), |pinned| &pinned.0).split_once('@')?.1)
+        let reference = self.pinned.map_or(self.image.as_str(), |pinned| &pinned.0);
+        let (_, digest) = reference.split_once('@')?;
+        Some(digest)
     }
 
     /// Identifies it among the results: its full name and its digest, or else whatever nodes will run.
@@ -167,6 +169,7 @@ impl ImagePolicy {
                 "that name could mean any image on a node: write a repository and a tag".into()
             );
         }
+
         let matches = |rule: &&PolicyRule| glob(rule.full_pattern().as_bytes(), name.as_bytes());
         match self.rules.iter().find(matches) {
             None if self.default == Effect::Deny => {
@@ -187,37 +190,7 @@ impl ImagePolicy {
     /// The first invalid field.
     pub fn check(&self) -> Result<(), FieldError> {
         for (i, rule) in self.rules.iter().enumerate() {
-            let refuse = |key: &str, problem: &str| {
-                Err(FieldError::new(key, problem).within(&format!("rules[{i}]")))
-            };
-            let (host, path) = rule.pattern.split_once('/').unwrap_or((&rule.pattern, ""));
-            let is_bare = path.is_empty() && host != "**" && has_registry(host);
-            if i.max(rule.keys.len()).max(rule.attestations.len()) >= RULES_MAX
-                || rule.pattern.len() > 256
-            {
-                return refuse("", "is too large: write at most 64 rules, keys and attestations");
-            } else if is_bare || path.contains([':', '@']) {
-                return refuse(
-                    "match",
-                    "write a name without a tag, as in nginx or registry.example/acme/**",
-                );
-            } else if rule.allow != rule.keys.is_empty()
-                || (rule.allow && !rule.attestations.is_empty())
-            {
-                return refuse("", "write either `keys` or `allow: true`");
-            }
-            for needed in &rule.attestations {
-                if !needed.predicate().contains(':') {
-                    return refuse(
-                        "attestations",
-                        "write a type that `cosign attest --type` takes, or a URI",
-                    );
-                } else if (needed.max_age.is_some() || needed.deny.is_some())
-                    && needed.predicate() != VULNERABILITY_REPORT
-                {
-                    return refuse("attestations", "only the type vuln has `max_age` and `deny`");
-                }
-            }
+            rule.check(i).map_err(|error| error.within(&format!("rules[{i}]")))?;
         }
         Ok(())
     }
@@ -240,6 +213,51 @@ impl PolicyRule {
         let first = self.pattern.split('/').next().unwrap_or_default();
         if has_registry(first) { self.pattern.clone() } else { full_name_of(&self.pattern) }
     }
+
+    /// Checks the rule that is at `index` in its policy.
+    fn check(&self, index: usize) -> Result<(), FieldError> {
+        let refuse = |key: &str, problem: &str| Err(FieldError::new(key, problem));
+
+        if index >= RULES_MAX
+            || self.keys.len() >= RULES_MAX
+            || self.attestations.len() >= RULES_MAX
+            || self.pattern.len() > 256
+        {
+            return refuse("", "is too large: write at most 64 rules, keys and attestations");
+        }
+
+        let (host, path) = self.pattern.split_once('/').unwrap_or((&self.pattern, ""));
+        let is_bare_registry = path.is_empty() && host != "**" && has_registry(host);
+        if is_bare_registry || path.contains([':', '@']) {
+            return refuse(
+                "match",
+                "write a name without a tag, as in nginx or registry.example/acme/**",
+            );
+        }
+
+        let is_consistent = if self.allow {
+            self.keys.is_empty() && self.attestations.is_empty()
+        } else {
+            !self.keys.is_empty()
+        };
+        if !is_consistent {
+            return refuse("", "write either `keys` or `allow: true`");
+        }
+
+        for attestation in &self.attestations {
+            if !attestation.predicate().contains(':') {
+                return refuse(
+                    "attestations",
+                    "write a type that `cosign attest --type` takes, or a URI",
+                );
+            }
+            let has_scan_options = attestation.max_age.is_some() || attestation.deny.is_some();
+            if has_scan_options && attestation.predicate() != VULNERABILITY_REPORT {
+                return refuse("attestations", "only the type vuln has `max_age` and `deny`");
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether the first segment of a pattern is a registry, may be one, or is the root of a path.
@@ -260,16 +278,18 @@ fn glob(mut pattern: &[u8], name: &[u8]) -> bool {
     // Whether the pattern so far matches each prefix of the name.
     let mut matches: Vec<bool> = (0..=name.len()).map(|length| length == 0).collect();
     while let [first, rest @ ..] = pattern {
-        let is_deep = pattern.starts_with(b"**");
+        let is_globstar = pattern.starts_with(b"**");
         let before = matches.clone();
+
         matches[0] &= *first == b'*';
         for (i, byte) in name.iter().enumerate() {
             matches[i + 1] = match first {
-                b'*' => before[i + 1] || (matches[i] && (is_deep || *byte != b'/')),
+                b'*' => before[i + 1] || (matches[i] && (is_globstar || *byte != b'/')),
                 literal => before[i] && literal.eq_ignore_ascii_case(byte),
             };
         }
-        pattern = &rest[usize::from(is_deep)..];
+
+        pattern = if is_globstar { &rest[1..] } else { rest };
     }
     matches[name.len()]
 }

@@ -40,6 +40,7 @@ pub(super) fn full_name_of(name: &str) -> String {
         Some(_) | None => name,
     };
     let path = path.split([':', '@']).next().unwrap_or_default();
+
     let library = if host == DOCKER_HUB && !path.contains('/') { "library/" } else { "" };
     let host = host.trim_end_matches(":443").trim_end_matches('.').to_ascii_lowercase();
     format!("{host}/{library}{path}")
@@ -59,6 +60,7 @@ impl RegistryPrefix {
     /// Whether `image` is below it. Only whole path segments match.
     #[must_use]
     pub fn covers(&self, image: &Image) -> bool {
+        // Normalize the prefix like an image name. Two placeholder segments keep Docker Hub's `library/` out of it.
         let own = full_name_of(&format!("{self}/x/x"));
         format!("{}/", full_name(image)).starts_with(own.strip_suffix("x/x").unwrap_or("?"))
     }
@@ -81,7 +83,10 @@ impl FromStr for RegistryPrefix {
         } else {
             bare
         };
-        let (prefix, example) = (Self(bare.to_owned()), format!("{bare}/x"));
+
+        // A prefix is valid if an image below it is, and has the same registry.
+        let prefix = Self(bare.to_owned());
+        let example = format!("{bare}/x");
         let is_exact = registry_of(&example) == prefix.host() && !bare.contains('@');
         if is_exact && Image::parse(&example).is_ok_and(|image| prefix.covers(&image)) {
             return Ok(prefix);

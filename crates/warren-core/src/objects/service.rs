@@ -217,17 +217,15 @@ impl Service {
     /// Why an update to `spec` would be refused or queued now, instead of taking effect.
     #[must_use]
     pub fn refuses_update(&self, spec: &ServiceSpec) -> Option<&'static str> {
-        let is_blocking = |live: &Rollout| {
-            let may_replace =
-                spec.update.on_update == OnUpdate::Replace || live.phase.is_accepted();
-            live.phase.is_back() || (!may_replace && spec.template != self.spec.template)
-        };
-        let is_busy =
-            self.rollout.as_deref().is_some_and(|live| is_blocking(live) && !live.is_stuck());
         if self.deleting {
             return Some("the previous service of this name is being deleted");
         }
-        is_busy.then_some("its previous rollout hasn't ended")
+
+        let live = self.rollout.as_ref()?;
+        let may_replace = spec.update.on_update == OnUpdate::Replace || live.phase.is_accepted();
+        let is_blocking =
+            live.phase.is_back() || (!may_replace && spec.template != self.spec.template);
+        (is_blocking && !live.is_stuck()).then_some("its previous rollout hasn't ended")
     }
 
     /// The first `pre_start` step of a revision that hasn't succeeded, with its index.
@@ -287,11 +285,15 @@ impl Service {
     /// The current rollout, while the requests to its new revision are analysed.
     #[must_use]
     pub fn analysed(&self) -> Option<&Arc<Rollout>> {
-        let live = self.rollout.as_ref().filter(|_| self.spec.is_proxied())?;
+        let live = self.rollout.as_ref()?;
+        if !self.spec.is_proxied() {
+            return None;
+        }
+
         let phase = live.phase;
-        let moves = phase > Phase::Queued && !phase.is_accepted() && !phase.is_back();
+        let is_in_progress = phase > Phase::Queued && !phase.is_accepted() && !phase.is_back();
         let is_judged = live.kind != Kind::Deploy && live.settings.analysis.mode != Analysis::Off;
-        (moves && is_judged).then_some(live)
+        (is_in_progress && is_judged).then_some(live)
     }
 
     /// Whether the smoke test's report about `revision` was stored during `rollout`.
@@ -344,12 +346,14 @@ impl Service {
     #[must_use]
     pub fn measured(&self) -> Option<&Arc<Rollout>> {
         let live = self.rollout.as_ref().filter(|live| live.from.is_some())?;
-        let (phase, analysis) = (live.phase, &live.settings.analysis);
+        let phase = live.phase;
+        let analysis = &live.settings.analysis;
+
         let is_gradual = live.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual);
-        let moves = phase > Phase::Preparing && !phase.is_accepted();
-        let has_new = moves && (!phase.is_back() || is_gradual);
-        let is_wanted = analysis.mode != Analysis::Off && !analysis.metrics.is_empty();
-        (has_new && is_wanted).then_some(live)
+        let is_in_progress = phase > Phase::Preparing && !phase.is_accepted();
+        let runs_new_revision = is_in_progress && (!phase.is_back() || is_gradual);
+        let is_enabled = analysis.mode != Analysis::Off && !analysis.metrics.is_empty();
+        (runs_new_revision && is_enabled).then_some(live)
     }
 
     /// What nodes have to read from the tasks of the service, for its rollout and for autoscaling.

@@ -83,19 +83,20 @@ pub enum MembershipChange {
 #[must_use]
 pub fn next(managers: &[VoterCandidate], raft: &RaftMembers) -> Option<MembershipChange> {
     let view = View::new(managers, raft);
-    if !view.majority_may_agree(raft.voters.keys()) {
+    if !view.may_have_quorum(raft.voters.keys()) {
         return None;
     }
+
+    // Finish an interrupted change before starting another.
     if let Some(target) = &raft.changing {
-        return view
-            .majority_may_agree(target)
-            .then(|| MembershipChange::SetVoters(target.clone()));
+        return view.may_have_quorum(target).then(|| MembershipChange::SetVoters(target.clone()));
     }
-    view.moved(raft)
-        .or_else(|| view.voters(raft))
-        .or_else(|| view.cut_off(raft))
-        .or_else(|| view.no_manager_any_more(raft))
-        .or_else(|| view.newcomer(raft))
+
+    view.update_address(raft)
+        .or_else(|| view.change_voters(raft))
+        .or_else(|| view.disconnect_former_voter(raft))
+        .or_else(|| view.remove_learner(raft))
+        .or_else(|| view.add_learner(raft))
 }
 
 /// The candidates, grouped by role and status.
@@ -110,66 +111,89 @@ struct View<'a> {
 
 impl<'a> View<'a> {
     fn new(candidates: &'a [VoterCandidate], raft: &RaftMembers) -> Self {
-        let is_manager = |candidate: &&VoterCandidate| candidate.role == Role::Manager;
-        let managers = candidates.iter().filter(is_manager).map(|c| (c.node, c)).collect();
-        let mut up: BTreeSet<NodeId> = candidates.iter().filter(|c| c.up).map(|c| c.node).collect();
-        up.insert(raft.leader);
-        let down = candidates.iter().map(|c| c.node).filter(|id| !up.contains(id)).collect();
+        let mut managers = BTreeMap::new();
+        let mut up = BTreeSet::from([raft.leader]);
+        for candidate in candidates {
+            if candidate.role == Role::Manager {
+                managers.insert(candidate.node, candidate);
+            }
+            if candidate.up {
+                up.insert(candidate.node);
+            }
+        }
+
+        let down = candidates
+            .iter()
+            .map(|candidate| candidate.node)
+            .filter(|id| !up.contains(id))
+            .collect();
         Self { managers, up, down }
     }
 
     /// Whether these voters may have a quorum, as far as is known. They had one a moment ago, since there is a leader.
-    fn majority_may_agree<'b>(&self, voters: impl IntoIterator<Item = &'b NodeId>) -> bool {
-        let (mut all, mut down) = (0, 0);
+    fn may_have_quorum<'b>(&self, voters: impl IntoIterator<Item = &'b NodeId>) -> bool {
+        let mut all = 0_usize;
+        let mut down = 0;
         for voter in voters {
             all += 1;
-            down += usize::from(self.down.contains(voter));
+            if self.down.contains(voter) {
+                down += 1;
+            }
         }
         (all - down) * 2 > all
     }
 
-    fn moved(&self, raft: &RaftMembers) -> Option<MembershipChange> {
-        let members = raft.voters.iter().chain(&raft.learners);
-        let mut moved = members.filter_map(|(node, known)| {
-            let address = self.managers.get(node)?.address.clone();
-            let moved = self.up.contains(node) && address != *known;
-            moved.then_some(MembershipChange::Move { node: *node, address })
-        });
-        moved.next()
+    fn update_address(&self, raft: &RaftMembers) -> Option<MembershipChange> {
+        for (node, address) in raft.voters.iter().chain(&raft.learners) {
+            if let Some(manager) = self.managers.get(node)
+                && self.up.contains(node)
+                && manager.address != *address
+            {
+                return Some(MembershipChange::Move {
+                    node: *node,
+                    address: manager.address.clone(),
+                });
+            }
+        }
+        None
     }
 
     /// The nodes that should vote: the most suitable ones first, truncated to the right number.
-    fn wanted(&self, raft: &RaftMembers) -> Option<BTreeSet<NodeId>> {
-        let manages = |id: &NodeId| self.managers.contains_key(id);
+    fn desired_voters(&self, raft: &RaftMembers) -> Option<BTreeSet<NodeId>> {
+        let is_manager = |id: &NodeId| self.managers.contains_key(id);
         // This includes managers that were demoted or removed while they were down. The top of this file explains why.
         let is_lost = |id: &NodeId| !self.up.contains(id);
-        let voters = || raft.voters.keys().copied().filter(|id| manages(id) || is_lost(id));
+        let voters = || raft.voters.keys().copied().filter(|id| is_manager(id) || is_lost(id));
+
         let leader = voters().filter(|id| *id == raft.leader);
         let others = || voters().filter(|id| *id != raft.leader);
         let live_voters = others().filter(|id| self.up.contains(id));
         let learners = raft.learners.keys().copied();
         let spares = learners
-            .filter(|id| manages(id) && self.up.contains(id) && raft.caught_up.contains(id));
-        let (may_return, gone): (Vec<_>, Vec<_>) = others().filter(is_lost).partition(manages);
+            .filter(|id| is_manager(id) && self.up.contains(id) && raft.caught_up.contains(id));
+        let (may_return, gone): (Vec<_>, Vec<_>) = others().filter(is_lost).partition(is_manager);
+
         let mut ranked: Vec<NodeId> = leader.chain(live_voters).chain(spares).collect();
         let up = ranked.len();
         ranked.extend(may_return.into_iter().chain(gone));
+
         // As many voters as there are suitable nodes up. Voters that are down count until another node takes their
         // place. The nodes that are up must always form a quorum.
-        let count =
-            odd(up).max(odd(voters().count())).min(odd(VOTERS_MAX)).min((up * 2).checked_sub(1)?);
+        let count_max = (up * 2).checked_sub(1)?.min(odd(VOTERS_MAX));
+        let count = odd(up).max(odd(voters().count())).min(count_max);
         ranked.truncate(count);
         Some(ranked.into_iter().collect())
     }
 
-    fn voters(&self, raft: &RaftMembers) -> Option<MembershipChange> {
-        let wanted = self.wanted(raft)?;
+    fn change_voters(&self, raft: &RaftMembers) -> Option<MembershipChange> {
+        let wanted = self.desired_voters(raft)?;
         if raft.voters.keys().eq(wanted.iter()) {
             return None;
         }
         if wanted.contains(&raft.leader) {
             return Some(MembershipChange::SetVoters(wanted));
         }
+
         // The leader should lose its vote. First, a voter that stays must be able to take over.
         let successors = wanted.iter().copied();
         let successors =
@@ -178,29 +202,31 @@ impl<'a> View<'a> {
         if !to.is_empty() {
             return Some(MembershipChange::TransferLeadership { to });
         }
-        let both: BTreeSet<NodeId> = wanted.into_iter().chain([raft.leader]).collect();
-        (!raft.voters.keys().eq(both.iter())).then_some(MembershipChange::SetVoters(both))
+
+        // There is none yet, so the new voters join while the leader keeps its vote.
+        let with_leader: BTreeSet<NodeId> = wanted.into_iter().chain([raft.leader]).collect();
+        (!raft.voters.keys().eq(with_leader.iter()))
+            .then_some(MembershipChange::SetVoters(with_leader))
     }
 
     /// Clears the address of a lost manager that was demoted or removed but still has its vote. The log is no longer
     /// replicated to it, because its machine may be in someone else's hands by now.
-    fn cut_off(&self, raft: &RaftMembers) -> Option<MembershipChange> {
+    fn disconnect_former_voter(&self, raft: &RaftMembers) -> Option<MembershipChange> {
         let is_former = |node| !self.managers.contains_key(node) && !self.up.contains(node);
         let mut former = raft.voters.iter().filter(|(node, _)| is_former(node));
         let (node, _) = former.find(|(_, address)| !address.is_empty())?;
         Some(MembershipChange::Move { node: *node, address: String::new() })
     }
 
-    fn no_manager_any_more(&self, raft: &RaftMembers) -> Option<MembershipChange> {
+    fn remove_learner(&self, raft: &RaftMembers) -> Option<MembershipChange> {
         let gone = raft.learners.keys().find(|id| !self.managers.contains_key(id));
         gone.map(|node| MembershipChange::Remove { node: *node })
     }
 
-    fn newcomer(&self, raft: &RaftMembers) -> Option<MembershipChange> {
-        let known = |id| raft.voters.contains_key(id) || raft.learners.contains_key(id);
-        let mut new = self.managers.values().filter(|c| c.up && !known(&c.node));
-        new.next()
-            .map(|c| MembershipChange::AddLearner { node: c.node, address: c.address.clone() })
+    fn add_learner(&self, raft: &RaftMembers) -> Option<MembershipChange> {
+        let is_member = |id| raft.voters.contains_key(id) || raft.learners.contains_key(id);
+        let new = self.managers.values().find(|manager| manager.up && !is_member(&manager.node))?;
+        Some(MembershipChange::AddLearner { node: new.node, address: new.address.clone() })
     }
 }
 
@@ -223,7 +249,8 @@ impl Quorum {
     #[must_use]
     pub fn ahead(managers: &[VoterCandidate], raft: &RaftMembers) -> Self {
         let view = View::new(managers, raft);
-        let voters = view.wanted(raft).unwrap_or_else(|| raft.voters.keys().copied().collect());
+        let voters =
+            view.desired_voters(raft).unwrap_or_else(|| raft.voters.keys().copied().collect());
         Self { voters: voters.len(), up: voters.intersection(&view.up).count() }
     }
 
@@ -301,26 +328,39 @@ pub fn quorum_after(
     leaving: NodeId,
 ) -> QuorumImpact {
     let Some(name) = voters.get(&leaving) else { return QuorumImpact::NoVoter };
-    let leaving_name = called(&(&leaving, name));
-    let is_up = |(id, _): &(&NodeId, &String)| managers.get(*id) == Some(&true);
-    let names = |all: &[(&NodeId, &String)]| all.iter().map(called).collect();
-    let (now_up, now_down): (Vec<_>, Vec<_>) = voters.iter().partition(is_up);
-    let stays = |(id, _): &(&NodeId, &String)| **id != leaving && managers.contains_key(*id);
-    if !voters.iter().any(|voter| stays(&voter)) {
+    let leaving_name = display_name(leaving, name);
+
+    let mut down_now = Vec::new();
+    let mut remaining_up = Vec::new();
+    let mut remaining_down = Vec::new();
+    for (id, name) in voters {
+        let is_up = managers.get(id) == Some(&true);
+        if !is_up {
+            down_now.push(display_name(*id, name));
+        }
+        if *id != leaving && managers.contains_key(id) {
+            let remaining = if is_up { &mut remaining_up } else { &mut remaining_down };
+            remaining.push(display_name(*id, name));
+        }
+    }
+
+    if remaining_up.is_empty() && remaining_down.is_empty() {
         return QuorumImpact::Last { leaving: leaving_name };
     }
-    if now_up.len() * 2 <= voters.len() {
-        return QuorumImpact::NoMajority { down: names(&now_down), voters: voters.len() };
+    if down_now.len() * 2 >= voters.len() {
+        return QuorumImpact::NoMajority { down: down_now, voters: voters.len() };
     }
-    let (up, down): (Vec<_>, Vec<_>) = voters.iter().filter(stays).partition(is_up);
-    let left = up.len() + down.len();
-    if up.len() * 2 <= left {
-        return QuorumImpact::Breaks { leaving: leaving_name, up: names(&up), down: names(&down) };
+    if remaining_up.len() <= remaining_down.len() {
+        return QuorumImpact::Breaks {
+            leaving: leaving_name,
+            up: remaining_up,
+            down: remaining_down,
+        };
     }
     QuorumImpact::Safe
 }
 
-fn called((id, name): &(&NodeId, &String)) -> String {
+fn display_name(id: NodeId, name: &str) -> String {
     if name.is_empty() { id.to_string() } else { format!("{name} ({id})") }
 }
 
