@@ -35,19 +35,25 @@ impl State {
         }
         let summary =
             smoke::summary(&service.spec, &revision.template, &report, live.from.is_none());
-        self.edit(id, |rollout| rollout.smoke_summary = Some(summary));
+        self.edit_rollout(id, |rollout| rollout.smoke_summary = Some(summary));
         Ok(())
     }
 
     /// Stores the evidence, so that a new leader can continue from it. Each old task that was an outlier before the
     /// rollout is reported once.
-    pub(super) fn learn(&mut self, now: Now, id: ServiceId, live: &Rollout, evidence: Evidence) {
+    pub(super) fn store_evidence(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        live: &Rollout,
+        evidence: Evidence,
+    ) {
         let known = live.evidence.as_ref().map(Evidence::outlier_tasks).unwrap_or_default();
         for text in evidence.outlier_tasks().into_iter().filter(|text| !known.contains(text)) {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
         let evidence = Evidence { at: now.at, ..evidence };
-        self.edit(id, |rollout| rollout.evidence = Some(evidence));
+        self.edit_rollout(id, |rollout| rollout.evidence = Some(evidence));
     }
 
     /// Tells users what an accepted revision was seen to do, how its requests compared, and what was flagged.
@@ -59,7 +65,7 @@ impl State {
             && live.smoke_summary.as_deref() == Some(smoke::NO_PORT)
         {
             let summary = format!("running for {}; {}", span(live.min_ready()), smoke::NO_PORT);
-            self.edit(id, |rollout| rollout.smoke_summary = Some(summary));
+            self.edit_rollout(id, |rollout| rollout.smoke_summary = Some(summary));
         }
 
         if self.service(id).is_some_and(|service| service.analysed().is_some()) {
@@ -72,7 +78,7 @@ impl State {
     }
 
     /// Records that a release has gone wrong, once.
-    pub(super) fn alert(
+    pub(super) fn alert_once(
         &mut self,
         now: Now,
         id: ServiceId,
@@ -99,16 +105,22 @@ impl State {
     }
 
     /// Records a suspicion. If the rollout was paused because of it, users have already been told.
-    pub(super) fn suspect(&mut self, now: Now, id: ServiceId, live: &Rollout, reason: String) {
+    pub(super) fn record_suspicion(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        live: &Rollout,
+        reason: String,
+    ) {
         let text = format!("the requests suggest a fault in {}: {reason}", live.to);
-        self.edit(id, |rollout| rollout.suspicion = Some(reason));
+        self.edit_rollout(id, |rollout| rollout.suspicion = Some(reason));
         if !live.is_paused_by_failure() {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
     }
 
     /// Adds measurements of metrics. The first warning and the first failure in each step are reported to users.
-    pub(super) fn measure(
+    pub(super) fn store_measurements(
         &mut self,
         now: Now,
         id: ServiceId,
@@ -144,7 +156,7 @@ impl State {
             tally.add(measurement, measured.at, is_holding);
         }
 
-        self.edit(id, |rollout| rollout.tallies = Some(tallies));
+        self.edit_rollout(id, |rollout| rollout.tallies = Some(tallies));
         for text in messages {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
@@ -161,8 +173,8 @@ impl State {
     }
 
     /// Returns the rest of the traffic at once in a gradual rollback.
-    pub(super) fn hasten(&mut self, now: Now, id: ServiceId, reason: &str) {
-        self.edit(id, |rollout| {
+    pub(super) fn hasten_rollback(&mut self, now: Now, id: ServiceId, reason: &str) {
+        self.edit_rollout(id, |rollout| {
             if let Some(abort) = rollout.abort.as_mut() {
                 abort.back = Back::Immediate;
             }

@@ -16,13 +16,17 @@ impl State {
     /// The guard or the request is not valid. In that case, only the log position and the time have changed.
     pub fn apply(&mut self, entry: Entry) -> Result<Applied, Rejection> {
         let now = self.advance_to(&entry);
-        self.perform(now, entry.command)
+        self.apply_and_audit(now, entry.command)
     }
 
     /// Applies a command, and records it in the audit log if it is an audited action.
-    pub(super) fn perform(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
+    pub(super) fn apply_and_audit(
+        &mut self,
+        now: Now,
+        command: Command,
+    ) -> Result<Applied, Rejection> {
         if let Once { request, command } = command {
-            return self.once(now, request, *command);
+            return self.apply_once(now, request, *command);
         }
 
         // Describe the action first, because the command may delete what it names.
@@ -79,9 +83,9 @@ impl State {
             SetFreeze { service, reason, by, seen } => {
                 self.set_freeze(now, service, reason, by, seen.as_ref())
             }
-            CreateFile { file, labels } => self.create_item(now, file, labels),
-            UpdateFile { file, version } => self.update_item(now, file, version),
-            RemoveFile { kind, name, by } => self.remove_item(now, kind, name, by),
+            CreateFile { file, labels } => self.create_file(now, file, labels),
+            UpdateFile { file, version } => self.update_file(now, file, version),
+            RemoveFile { kind, name, by } => self.remove_file(now, kind, name, by),
             ChangeVolume { name, change, by } => self.change_volume(now, name, change, by),
             ChangeRuns { service, change } => self.change_runs(now, service, change),
             ChangeApp { name, change, by } => self.change_app(now, &name, change, by),
@@ -107,7 +111,7 @@ impl State {
         }
     }
 
-    /// Witnessed actions change nothing here. They are only in the audit log. `perform` unpacks requests.
+    /// Witnessed actions change nothing here. They are only in the audit log. `apply_and_audit` unpacks requests.
     fn apply_the_rest(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
         match command {
             Checkpoint | Witness { .. } | Once { .. }
@@ -158,8 +162,8 @@ impl State {
             SetAvailability { node, availability, within, by: _ } => {
                 self.set_availability(now, node, availability, within)
             }
-            LabelNode { node, set, remove, by: _ } => self.label(now, node, set, &remove),
-            SettleHookCalls { results, said } => Ok(self.settle(now, results, &said)),
+            LabelNode { node, set, remove, by: _ } => self.label_node(now, node, set, &remove),
+            SettleHookCalls { results, said } => Ok(self.settle_hook_calls(now, results, &said)),
             SetTrust { trust, replaces, by: _ } => self.set_trust(*trust, &replaces),
             ResealSecrets { secrets } => Ok(self.reseal(secrets)),
             AddJoinToken { token } => self.add_join_token(now, token),

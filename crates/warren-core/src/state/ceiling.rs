@@ -13,7 +13,7 @@ use crate::units::Weight;
 
 impl State {
     /// Sets a service's `advance`, with an event and an audit entry. Returns whether that changed it.
-    pub(super) fn declare(
+    pub(super) fn set_advance(
         &mut self,
         now: Now,
         id: ServiceId,
@@ -33,7 +33,7 @@ impl State {
         self.stored.audit.add(action, now.index, now.wall, String::new());
 
         // A step that was planned under the old ceiling must not be taken.
-        self.edit(id, |rollout| rollout.seq += 1);
+        self.edit_rollout(id, |rollout| rollout.seq += 1);
         self.record_service(now, id, by.clone(), ServiceChange::Declared(to, cause.to_owned()));
         true
     }
@@ -46,7 +46,7 @@ impl State {
         step: u32,
         weight: Weight,
     ) -> Result<(), Rejection> {
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.retreated_from = rollout.retreated_from.max(rollout.weight);
             rollout.step = step;
             rollout.weight = weight;
@@ -59,7 +59,7 @@ impl State {
         if current.is_some_and(|current| current > weight) {
             return self.shift(now, id, live, weight, Phase::Shifting);
         }
-        self.enter(now, id, Phase::Scaling);
+        self.enter_phase(now, id, Phase::Scaling);
         Ok(())
     }
 }

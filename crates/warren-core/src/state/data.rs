@@ -78,7 +78,7 @@ impl State {
     }
 
     pub(super) fn note_changed_mounts(&mut self, id: ServiceId) {
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             if rollout.data.mounts == Mounts::Watched {
                 rollout.data.mounts = Mounts::Changed;
             }
@@ -95,7 +95,7 @@ impl State {
         if is_watched && !task.slot.is_run() && !is_unchanged {
             self.note_changed_mounts(task.service);
             // A rollback that was planned without knowing this is stale.
-            self.edit(task.service, |rollout| rollout.seq += 1);
+            self.edit_rollout(task.service, |rollout| rollout.seq += 1);
         }
         if task.slot.is_run() && !is_unchanged {
             self.note_conversion_by_job(task.service);
@@ -105,7 +105,9 @@ impl State {
     /// Marks the services that were stopped for a release's job, and share the mounts that it has changed.
     fn note_conversion_by_job(&mut self, id: ServiceId) {
         let Some(job) = self.service(id).cloned() else { return };
-        let Some(release) = job.app.as_ref().and_then(|app| self.last_release(app)) else { return };
+        let Some(release) = job.app.as_ref().and_then(|app| self.last_release_mut(app)) else {
+            return;
+        };
         let is_running = release
             .step(&job.spec.name)
             .is_some_and(|(_, step)| step.progress == Progress::Running);
@@ -130,7 +132,7 @@ impl State {
     }
 
     pub(super) fn end_migration(&mut self, now: Now, id: ServiceId) {
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.pauses.remove(&Pause::Migration);
             rollout.progress_at = now.at;
         });
@@ -147,11 +149,11 @@ impl State {
             return;
         }
 
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.data.mounts = Mounts::Unguarded;
             rollout.seq += 1;
         });
-        self.enter(now, id, Phase::RollingBack);
+        self.enter_phase(now, id, Phase::RollingBack);
     }
 
     /// Refuses a release that would put an old image back on changed data. Only a rollback may, which asks first.

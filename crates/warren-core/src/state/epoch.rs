@@ -77,7 +77,7 @@ impl State {
             let end =
                 crate::objects::task::TaskEnd { message: message.clone(), ..Default::default() };
             let phase = crate::objects::task::TaskPhase::Lost;
-            self.advance(now, id, crate::command::TaskEdge { task, phase, end: Some(end) });
+            self.advance_task(now, id, crate::command::TaskEdge { task, phase, end: Some(end) });
         }
 
         self.record_node(now, id, NodeChange::Removed);

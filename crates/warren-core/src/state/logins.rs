@@ -28,7 +28,7 @@ impl State {
 
     /// The logins that are sealed with a key other than the current one.
     pub fn logins_sealed_before(&self) -> impl Iterator<Item = (&RegistryPrefix, &RegistryLogin)> {
-        self.logins().filter(|(_, login)| !self.is_sealed_now(&login.password))
+        self.logins().filter(|(_, login)| !self.has_current_seal(&login.password))
     }
 
     pub(super) fn change_login(

@@ -268,7 +268,7 @@ impl State {
         Ok(Applied::Node { id })
     }
 
-    pub(super) fn label(
+    pub(super) fn label_node(
         &mut self,
         now: Now,
         id: NodeId,

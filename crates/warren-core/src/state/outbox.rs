@@ -25,7 +25,7 @@ impl State {
         live: &Rollout,
         entry: TimelineEntry,
     ) {
-        self.tell(service, live, HookPoint::Event, &entry);
+        self.enqueue_hook_calls(service, live, HookPoint::Event, &entry);
 
         let TimelineEntry { by, what, .. } = entry;
         let kind = EventKind::Rollout {
@@ -42,7 +42,7 @@ impl State {
     }
 
     /// Adds a call to the outbox for every hook of `on`.
-    pub(super) fn tell(
+    pub(super) fn enqueue_hook_calls(
         &mut self,
         service: &Service,
         live: &Rollout,
@@ -85,11 +85,11 @@ impl State {
             ids.insert(id);
         }
 
-        self.bound_outbox();
+        self.trim_outbox();
         ids
     }
 
-    fn bound_outbox(&mut self) {
+    fn trim_outbox(&mut self) {
         while self.stored.outbox.len() > NOTICES_MAX {
             let outbox = &self.stored.outbox;
             let mut notifications =
@@ -99,7 +99,7 @@ impl State {
         }
     }
 
-    pub(super) fn settle(
+    pub(super) fn settle_hook_calls(
         &mut self,
         now: Now,
         results: Vec<(HookCallId, Option<String>)>,
@@ -109,7 +109,7 @@ impl State {
             let Some(hook_call) = self.stored.outbox.remove(&id) else { continue };
 
             let mut failed_gate = None;
-            self.edit(hook_call.service, |rollout| {
+            self.edit_rollout(hook_call.service, |rollout| {
                 if rollout.id != hook_call.rollout {
                     return;
                 }

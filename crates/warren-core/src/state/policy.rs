@@ -62,7 +62,7 @@ impl State {
     }
 
     /// Refuses a template that violates the policy, unless the service has kept it: that's a rollback.
-    pub(super) fn admit(
+    pub(super) fn check_image_policy(
         &self,
         service: Option<&Service>,
         template: &Template,

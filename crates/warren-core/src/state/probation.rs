@@ -101,7 +101,7 @@ impl State {
         touch(service, now, &Actor::warren());
         self.stored.traffic_epoch += 1;
 
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.phase = Phase::Monitoring;
             rollout.since = now.at;
             rollout.eligible_ms = 0;
@@ -134,7 +134,7 @@ impl State {
             return false;
         }
 
-        if let Some(release) = self.last_release(&app) {
+        if let Some(release) = self.last_release_mut(&app) {
             release.end = None;
             release.steps[index].progress = Progress::Updating;
             release.seq += 1;
@@ -160,7 +160,7 @@ impl State {
     }
 
     fn raise_alert(&mut self, now: Now, id: ServiceId, text: String) {
-        self.edit(id, |rollout| rollout.alert = Some(text.clone()));
+        self.edit_rollout(id, |rollout| rollout.alert = Some(text.clone()));
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::Alerted { text });
     }
 
@@ -175,7 +175,7 @@ impl State {
     /// Restarts the app's probations, so that each runs in full from the end of the release.
     pub(super) fn restart_probations(&mut self, now: Now, app: &AppName) {
         for id in self.probations_in(app) {
-            self.edit(id, |rollout| rollout.progress_at = now.at);
+            self.edit_rollout(id, |rollout| rollout.progress_at = now.at);
         }
     }
 

@@ -60,7 +60,7 @@ impl State {
         if !live.phase.is_back() {
             let reason = format!("{by} requested the stable version again");
             self.abort(now, id, live, Trigger::Reverted, reason, Back::Immediate, by.clone())?;
-            self.edit(id, |rollout| rollout.seq += 1);
+            self.edit_rollout(id, |rollout| rollout.seq += 1);
         }
         let service = self.set_spec(now, id, spec)?;
         touch(service, now, &by);
@@ -119,7 +119,7 @@ impl State {
         id: ServiceId,
         expect: Generation,
     ) -> Result<Applied, Rejection> {
-        let service = self.planned(id, expect)?;
+        let service = self.service_for_plan(id, expect)?;
         if let Some(live) = &service.rollout
             && !live.phase.is_accepted()
             && !live.is_stuck()
@@ -131,7 +131,7 @@ impl State {
         let service = service.clone();
         let check = |queued: &QueuedUpdate| {
             service.check_downgrade(&queued.spec, None)?;
-            self.admit(Some(&service), &queued.spec.template)
+            self.check_image_policy(Some(&service), &queued.spec.template)
         };
         if let Some(Err(why)) = service.queued.as_deref().map(check) {
             self.drop_queued(now, id, &Actor::warren(), &why.to_string());
@@ -176,7 +176,7 @@ impl State {
 
         let what = RolloutEvent::Unqueued { rollout, of: author.clone(), why };
         let entry = TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what };
-        self.edit(id, |rollout| rollout.note(entry));
+        self.edit_rollout(id, |rollout| rollout.note(entry));
         Some(author)
     }
 }

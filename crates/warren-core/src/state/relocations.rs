@@ -17,7 +17,7 @@ impl State {
         moves: &BTreeMap<TaskId, NodeId>,
         by: Actor,
     ) -> Result<Applied, Rejection> {
-        let service = self.planned(id, expect)?;
+        let service = self.service_for_plan(id, expect)?;
         if service.deleting {
             return Err(Rejection::Deleting(service.spec.name.clone()));
         }
@@ -39,7 +39,7 @@ impl State {
             by_slot.insert(record.slot, TaskMove { task: *task, to: *to });
         }
 
-        self.planned(id, expect)?.moves.extend(by_slot);
+        self.service_for_plan(id, expect)?.moves.extend(by_slot);
         let count = u32::try_from(moves.len()).unwrap_or(u32::MAX);
         self.record_service(now, id, by, ServiceChange::Moved(count));
         Ok(Applied::Done)

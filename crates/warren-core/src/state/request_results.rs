@@ -46,7 +46,7 @@ impl RequestResults {
         result: Result<Applied, Rejection>,
         now: ClusterTime,
     ) {
-        self.forget_old(now);
+        self.evict_expired(now);
 
         let keys = self.by_caller.entry(request.by.clone()).or_default();
         keys.push_back(request.key);
@@ -59,7 +59,7 @@ impl RequestResults {
         self.by_key.insert(request.key, Arc::new(StoredResult { request, at: now, result }));
     }
 
-    fn forget_old(&mut self, now: ClusterTime) {
+    fn evict_expired(&mut self, now: ClusterTime) {
         let mut callers = Vec::new();
         for (caller, keys) in &self.by_caller {
             if keys.front().is_none_or(|oldest| is_expired(self.by_key.get(oldest), now)) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 impl State {
     /// Applies `command`, unless `request` has been applied before.
-    pub(super) fn once(
+    pub(super) fn apply_once(
         &mut self,
         now: Now,
         request: Request,
@@ -18,7 +18,7 @@ impl State {
             return result;
         }
 
-        let result = self.perform(now, command);
+        let result = self.apply_and_audit(now, command);
         // If a command lost a race with another writer, its guard never becomes valid again. The API reads the state
         // again, and tries another command for the same request.
         if !matches!(result, Err(Rejection::Conflict { .. } | Rejection::Stale(_))) {

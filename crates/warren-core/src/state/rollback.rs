@@ -90,7 +90,7 @@ impl State {
             }
             None if live.phase.is_back() => {
                 if back == Back::Immediate {
-                    self.edit(id, |rollout| {
+                    self.edit_rollout(id, |rollout| {
                         rollout.seq += 1;
                         if let Some(abort) = rollout.abort.as_mut() {
                             abort.back = back;
@@ -102,7 +102,7 @@ impl State {
             None => {
                 let reason = if reason.is_empty() { format!("{by} asked for it") } else { reason };
                 self.abort(now, id, live, Trigger::Manual, reason, back, by)?;
-                self.edit(id, |rollout| rollout.seq += 1);
+                self.edit_rollout(id, |rollout| rollout.seq += 1);
                 self.rollout_applied(id)
             }
         }
@@ -116,7 +116,7 @@ impl State {
 
     fn speed_up(&mut self, id: ServiceId, back: Back) -> Result<Applied, Rejection> {
         if back == Back::Immediate {
-            self.edit(id, |rollout| {
+            self.edit_rollout(id, |rollout| {
                 rollout.skip = Skip::Full;
                 rollout.seq += 1;
             });

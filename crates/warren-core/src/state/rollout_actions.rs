@@ -58,7 +58,7 @@ impl State {
         }
 
         // Whatever was planned before this action is stale now.
-        self.edit(id, |rollout| rollout.seq += 1);
+        self.edit_rollout(id, |rollout| rollout.seq += 1);
         touch(self.service_mut(id)?, now, &by);
         self.rollout_applied(id)
     }
@@ -132,7 +132,7 @@ impl State {
             return Err(not_now(live, why));
         }
 
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             // Resuming overrules the failure, and tolerates the slots that have failed so far.
             if rollout.is_paused_by_failure() {
                 rollout.is_overruled = true;
@@ -192,8 +192,8 @@ impl State {
         }
 
         match how {
-            Promotion::Next => self.edit(id, |rollout| rollout.skip = Skip::Step),
-            Promotion::Full => self.edit(id, |rollout| rollout.skip = Skip::Full),
+            Promotion::Next => self.edit_rollout(id, |rollout| rollout.skip = Skip::Step),
+            Promotion::Full => self.edit_rollout(id, |rollout| rollout.skip = Skip::Full),
             Promotion::To(weight) => self.promote_to(now, id, live, weight)?,
         }
         let what = RolloutEvent::Promoted { how, reason };
@@ -242,13 +242,13 @@ impl State {
             .rposition(|step| step.weight.is_some_and(|step_weight| step_weight <= weight));
         let step = reached.and_then(|index| u32::try_from(index).ok()).unwrap_or(0).max(live.step);
         let is_full = weight == Weight::FULL;
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.step = step;
             rollout.weight = weight;
             rollout.available = 0;
             rollout.skip = Skip::None;
         });
-        self.enter(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
+        self.enter_phase(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl State {
         }
 
         let mut attempt = 0;
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.attempt += 1;
             attempt = rollout.attempt;
             rollout.attempt_at = now.at;
@@ -315,7 +315,7 @@ impl State {
             at: now.at,
             wall: now.wall,
         };
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.approvals.push(approval);
             rollout.progress_at = now.at;
         });

@@ -60,7 +60,7 @@ impl State {
         let phase = first_phase(service, &begin, compares, frozen);
         let phase = if awaits_pre_start { phase.min(Phase::Preparing) } else { phase };
 
-        // Every rollback overrides freezes, so that's not worth an event.
+        // A rollback overrides freezes on its own. Only a user's override gets an event.
         let override_reason =
             if begin.kind == Kind::Rollback { None } else { begin.freeze_override.clone() };
         let by = begin.by.clone();
@@ -153,7 +153,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         // An alert may be about a rollout that has ended, so it has a guard of its own.
         if let Transition::Alert { text } = to {
-            return self.alert(now, id, rollout, text);
+            return self.alert_once(now, id, rollout, text);
         }
 
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
@@ -172,7 +172,7 @@ impl State {
         }
 
         self.perform_transition(now, id, &live, to)?;
-        self.edit(id, |rollout| rollout.seq += 1);
+        self.edit_rollout(id, |rollout| rollout.seq += 1);
         Ok(Applied::Done)
     }
 
@@ -185,21 +185,21 @@ impl State {
     ) -> Result<(), Rejection> {
         let by = Actor::warren();
         match to {
-            Transition::Enter(phase) => self.enter(now, id, phase),
+            Transition::Enter(phase) => self.enter_phase(now, id, phase),
             Transition::Step(step) => self.begin_step(now, id, live, step)?,
             Transition::Shift { weight, next } => self.shift(now, id, live, weight, next)?,
             Transition::Retreat { step, weight } => self.retreat(now, id, live, step, weight)?,
             Transition::Unsplit { next } => {
                 self.set_split(now, id, Vec::new())?;
-                self.edit(id, Rollout::end_trial);
-                self.enter(now, id, next);
+                self.edit_rollout(id, Rollout::end_trial);
+                self.enter_phase(now, id, next);
             }
-            Transition::Clock { running } => self.edit(id, |rollout| {
+            Transition::Clock { running } => self.edit_rollout(id, |rollout| {
                 rollout.eligible_ms = rollout.eligible_at(now.at);
                 rollout.eligible_since = running.then_some(now.at);
                 rollout.progress_at = now.at;
             }),
-            Transition::Available(count) => self.edit(id, |rollout| {
+            Transition::Available(count) => self.edit_rollout(id, |rollout| {
                 rollout.available = rollout.available.max(count);
                 rollout.progress_at = now.at;
             }),
@@ -207,7 +207,7 @@ impl State {
                 if live.failed_slots.contains_key(&slot) {
                     return Err(Rejection::Stale(format!("slot {slot} has failed already")));
                 }
-                self.edit(id, |rollout| {
+                self.edit_rollout(id, |rollout| {
                     rollout.failed_slots.insert(slot, why.clone());
                 });
                 self.record_rollout(now, id, by, RolloutEvent::SlotFailed { slot, why });
@@ -215,34 +215,36 @@ impl State {
             Transition::Pause { pause, reason } => self.pause(now, id, pause, reason, by),
             Transition::MigrationEnded => self.end_migration(now, id),
             Transition::MountsChanged => self.note_changed_mounts(id),
-            Transition::PreStart(step) => self.start_step(now, id, live, step)?,
+            Transition::PreStart(step) => self.run_pre_start_step(now, id, live, step)?,
             Transition::CallHooks(on) => self.call_hooks(now, id, live, on),
             Transition::Accept => self.accept(now, id, live),
             Transition::Revoke { trigger, reason } => {
                 self.fail_probation(now, id, trigger, &reason)?
             }
             Transition::FinishInDoubt { why } => self.finish_in_doubt(now, id, live, &why)?,
-            Transition::OldTasksCrash => self.edit(id, |rollout| rollout.old_tasks_crash = true),
+            Transition::OldTasksCrash => {
+                self.edit_rollout(id, |rollout| rollout.old_tasks_crash = true)
+            }
             Transition::Abort { trigger, reason, back } => {
                 self.abort(now, id, live, trigger, reason, back, by)?;
             }
-            Transition::Hasten { reason } => self.hasten(now, id, &reason),
+            Transition::Hasten { reason } => self.hasten_rollback(now, id, &reason),
             Transition::Alert { text } => {
-                self.alert(now, id, live.id, text)?;
+                self.alert_once(now, id, live.id, text)?;
             }
-            Transition::Measure(measured) => self.measure(now, id, live, *measured),
+            Transition::Measure(measured) => self.store_measurements(now, id, live, *measured),
             Transition::SmokeTested { revision, report } => {
                 self.store_report(id, live, revision, report)?
             }
             Transition::Finish => self.finish(now, id, live)?,
-            Transition::Suspect { reason } => self.suspect(now, id, live, reason),
-            Transition::Learn(evidence) => self.learn(now, id, live, *evidence),
+            Transition::Suspect { reason } => self.record_suspicion(now, id, live, reason),
+            Transition::Learn(evidence) => self.store_evidence(now, id, live, *evidence),
         }
         Ok(())
     }
 
     /// Changes the current rollout without an entry in its timeline.
-    pub(super) fn edit(&mut self, id: ServiceId, change: impl FnOnce(&mut Rollout)) {
+    pub(super) fn edit_rollout(&mut self, id: ServiceId, change: impl FnOnce(&mut Rollout)) {
         let Ok(service) = self.service_mut(id) else { return };
         let Some(live) = service.rollout.as_mut() else { return };
         let rollout = Arc::make_mut(live);
@@ -258,17 +260,17 @@ impl State {
         what: RolloutEvent,
     ) {
         let entry = TimelineEntry { at: now.at, wall: now.wall, by, what };
-        self.edit(id, |rollout| rollout.note(entry.clone()));
+        self.edit_rollout(id, |rollout| rollout.note(entry.clone()));
         let Some(service) = self.service(id).cloned() else { return };
         if let Some(live) = &service.rollout {
             self.announce(now, &service, live, entry);
         }
     }
 
-    pub(super) fn enter(&mut self, now: Now, id: ServiceId, phase: Phase) {
+    pub(super) fn enter_phase(&mut self, now: Now, id: ServiceId, phase: Phase) {
         let mut step = 0;
         let mut changed = false;
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             changed = rollout.phase != phase;
             let is_timed = matches!(phase, Phase::Holding | Phase::Monitoring | Phase::Standby);
             if changed && is_timed {
@@ -315,7 +317,7 @@ impl State {
 
         self.note_missing_metrics(now, id, live);
         let weight = next.weight.unwrap_or(live.weight).max(live.weight);
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.step = step;
             rollout.weight = weight;
             rollout.available = 0;
@@ -325,7 +327,7 @@ impl State {
         });
 
         let is_full = weight == Weight::FULL;
-        self.enter(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
+        self.enter_phase(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
         Ok(())
     }
 
@@ -356,7 +358,7 @@ impl State {
         if is_visible {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Shifted { weight, epoch });
         }
-        self.enter(now, id, next);
+        self.enter_phase(now, id, next);
         Ok(())
     }
 
@@ -375,7 +377,7 @@ impl State {
 
     pub(super) fn pause(&mut self, now: Now, id: ServiceId, why: Pause, reason: String, by: Actor) {
         let paused = Paused { by: by.clone(), since: now.at, reason: reason.clone() };
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.eligible_ms = rollout.eligible_at(now.at);
             rollout.eligible_since = None;
             rollout.pauses.insert(why, paused);
@@ -391,10 +393,10 @@ impl State {
             what: RolloutEvent::HooksCalled { on, count: 0 },
         };
         let Some(service) = self.service(id).cloned() else { return };
-        let pending: BTreeSet<_> = self.tell(&service, live, on, &entry);
+        let pending: BTreeSet<_> = self.enqueue_hook_calls(&service, live, on, &entry);
 
         let count = u32::try_from(pending.len()).unwrap_or(u32::MAX);
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.called = Some(Called { on, pending, failed: None });
             rollout.progress_at = now.at;
         });
@@ -404,7 +406,7 @@ impl State {
     fn accept(&mut self, now: Now, id: ServiceId, live: &Rollout) {
         self.note_missing_metrics(now, id, live);
         self.note_verdict(now, id, live);
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.accepted = Some(now.at);
             // A user may have overruled a failed probation.
             rollout.alert = None;
@@ -419,7 +421,7 @@ impl State {
             && live.from.is_some()
             && live.kind != Kind::Rollback
             && !live.settings.standby.is_zero();
-        self.enter(now, id, if standby { Phase::Standby } else { Phase::Finalizing });
+        self.enter_phase(now, id, if standby { Phase::Standby } else { Phase::Finalizing });
     }
 
     /// Rolls the current rollout back. If nothing has changed yet, it just ends.
@@ -448,7 +450,7 @@ impl State {
         touch(service, now, &by);
 
         let abort = Abort { trigger, reason: reason.clone(), back, by: by.clone(), at: now.at };
-        self.edit(id, |rollout| {
+        self.edit_rollout(id, |rollout| {
             rollout.abort = Some(abort);
             rollout.pauses.clear();
             rollout.available = 0;
@@ -460,19 +462,19 @@ impl State {
             TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what: what.clone() };
         self.record_rollout(now, id, by.clone(), what);
 
-        let has_nothing_to_undo = live.phase <= Phase::Preparing && self.is_stable_alone(id, from);
-        if !has_nothing_to_undo {
-            self.enter(now, id, Phase::RollingBack);
+        let ends_at_once = live.phase <= Phase::Preparing && self.is_stable_alone(id, from);
+        if !ends_at_once {
+            self.enter_phase(now, id, Phase::RollingBack);
         }
 
         // Call the hooks only now, so that they get the rollout as it rolls back, not as it was before.
         if let Some(service) = self.service(id).cloned()
             && let Some(aborted) = service.rollout.clone()
         {
-            self.tell(&service, &aborted, HookPoint::Rollback, &entry);
+            self.enqueue_hook_calls(&service, &aborted, HookPoint::Rollback, &entry);
         }
 
-        if has_nothing_to_undo {
+        if ends_at_once {
             let is_manual = matches!(trigger, Trigger::Manual | Trigger::Reverted);
             let outcome = if is_manual { Outcome::Cancelled } else { Outcome::Failed };
             self.set_split(now, id, Vec::new())?;

@@ -33,7 +33,7 @@ impl State {
                     return Err(Rejection::Stale(format!("{name} has a new version: try again")));
                 }
                 if let Some(image) = spec.image_template() {
-                    self.admit(None, &image)?;
+                    self.check_image_policy(None, &image)?;
                 }
                 let commands =
                     service.runs.live().filter(|run| matches!(run.cause, Cause::Command(_)));
@@ -49,7 +49,7 @@ impl State {
                 }
 
                 self.service_mut(id)?.runs.scheduled = latest;
-                self.account_for(now, &service, missed, starts.then_some(latest))
+                self.add_scheduled_runs(now, &service, missed, starts.then_some(latest))
             }
             RunChange::Place { number, node } => self.place_run(now, &service, number, node),
             RunChange::Expire { number, why } => {
@@ -96,7 +96,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    fn account_for(
+    fn add_scheduled_runs(
         &mut self,
         now: Now,
         service: &Service,
@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Creates the run of a rollout's next `pre_start` step.
-    pub(super) fn start_step(
+    pub(super) fn run_pre_start_step(
         &mut self,
         now: Now,
         id: ServiceId,
@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Ends the run of a task that has just ended.
-    pub(super) fn task_ends_run(&mut self, now: Now, task: &Task) {
+    pub(super) fn end_run_of_task(&mut self, now: Now, task: &Task) {
         let run = self.service(task.service).and_then(|service| service.runs.of_task(task.id));
         let (Some(run), Some(end)) = (run, &task.end) else { return };
 

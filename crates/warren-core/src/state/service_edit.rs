@@ -68,7 +68,7 @@ impl State {
 
         self.keep_interim_secrets(id, &spec);
         self.service_mut(id)?.replace_spec(spec, now.wall);
-        self.give_virtual_address(id);
+        self.assign_virtual_address(id);
         self.service_mut(id)
     }
 
@@ -114,7 +114,7 @@ impl State {
     }
 
     /// The service, for a plan that is based on generation `expect`.
-    pub(super) fn planned(
+    pub(super) fn service_for_plan(
         &mut self,
         id: ServiceId,
         expect: Generation,

@@ -36,7 +36,7 @@ impl State {
         self.check_metric_secrets(&spec)?;
         self.check_ports(&spec)?;
         self.pin_files(&mut spec.template)?;
-        self.admit(None, &spec.template)?;
+        self.check_image_policy(None, &spec.template)?;
 
         let settings = spec.update.for_rollout();
         spec.update.once = None;
@@ -60,7 +60,7 @@ impl State {
         self.stored.services.insert(id, Arc::clone(&service));
         self.note_verified(now, id, &by, &service.spec.template);
         self.record_service(now, id, by, ServiceChange::Created);
-        self.give_virtual_address(id);
+        self.assign_virtual_address(id);
         self.begin_rollout(now, id, begin);
         Ok(applied)
     }
@@ -114,7 +114,8 @@ impl State {
         id: ServiceId,
         update: Update,
     ) -> Result<Applied, Rejection> {
-        let changed_advance = self.declare(now, id, update.spec.advance, &update.by, &update.cause);
+        let changed_advance =
+            self.set_advance(now, id, update.spec.advance, &update.by, &update.cause);
 
         let service = self.service_mut(id)?;
         let result = if update.spec == service.spec {
@@ -148,7 +149,7 @@ impl State {
         }
 
         new.check_strategy()?;
-        self.admit(self.service_named(&current.name).map(Arc::as_ref), &new.template)?;
+        self.check_image_policy(self.service_named(&current.name).map(Arc::as_ref), &new.template)?;
         self.check_metric_secrets(new)?;
         self.check_ports(new)?;
         if new.template == current.template { Ok(()) } else { new.check_replacing() }
@@ -164,7 +165,7 @@ impl State {
         reserved: Option<RolloutId>,
     ) -> Result<Applied, Rejection> {
         self.drop_queued(now, id, &update.by, "another update took its place");
-        self.declare(now, id, update.spec.advance, &update.by, &update.cause);
+        self.set_advance(now, id, update.spec.advance, &update.by, &update.cause);
         remember_replicas(self.service_mut(id)?, update.spec.mode);
         self.keep_interim_secrets(id, &update.spec);
 
@@ -197,7 +198,7 @@ impl State {
         let template = service.spec.template.clone();
         self.note_verified(now, id, &by, &template);
         self.record_service(now, id, by, ServiceChange::Updated(number));
-        self.give_virtual_address(id);
+        self.assign_virtual_address(id);
         self.begin_rollout(now, id, begin);
 
         let service = self.service_mut(id)?;
@@ -234,7 +235,7 @@ impl State {
 
         service.set_replicas(replicas);
         // A shift that was planned for fewer tasks could now overload the ready ones.
-        self.edit(id, |rollout| rollout.seq += 1);
+        self.edit_rollout(id, |rollout| rollout.seq += 1);
         self.service_changed(now, id, by, ServiceChange::Scaled { from, to: replicas })
     }
 
@@ -280,7 +281,7 @@ impl State {
         expect: Generation,
         number: RevisionNumber,
     ) -> Result<Applied, Rejection> {
-        let service = self.planned(id, expect)?;
+        let service = self.service_for_plan(id, expect)?;
         if service.current != number {
             return Err(Rejection::Stale(format!("{} is not current", number)));
         }

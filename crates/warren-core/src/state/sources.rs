@@ -45,7 +45,7 @@ impl State {
 
     /// The sources whose credential is sealed with a key other than the current one.
     pub fn sources_sealed_before(&self) -> impl Iterator<Item = &Arc<Source>> {
-        self.sources().filter(|source| !self.is_sealed_now(&source.settings.credential))
+        self.sources().filter(|source| !self.has_current_seal(&source.settings.credential))
     }
 
     /// Refuses a command that changes what a source declares. Rollbacks, restarts and the autoscaler don't.
@@ -88,7 +88,7 @@ impl State {
     }
 
     /// Keeps the declared versions of these services out, until a commit changes them or a user retries.
-    pub(super) fn hold(
+    pub(super) fn hold_services(
         &mut self,
         app: &AppName,
         services: impl IntoIterator<Item = (ServiceName, HoldScope)>,
@@ -110,7 +110,7 @@ impl State {
         if let Some(service) = self.service(id).cloned()
             && let Some(app) = &service.app
         {
-            self.hold(app, [(service.spec.name.clone(), HoldScope::Version)], why);
+            self.hold_services(app, [(service.spec.name.clone(), HoldScope::Version)], why);
         }
     }
 
@@ -160,7 +160,7 @@ impl State {
             }
             SourceChange::Resealed(credential) => {
                 // An administrator may have set a new credential in the meantime.
-                if !self.is_sealed_now(&source.settings.credential) {
+                if !self.has_current_seal(&source.settings.credential) {
                     self.check_sealed(&credential)?;
                     source.settings.credential = credential;
                 }
@@ -256,9 +256,9 @@ impl State {
             )));
         }
 
-        let mut release = self.draft(now, name, members.clone(), None, by.clone())?;
+        let mut release = self.draft_release(now, name, members.clone(), None, by.clone())?;
         if let Some(restores) = self.revert_target(name, &release) {
-            release = self.draft(now, name, members, Some(restores), by)?;
+            release = self.draft_release(now, name, members, Some(restores), by)?;
         }
 
         let may_prune = is_confirmed || (source.settings.prune && !self.is_risky_prune(&release));

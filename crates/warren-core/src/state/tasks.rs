@@ -41,7 +41,7 @@ impl State {
         self.check_homes(service, placements)?;
         let addresses = self.allocate(placements)?;
 
-        self.forget_ended(service.id, placements);
+        self.prune_exited_tasks(service.id, placements);
         if service.spec.network.is_scoped() {
             // The node starts such a task once it has acknowledged a view with its address.
             self.stored.traffic_epoch += 1;
@@ -67,7 +67,7 @@ impl State {
             self.index_task(&task);
             self.record_task(now, &task, TaskChange::Placed);
             self.stored.tasks.insert(id, Arc::new(task));
-            self.mount_volumes(now, service, placing);
+            self.add_new_volumes(now, service, placing);
             ids.push(id);
         }
 
@@ -81,7 +81,7 @@ impl State {
         expect: Generation,
         placements: &[Placing],
     ) -> Result<(), Rejection> {
-        let service = self.planned(id, expect)?;
+        let service = self.service_for_plan(id, expect)?;
         if service.deleting {
             return Err(Rejection::Stale(format!("{id} is being deleted")));
         }
@@ -166,7 +166,7 @@ impl State {
         tasks: &[TaskId],
         reason: StopReason,
     ) -> Result<Applied, Rejection> {
-        self.planned(service, expect)?;
+        self.service_for_plan(service, expect)?;
         self.stored.traffic_epoch += 1;
         let epoch = self.stored.traffic_epoch;
 
@@ -224,7 +224,11 @@ impl State {
         let message = format!("{what} {} is down", self.host(node));
         for id in tasks {
             let end = TaskEnd { message: message.clone(), ..TaskEnd::default() };
-            self.advance(now, node, TaskEdge { task: *id, phase: TaskPhase::Lost, end: Some(end) });
+            self.advance_task(
+                now,
+                node,
+                TaskEdge { task: *id, phase: TaskPhase::Lost, end: Some(end) },
+            );
         }
         Ok(Applied::Done)
     }
@@ -240,7 +244,7 @@ impl State {
 
     pub(super) fn report_tasks(&mut self, now: Now, node: NodeId, edges: Vec<TaskEdge>) -> Applied {
         for edge in edges {
-            self.advance(now, node, edge);
+            self.advance_task(now, node, edge);
         }
         Applied::Done
     }
@@ -259,7 +263,7 @@ impl State {
     }
 
     /// Moves a task to a later phase. A late or duplicate report, or one about another node's task, changes nothing.
-    pub(super) fn advance(&mut self, now: Now, node: NodeId, edge: TaskEdge) {
+    pub(super) fn advance_task(&mut self, now: Now, node: NodeId, edge: TaskEdge) {
         let Some(task) = self.task_mut(edge.task) else { return };
         if task.node != node || task.phase.is_final() || edge.phase <= task.phase {
             return;
@@ -279,7 +283,7 @@ impl State {
         }
 
         if matches!(edge.phase, TaskPhase::Running | TaskPhase::Completed | TaskPhase::Failed) {
-            self.use_volumes(now, &task);
+            self.mark_volumes_used(now, &task);
         }
         if matches!(edge.phase, TaskPhase::Running | TaskPhase::Completed) {
             self.record_image_use(now, &task);
@@ -295,7 +299,7 @@ impl State {
         let message = task.end.as_ref().map(|end| end.message.clone()).unwrap_or_default();
         self.record_task(now, &task, TaskChange::Reached(edge.phase, message));
         if is_run {
-            self.task_ends_run(now, &task);
+            self.end_run_of_task(now, &task);
         }
     }
 
@@ -309,7 +313,7 @@ impl State {
     }
 
     /// Drops the older exited tasks of the slots. Only the last one stays, next to the new task.
-    fn forget_ended(&mut self, service: ServiceId, placements: &[Placing]) {
+    fn prune_exited_tasks(&mut self, service: ServiceId, placements: &[Placing]) {
         let slots: BTreeSet<_> = placements.iter().map(|placing| placing.slot).collect();
         let mut ended: BTreeMap<Slot, Vec<(ClusterTime, TaskId)>> = BTreeMap::new();
         for task in self.tasks_of(service) {

@@ -6,7 +6,7 @@ use crate::spec::AddressMode;
 
 impl State {
     /// Gives a service a virtual address if it needs one and has none.
-    pub(super) fn give_virtual_address(&mut self, id: ServiceId) {
+    pub(super) fn assign_virtual_address(&mut self, id: ServiceId) {
         let Some(service) = self.service(id) else { return };
         if service.spec.address == AddressMode::Tasks || service.virtual_address.is_some() {
             return;

@@ -40,7 +40,9 @@ impl State {
                         step.progress = Progress::Kept;
                         step.detail = error.to_string();
                     }
-                    Err(error) => self.fail(now, name, &mut release, index, &error.to_string()),
+                    Err(error) => {
+                        self.fail_release(now, name, &mut release, index, &error.to_string())
+                    }
                 }
                 release.steps[index] = step;
             }
@@ -49,7 +51,7 @@ impl State {
                 step.progress = Progress::Kept;
                 step.detail = why;
             }
-            Transition::Fail(index, why) => self.fail(now, name, &mut release, index, &why),
+            Transition::Fail(index, why) => self.fail_release(now, name, &mut release, index, &why),
             Transition::End(outcome) => {
                 if outcome == Outcome::Succeeded {
                     self.prune_services(now, name, &release)?;
@@ -61,12 +63,12 @@ impl State {
         }
 
         if release.failure.is_some() {
-            self.hand_back(now, name, &release)?;
+            self.restore_moved_ports(now, name, &release)?;
         }
 
         release.seq = seq + 1;
         release.changed = now.at;
-        if let Some(live) = self.last_release(name) {
+        if let Some(live) = self.last_release_mut(name) {
             *live = release;
         }
         Ok(Applied::Done)
@@ -88,19 +90,26 @@ impl State {
     }
 
     pub(super) fn end_release(&mut self, now: Now, name: &AppName, outcome: Outcome) {
-        let Some(release) = self.last_release(name) else { return };
+        let Some(release) = self.last_release_mut(name) else { return };
         release.end = Some((outcome, now.wall));
         let event = AppEvent::Ended(release.number, outcome);
         self.record_app(now, name, Actor::warren(), event);
     }
 
-    pub(in crate::state) fn last_release(&mut self, name: &AppName) -> Option<&mut Release> {
+    pub(in crate::state) fn last_release_mut(&mut self, name: &AppName) -> Option<&mut Release> {
         let app = Arc::make_mut(self.stored.apps.get_mut(name)?);
         app.releases.last_mut().map(Arc::make_mut)
     }
 
     /// Marks a release as failed because of the step at `index`. If it has failed before, the first reason stays.
-    fn fail(&mut self, now: Now, name: &AppName, release: &mut Release, index: usize, why: &str) {
+    fn fail_release(
+        &mut self,
+        now: Now,
+        name: &AppName,
+        release: &mut Release,
+        index: usize,
+        why: &str,
+    ) {
         let Some(step) = release.steps.get(index) else { return };
         let service = step.member.spec.name.clone();
         let event = AppEvent::Failed(release.number, format!("{service}: {why}"));
@@ -112,7 +121,7 @@ impl State {
                 .iter()
                 .filter(|other| is_suspect(other, step))
                 .map(|suspect| (suspect.member.spec.name.clone(), HoldScope::of(suspect)));
-            self.hold(name, suspects, why);
+            self.hold_services(name, suspects, why);
         }
 
         let mut why = why.to_owned();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 impl State {
     /// Checks the members, and works out what a release has to do for each.
-    pub(in crate::state) fn draft(
+    pub(in crate::state) fn draft_release(
         &self,
         now: Now,
         name: &AppName,

@@ -73,7 +73,7 @@ impl State {
 
     /// Returns the moved ports of a failed release that are free by now. The rollback of their services isn't enough:
     /// the release may not have reached them, or they may keep their new version.
-    pub(super) fn hand_back(
+    pub(super) fn restore_moved_ports(
         &mut self,
         now: Now,
         app: &AppName,

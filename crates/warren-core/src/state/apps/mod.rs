@@ -73,7 +73,8 @@ impl State {
     ) -> Result<Applied, Rejection> {
         match change {
             AppChange::Release { members, node, prune, reason } => {
-                let release = Release { reason, ..self.draft(now, name, members, None, by)? };
+                let release =
+                    Release { reason, ..self.draft_release(now, name, members, None, by)? };
                 if !prune && let Some(orphan) = release.removed.first() {
                     return Err(Rejection::NotNow(format!(
                         "{orphan} belongs to {name}, but isn't in this release. Check the files and profiles, or add \
@@ -143,7 +144,7 @@ impl State {
             member.spec.advance = Advance::Finished;
         }
         let restores = target.restores.unwrap_or(target.number);
-        let release = self.draft(now, name, members, Some(restores), by)?;
+        let release = self.draft_release(now, name, members, Some(restores), by)?;
 
         let downgraded: Vec<_> = release
             .steps
@@ -168,7 +169,7 @@ impl State {
         let why = format!("{} rolled the app back", release.by);
 
         let applied = self.begin_release(now, name, release, app.node.clone())?;
-        self.hold(name, undone, &why);
+        self.hold_services(name, undone, &why);
         Ok(applied)
     }
 
@@ -214,13 +215,14 @@ impl State {
         if self.app(name).is_ok_and(|app| app.live().is_some()) {
             self.end_release(now, name, Outcome::Superseded);
         }
+
         let number = release.number;
         let mut releases = self.app(name).map(|app| retained_releases(app)).unwrap_or_default();
         releases.push(Arc::new(release.clone()));
         self.stored.apps.insert(name.clone(), Arc::new(App { name: name.clone(), node, releases }));
         self.record_app(now, name, release.by.clone(), AppEvent::Started(number));
 
-        // The other members get their `advance` with their update.
+        // Unchanged members get no update that would carry their `advance`.
         for step in &release.steps {
             if step.progress == Progress::Unchanged {
                 self.apply_advance(now, name, &release, step);
@@ -235,7 +237,7 @@ impl State {
         let ServiceSpec { name, advance, template, .. } = &step.member.spec;
         let mut changed = false;
 
-        if let Some(last) = self.last_release(app) {
+        if let Some(last) = self.last_release_mut(app) {
             for stored in &mut last.steps {
                 if stored.member.spec.name == *name && stored.progress == Progress::Pending {
                     changed |= stored.member.spec.advance != *advance;
@@ -247,7 +249,7 @@ impl State {
         if let Some(service) = self.own_service(app, name)
             && service.spec.template == *template
         {
-            changed |= self.declare(now, service.id, *advance, &release.by, &release.reason);
+            changed |= self.set_advance(now, service.id, *advance, &release.by, &release.reason);
         }
         changed
     }

@@ -87,13 +87,13 @@ impl State {
     pub fn certificates_sealed_before(&self) -> impl Iterator<Item = (&RouteHost, &StoredContent)> {
         let hosts = self.stored.certificates.hosts.iter();
         let keys = hosts.filter_map(|(host, known)| Some((host, &known.issued.as_ref()?.key)));
-        keys.filter(move |(_, key)| !self.is_sealed_now(key))
+        keys.filter(move |(_, key)| !self.has_current_seal(key))
     }
 
     /// The account at an ACME server, if it is sealed with a key other than the current one.
     #[must_use]
     pub fn account_sealed_before(&self) -> Option<&Arc<AcmeAccount>> {
-        self.acme_account().filter(|account| !self.is_sealed_now(&account.credentials))
+        self.acme_account().filter(|account| !self.has_current_seal(&account.credentials))
     }
 
     /// The number of secrets, private keys, accounts and logins that are sealed with a key other than the current one.
@@ -108,13 +108,13 @@ impl State {
     }
 
     /// Whether `body` is sealed with the current seal key. A cluster without a CA has none.
-    pub(super) fn is_sealed_now(&self, body: &StoredContent) -> bool {
+    pub(super) fn has_current_seal(&self, body: &StoredContent) -> bool {
         self.trust().is_none_or(|trust| body.0.starts_with(trust.seal_id()))
     }
 
     /// Rejects data that's sealed with a previous key, because soon no manager could unseal it.
     pub(super) fn check_sealed(&self, body: &StoredContent) -> Result<(), Rejection> {
-        if self.is_sealed_now(body) {
+        if self.has_current_seal(body) {
             return Ok(());
         }
         let why = "the cluster's seal key was replaced in the meantime: try again shortly";

@@ -147,7 +147,7 @@ impl State {
         let versions = self.items(FileKind::Secret).flat_map(|item| {
             item.versions.iter().map(|(version, content)| (&item.name, *version, &content.body))
         });
-        versions.filter(move |(_, _, body)| !self.is_sealed_now(body))
+        versions.filter(move |(_, _, body)| !self.has_current_seal(body))
     }
 
     pub(super) fn reseal(&mut self, secrets: Vec<Resealed>) -> Applied {
@@ -168,7 +168,7 @@ impl State {
         Applied::Done
     }
 
-    pub(super) fn create_item(
+    pub(super) fn create_file(
         &mut self,
         now: Now,
         new: NewVersion,
@@ -195,7 +195,7 @@ impl State {
 
     /// Adds a version. The author sealed the content for the number `version`. If this is not the next one, nothing
     /// changes.
-    pub(super) fn update_item(
+    pub(super) fn update_file(
         &mut self,
         now: Now,
         new: NewVersion,
@@ -232,7 +232,7 @@ impl State {
         Ok(Applied::File { kind, name })
     }
 
-    pub(super) fn remove_item(
+    pub(super) fn remove_file(
         &mut self,
         now: Now,
         kind: FileKind,

@@ -239,7 +239,7 @@ impl State {
     }
 
     /// Records the new volumes of a task. From then on, they belong to the task's node.
-    pub(super) fn mount_volumes(&mut self, now: Now, service: &Service, placing: &Placing) {
+    pub(super) fn add_new_volumes(&mut self, now: Now, service: &Service, placing: &Placing) {
         for name in volumes_of(service, placing) {
             if self.volume(&name).is_none() {
                 let creator = Some(service.spec.name.clone());
@@ -249,7 +249,7 @@ impl State {
     }
 
     /// Records that a task has started, so that its volumes have data.
-    pub(super) fn use_volumes(&mut self, now: Now, task: &Task) {
+    pub(super) fn mark_volumes_used(&mut self, now: Now, task: &Task) {
         for name in self.mounted(task) {
             if let Some(volume) = self.stored.volumes.get_mut(&name) {
                 Arc::make_mut(volume).used = Some(now.wall);
