@@ -8,7 +8,7 @@
 //! |---|---|
 //! | What is measured, with which thresholds? | `rule` |
 //! | What has a source reported? | `source`, and `requests`, `tasks` and `responses` for each kind of source |
-//! | What do tasks serve, and how is it queried? | `../promql` |
+//! | What do tasks serve, and how is it queried? | `series` and `../promql` |
 //! | How does a value compare with a threshold? | `sample`, and `binomial` for proportions of requests |
 //! | What does one measurement say? | `verdict` |
 //! | What do several of them say? | `tally` |
@@ -18,10 +18,11 @@ mod requests;
 mod responses;
 mod rule;
 pub(super) mod sample;
+pub(super) mod series;
 pub(super) mod source;
 mod tally;
 mod task_query;
-pub(super) mod tasks;
+mod tasks;
 mod verdict;
 
 pub use crate::analysis::promql::Expression;
@@ -30,10 +31,11 @@ pub use requests::RequestWindow;
 pub use responses::{MetricQuery, MetricResponses};
 pub use rule::{Rule, rules};
 pub use sample::{Sample, Track};
+pub use series::{SERIES_MAX, Series, SourceProblems, TaskMetrics, TaskValues};
 pub use source::{Source, Window};
 pub use tally::{GOOD_MIN, Measurements, MetricResult, Tallies, Tally};
 pub use task_query::{Scrape, TaskQuery, check_names};
-pub use tasks::{SERIES_MAX, Series, SourceProblems, TaskMetrics, TaskValues, TaskWindow};
+pub use tasks::TaskWindow;
 pub use verdict::{Measurement, Verdict, assess};
 
 pub(crate) use tasks::TASKS_MAX;

@@ -1,7 +1,7 @@
 //! The metrics that nodes must collect from their tasks.
 
 use super::rule::Rule;
-use super::tasks::{TaskMetrics, is_built_in};
+use super::series::{TaskMetrics, is_built_in};
 use crate::analysis::promql::Expression;
 use crate::spec::{MetricCheck, MetricSource, ScrapeTarget, ServiceName, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,8 @@
 
 use super::requests::RequestWindow;
 use super::responses::{MetricQuery, MetricResponses};
-use super::tasks::{Series, SourceProblems, TaskMetrics, TaskWindow};
+use super::series::{Series, SourceProblems, TaskMetrics};
+use super::tasks::TaskWindow;
 use super::{Sample, Source, Track, Window};
 use crate::analysis::request_counts::{Counts, RequestOutcome};
 use crate::id::{RevisionNumber, RolloutId, TaskId};

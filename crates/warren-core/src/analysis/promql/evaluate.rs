@@ -1,9 +1,10 @@
 //! Evaluates a query against what the tasks of one revision have reported.
 
-use super::{Expression, Node, Operation, Reading, Selector, Total};
+use super::ast::{Node, Operation, Reading, Selector, Total};
+use super::expression::Expression;
 use crate::analysis::checks::sample::{Sample, interpolated};
+use crate::analysis::checks::series::{TaskValues, rise};
 use crate::analysis::checks::source::Window;
-use crate::analysis::checks::tasks::{TaskValues, rise};
 use crate::time::ClusterTime;
 use std::collections::BTreeMap;
 

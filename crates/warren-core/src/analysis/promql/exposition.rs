@@ -1,6 +1,6 @@
 //! Parses the Prometheus text exposition format. Pages come from tasks, so they're untrusted input.
 
-use crate::analysis::checks::tasks::{SERIES_MAX, Series};
+use crate::analysis::checks::series::{SERIES_MAX, Series};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum line length. Real applications stay below 2 KB.

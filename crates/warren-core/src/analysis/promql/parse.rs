@@ -1,7 +1,7 @@
 //! A recursive descent parser for queries.
 
-use super::{Matcher, Node, Operation, Reading, Selector, Total, Wanted};
-use crate::analysis::checks::tasks::is_built_in;
+use super::ast::{Matcher, Node, Operation, Reading, Selector, Total, Wanted};
+use crate::analysis::checks::series::is_built_in;
 use crate::analysis::promql::exposition::{split_name, unquote};
 use crate::spec::compile_pattern;
 
