@@ -1,6 +1,6 @@
 //! Steers a node's traffic around the paths that its probes have found broken.
 
-use super::{Endpoint, TrafficView};
+use super::traffic_view::{Endpoint, TrafficView};
 use crate::paths::Paths;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Chooses the tasks that the kernel forwards a virtual address to (ADR-027).
 
-use super::{Endpoint, ServiceTraffic};
+use super::traffic_view::{Endpoint, ServiceTraffic};
 use std::net::Ipv4Addr;
 
 /// Scales a revision's weight (at most 1,000) so that it can be divided among its tasks without a noticeable remainder.

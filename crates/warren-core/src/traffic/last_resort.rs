@@ -3,19 +3,13 @@
 //! A task normally loses its traffic at the first failed health probe, which is cheap while others can take over. If
 //! none can, one slow `pg_isready` would be an outage, so the task keeps its traffic until its check has really failed.
 
-use super::{Endpoint, TrafficView};
+use super::traffic_view::{Endpoint, TrafficView, has_weight};
 use crate::assignment::Assignments;
 use crate::converge::TaskStatus;
 use crate::id::{RevisionNumber, TaskId};
 use crate::observed::Observed;
 use crate::units::Weight;
 use std::collections::BTreeMap;
-
-/// Whether a traffic split with these `weights` gives `revision` any traffic. Without weights, all revisions get some.
-#[must_use]
-pub fn has_weight(weights: &[(RevisionNumber, Weight)], revision: RevisionNumber) -> bool {
-    weights.is_empty() || weights.iter().any(|one| one.0 == revision && one.1 > Weight::ZERO)
-}
 
 /// Marks the suspected endpoints as ready if no other would get the traffic.
 pub(super) fn keep_last_resort(

@@ -1,7 +1,7 @@
 //! Resolves a service's published ports, routes and virtual address to the ports of its tasks. The tasks of an older
 //! revision may listen on different ports.
 
-use super::{Endpoint, PublishedTraffic, RouteTraffic};
+use super::traffic_view::{Endpoint, PublishedTraffic, RouteTraffic};
 use crate::id::RevisionNumber;
 use crate::objects::service::{Revision, Service};
 use crate::spec::{AddressMode, NodePorts, Port, PublishedPort, ServiceSpec, Template};

@@ -1,35 +1,11 @@
 //! Networks: which tasks may connect to each other, and what a name means to the task that asks (ADR-034).
 
-use super::TrafficView;
-use crate::objects::service::Service;
-use crate::spec::{AppName, NetworkName, NetworkSettings, ServiceName};
-use crate::state::State;
+use super::traffic_view::{Scope, TrafficView};
+use crate::spec::{NetworkName, ServiceName};
 use ipnet::Ipv4Net;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-
-/// What nodes need to know about a service that isn't simply in the default network.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Scope {
-    /// Its app.
-    pub app: Option<AppName>,
-    /// Its networks and aliases.
-    pub network: NetworkSettings,
-    /// The addresses of all its tasks that haven't exited, including runs and those that are about to start.
-    pub addresses: Vec<Ipv4Addr>,
-}
-
-impl Scope {
-    pub(super) fn of(state: &State, service: &Service) -> Option<Arc<Self>> {
-        let network = Some(&service.spec.network).filter(|network| network.is_scoped())?.clone();
-        let tasks = state.all_tasks_of(service.id).filter(|task| task.is_live());
-        let addresses = tasks.map(|task| task.address).collect();
-        Some(Arc::new(Self { app: service.app.clone(), network, addresses }))
-    }
-}
 
 /// Resolves aliases for the task that asks.
 #[derive(Clone, Debug, Default)]
@@ -122,6 +98,7 @@ impl Isolation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::spec::NetworkSettings;
     use crate::traffic::ServiceTraffic;
 
     fn address(last: u8) -> Ipv4Addr {

@@ -19,19 +19,12 @@
 //! A known service never gets NXDOMAIN. Without a ready task the answer is NODATA, so a brief outage can't make
 //! resolvers cache that the service doesn't exist.
 
+mod message;
 mod names;
 mod pool;
-/// Whether a service with this name could shadow real domains, as a service `com` would `blue.com`. That covers every
-/// country code and the common generic domains.
-fn is_top_level_domain(label: &[u8]) -> bool {
-    const GENERIC: &str =
-        "app biz cloud com dev edu gov info int mil net online org page site store tech xyz";
-    label.len() == 2 || GENERIC.split(' ').any(|domain| domain.as_bytes() == label)
-}
 
-#[cfg(test)]
-mod tests;
-
+pub use message::{Answer, Data, QueryType, Question, Room};
+use message::{id, records};
 use names::{Names, unready_of};
 pub use pool::{ANSWER_SIZE_MAX, Drawn, Pool, Target};
 
@@ -40,109 +33,13 @@ use crate::spec::{HostName, ServiceName};
 use crate::traffic::scope::Aliases;
 use crate::traffic::{Host, TrafficView};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The TTL of negative answers. It equals the shortest TTL of positive ones, so that clients find a service within a
 /// second of its first ready task.
 pub const TTL_NEGATIVE: Duration = crate::traffic::TTL_LIVE;
-
-/// A DNS question.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Question<'a> {
-    /// The labels of the name, leftmost first, in lower case, without the root's empty label.
-    pub labels: Vec<&'a [u8]>,
-    /// The requested record type.
-    pub kind: QueryType,
-    /// How many endpoints the answer may contain.
-    pub room: Room,
-}
-
-/// How many endpoints an answer may contain.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
-    /// [`ANSWER_SIZE_MAX`], as over UDP.
-    Packet,
-    /// All of them, as over TCP.
-    Stream,
-}
-
-impl<'a> Question<'a> {
-    /// A question over UDP about a name in its text form, in lower case, with or without the final dot.
-    #[must_use]
-    pub fn new(name: &'a str, kind: QueryType) -> Self {
-        let name = name.strip_suffix('.').unwrap_or(name);
-        let labels = name.split('.').filter(|label| !label.is_empty()).map(str::as_bytes);
-        Self { labels: labels.collect(), kind, room: Room::Packet }
-    }
-}
-
-/// The record type that a question asks for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum QueryType {
-    /// IPv4 addresses.
-    A,
-    /// IPv6 addresses.
-    Aaaa,
-    /// The tasks behind a named port.
-    Srv,
-    /// The name of an address.
-    Ptr,
-    /// The state of a service's traffic, for people and scripts.
-    Txt,
-    /// The zone's SOA record.
-    Soa,
-    /// All records. Warren refuses this, because it's used for amplification attacks.
-    Any,
-    /// Any other type. The zone has no such records.
-    Other,
-}
-
-/// The answer to a question.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
-    /// The name is outside of the zone, so an upstream server has to answer.
-    Foreign,
-    /// The zone has no such name (NXDOMAIN).
-    NoSuchName,
-    /// The name exists, but has no records of this type now (NODATA).
-    NoData,
-    /// Warren refuses to answer.
-    Refused,
-    /// The requested records.
-    Records {
-        /// Their TTL.
-        ttl: Duration,
-        /// The records of the name, in the order of the answer.
-        data: Vec<Data>,
-        /// Addresses of names that `data` mentions.
-        extra: Vec<(String, Ipv4Addr)>,
-    },
-}
-
-/// The content of one record.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Data {
-    /// An IPv4 address.
-    A(Ipv4Addr),
-    /// An IPv6 address.
-    Aaaa(Ipv6Addr),
-    /// A port of a task. All have the same priority and weight, because the choice of tasks already follows the traffic
-    /// split.
-    Srv {
-        /// The port, 1 to 65535.
-        port: u16,
-        /// The name of the task, absolute, without the final dot.
-        target: String,
-    },
-    /// A name, absolute, without the final dot.
-    Ptr(String),
-    /// Short strings, each below 256 bytes.
-    Txt(Vec<String>),
-    /// The zone's start of authority. Its serial number is the traffic epoch.
-    Soa,
-}
 
 /// Answers one question from a view. To answer many, keep an [`Index`].
 #[must_use]
@@ -453,10 +350,6 @@ fn addresses(chosen: &[&Target], ttl: Duration) -> Answer {
     records(ttl, chosen.iter().map(|target| Data::A(target.address)).collect())
 }
 
-fn records(ttl: Duration, data: Vec<Data>) -> Answer {
-    Answer::Records { ttl, data, extra: Vec::new() }
-}
-
 fn remove_tasks(
     tasks: &mut imbl::OrdMap<Ipv4Addr, (ServiceName, TaskId)>,
     service: &ServiceName,
@@ -468,10 +361,6 @@ fn remove_tasks(
             tasks.remove(&endpoint.address);
         }
     }
-}
-
-fn id<T: std::str::FromStr>(label: &[u8]) -> Option<T> {
-    std::str::from_utf8(label).ok()?.parse().ok()
 }
 
 /// The address in a reverse name such as `4.3.2.1.in-addr.arpa`.
@@ -495,3 +384,14 @@ fn reverse_address(labels: &[&[u8]]) -> Option<IpAddr> {
         [..] => None,
     }
 }
+
+/// Whether a service with this name could shadow real domains, as a service `com` would `blue.com`. That covers every
+/// country code and the common generic domains.
+fn is_top_level_domain(label: &[u8]) -> bool {
+    const GENERIC: &str =
+        "app biz cloud com dev edu gov info int mil net online org page site store tech xyz";
+    label.len() == 2 || GENERIC.split(' ').any(|domain| domain.as_bytes() == label)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,7 @@
 //! The DNS names of one service.
 
-use super::{Answer, Data, Pool, QueryType, Target, id, records};
+use super::message::{Answer, Data, QueryType, id, records};
+use super::pool::{Pool, Target};
 use crate::id::{RevisionNumber, TaskId};
 use crate::spec::{AddressMode, Port, Protocol};
 use crate::traffic::{Endpoint, ServiceTraffic};

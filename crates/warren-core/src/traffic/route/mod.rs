@@ -13,11 +13,12 @@ mod affinity;
 mod asset;
 mod browser;
 mod guard;
+mod insiders;
 mod rules;
 mod turns;
 
 pub use asset::is_fingerprinted;
-use guard::Insiders;
+use insiders::Insiders;
 use ipnet::Ipv4Net;
 use rules::Rules;
 pub use rules::{Caller, cookie_values};

@@ -1,0 +1,114 @@
+//! Builds the traffic view on the leader.
+
+use super::expiry::TTL_LIVE;
+use super::host::Host;
+use super::last_resort::keep_last_resort;
+use super::ports::Ports;
+use super::traffic_view::{Endpoint, Scope, ServiceTraffic, SplitRules, TrafficView};
+use crate::id::RevisionNumber;
+use crate::objects::service::Service;
+use crate::observed::Observed;
+use crate::rollout::{Kind, Phase, Rollout};
+use crate::spec::UpdateSettings;
+use crate::state::State;
+use std::sync::Arc;
+
+/// Builds the traffic view from the state and from what the leader has heard.
+#[must_use]
+pub fn view(state: &State, observed: &Observed) -> TrafficView {
+    let services = state.services().filter(|service| !service.deleting);
+    TrafficView {
+        epoch: state.traffic_epoch(),
+        proxies: Arc::clone(state.proxies()),
+        pool: state.cluster().map(|cluster| cluster.pool),
+        zone: state.cluster().map(|cluster| cluster.zone.clone()).unwrap_or_default(),
+        services: services
+            .map(|service| {
+                (service.spec.name.clone(), Arc::new(service_traffic(state, observed, service)))
+            })
+            .collect(),
+        hosts: state.nodes().map(|node| (node.facts.hostname.clone(), Host::of(node))).collect(),
+    }
+}
+
+/// The revision from which a rollout started. `None` after its tasks have stopped permanently.
+fn outgoing(live: &Rollout, endpoints: &[Endpoint]) -> Option<RevisionNumber> {
+    let serves = |from: &RevisionNumber| endpoints.iter().any(|one| one.revision == *from);
+    live.from.filter(|from| live.phase != Phase::Finalizing || serves(from))
+}
+
+/// Builds the traffic data of one service.
+#[must_use]
+pub fn service_traffic(state: &State, observed: &Observed, service: &Service) -> ServiceTraffic {
+    let up = |node| state.node(node).is_some_and(|node| node.up);
+    let mut leaving = false;
+    let mut endpoints = Vec::new();
+    for task in state.tasks_of(service.id) {
+        if task.serves() && up(task.node) {
+            endpoints.push(Endpoint {
+                task: task.id,
+                revision: task.revision,
+                node: task.node,
+                address: task.address,
+                ready: observed.is_ready(task.id),
+            });
+        } else {
+            leaving |= task.is_live() && !task.is_wanted();
+        }
+    }
+    keep_last_resort(&service.split.weights, observed, &mut endpoints);
+    let live_rollout = service.active_rollout();
+    let incoming = live_rollout.filter(|live| live.from.is_some()).map(|live| live.to);
+    let changing = service.stable.is_some() && live_rollout.is_some();
+    let virtual_address = service.virtual_address;
+    let ports = Ports::new(service, &endpoints);
+    let pool = state.cluster().map(|cluster| cluster.pool);
+    ServiceTraffic {
+        split_epoch: service.split.epoch,
+        weights: service.split.weights.clone(),
+        stable: service.stable,
+        incoming,
+        outgoing: live_rollout.and_then(|live| outgoing(live, &endpoints)),
+        incoming_was_public: live_rollout.is_some_and(|live| live.has_shifted()),
+        ttl: if changing || leaving { TTL_LIVE } else { state.timings().ttl },
+        ports: service
+            .spec
+            .template
+            .ports
+            .iter()
+            .filter(|port| port.name.is_some())
+            .cloned()
+            .collect(),
+        published: ports.published(virtual_address.zip(pool)),
+        drain: service.spec.update.drain,
+        routes: ports.routes(),
+        virtual_address,
+        address_mode: service.spec.address,
+        split: split_rules(service).map(Arc::new),
+        is_set_here: false,
+        app: service.app.clone(),
+        scope: Scope::of(state, service),
+        endpoints,
+    }
+}
+
+/// The rules of the current rollout. They apply as long as it moves towards the new revision, so a rollback moves
+/// everyone back.
+fn split_rules(service: &Service) -> Option<SplitRules> {
+    let live = service.active_rollout().filter(|live| live.kind == Kind::Update)?;
+    let UpdateSettings { match_rules, sticky, mirror, .. } = &service.spec.update;
+    let of_step = live.current_step().map(|step| &step.match_rules[..]).unwrap_or_default();
+    let match_rules = [&match_rules[..], of_step].concat();
+    let rules = SplitRules { match_rules, sticky: sticky.clone(), mirror: *mirror };
+    let moves = live.phase > Phase::Queued && !live.phase.is_accepted() && !live.phase.is_back();
+    (moves && rules != SplitRules::default()).then_some(rules)
+}
+
+impl Scope {
+    fn of(state: &State, service: &Service) -> Option<Arc<Self>> {
+        let network = Some(&service.spec.network).filter(|network| network.is_scoped())?.clone();
+        let tasks = state.all_tasks_of(service.id).filter(|task| task.is_live());
+        let addresses = tasks.map(|task| task.address).collect();
+        Some(Arc::new(Self { app: service.app.clone(), network, addresses }))
+    }
+}
