@@ -19,7 +19,7 @@ const LONGEST: u64 = 32;
 const WITHOUT_HISTORY: u64 = 8;
 const SHORT_AFTER_CHANGE: u64 = 60;
 /// The requests that each new task should get in a block.
-const REQUESTS: u64 = 2;
+const REQUESTS_PER_TASK: u64 = 2;
 /// No block is longer than this, in seconds. Otherwise a service without requests would never notice its new tasks.
 const BLOCK_MAX: u64 = 600;
 /// A stable task with this much evidence against it in the longest blocks is an outlier.
@@ -47,7 +47,7 @@ pub(super) fn at_least(ladder: Option<Ladder>, since_change: u64) -> u64 {
 /// The length of a block in seconds, in which each of `tasks` can expect enough requests. All of them together get
 /// `requests` in `seconds`.
 pub(super) fn length(at_least: u64, tasks: u64, requests: u64, seconds: u64) -> u64 {
-    let wanted = (REQUESTS * tasks).saturating_mul(seconds);
+    let wanted = (REQUESTS_PER_TASK * tasks).saturating_mul(seconds);
     wanted.div_ceil(requests.max(1)).min(BLOCK_MAX).max(at_least)
 }
 
@@ -58,19 +58,25 @@ pub(super) fn ladder(metric: Metric, history: &[TaskRequests]) -> Option<Ladder>
     if history.len() < HISTORY_CELLS || tasks.len() < 2 {
         return None;
     }
-    let longest = peak_evidence(metric, history, &tasks, LONGEST).into_iter();
-    let outlier = longest.filter(|(_, evidence)| *evidence >= OUTLIER_EVIDENCE);
-    let outlier = outlier.max_by(|(_, a), (_, b)| a.total_cmp(b)).map(|(task, _)| task);
+
+    // Even the longest blocks don't excuse an outlier, so it has no say in the choice of a length.
+    let outlier = peak_evidence(metric, history, &tasks, LONGEST)
+        .into_iter()
+        .filter(|(_, evidence)| *evidence >= OUTLIER_EVIDENCE)
+        .max_by(|(_, a), (_, b)| a.total_cmp(b))
+        .map(|(task, _)| task);
+
     // Latency is tested at three quantiles, so it's more likely to look bad by chance.
-    let limit = match metric {
+    let threshold = match metric {
         Metric::Errors | Metric::Stalls | Metric::Unsuccessful => 10.0,
         Metric::Latency => 5.0,
     };
-    let suits = |seconds: &u64| {
-        let found = peak_evidence(metric, history, &tasks, *seconds);
-        found.into_iter().all(|(task, evidence)| Some(task) == outlier || evidence < limit)
+    let has_no_false_alarm = |seconds: &u64| {
+        let peaks = peak_evidence(metric, history, &tasks, *seconds);
+        peaks.into_iter().all(|(task, evidence)| Some(task) == outlier || evidence < threshold)
     };
-    Some(Ladder { seconds: LADDER.into_iter().find(suits).unwrap_or(LONGEST), outlier })
+    let seconds = LADDER.into_iter().find(has_no_false_alarm).unwrap_or(LONGEST);
+    Some(Ladder { seconds, outlier })
 }
 
 /// The peak evidence against each task, treating it as the canary and the others as stable.
@@ -80,34 +86,39 @@ pub(super) fn peak_evidence(
     tasks: &BTreeSet<TaskId>,
     at_least: u64,
 ) -> BTreeMap<TaskId, f64> {
-    let all = history.iter().map(|cell| sum(cell).all).fold(0, u64::saturating_add);
-    let seconds = history.len() as u64 * CELL_SECONDS;
-    let cells = length(at_least, tasks.len() as u64, all, seconds).div_ceil(CELL_SECONDS);
-    let cells = usize::try_from(cells).unwrap_or(usize::MAX);
+    let total_requests = history.iter().map(|cell| sum(cell).all).fold(0, u64::saturating_add);
+    let total_seconds = history.len() as u64 * CELL_SECONDS;
+    let block_seconds = length(at_least, tasks.len() as u64, total_requests, total_seconds);
+    let cells_per_block =
+        usize::try_from(block_seconds.div_ceil(CELL_SECONDS)).unwrap_or(usize::MAX);
+
     let mut evidence: BTreeMap<TaskId, Evidence> =
         tasks.iter().map(|task| (*task, Evidence::new(metric.ways()))).collect();
-    let mut most: BTreeMap<TaskId, f64> = BTreeMap::new();
-    for cells in history.chunks(cells) {
+    let mut peaks: BTreeMap<TaskId, f64> = BTreeMap::new();
+    for cells in history.chunks(cells_per_block) {
         let mut block = TaskRequests::new();
         for (task, requests) in cells.iter().flatten() {
             block.entry(*task).or_default().add(requests);
         }
         let all = sum(&block);
         let seconds = (cells.len() as u64 * CELL_SECONDS) as f64;
+
         for (task, evidence) in &mut evidence {
             let own = block.get(task).copied().unwrap_or_default();
             let sides = Sides { new: own.new, stable: all.without(&own.stable) };
             let amount = evidence.add(&[votes(metric, &[sides])], seconds);
-            let most = most.entry(*task).or_default();
-            *most = most.max(amount);
+            let peak = peaks.entry(*task).or_default();
+            *peak = peak.max(amount);
         }
     }
-    most
+    peaks
 }
 
 /// The requests to all tasks, read as stable ones.
 fn sum(tasks: &TaskRequests) -> Requests {
     let mut sum = Requests::default();
-    tasks.values().for_each(|task| sum.add(&task.stable));
+    for task in tasks.values() {
+        sum.add(&task.stable);
+    }
     sum
 }

@@ -52,6 +52,7 @@ impl Evidence {
                 *stake = (*stake * factor).min(WIN_MAX);
             }
         }
+
         self.seconds += seconds;
         self.stake(seconds / (PACE + self.seconds));
         self.amount()
@@ -65,8 +66,10 @@ impl Evidence {
     /// Bets a part of the reserve. This does not change the amount of evidence.
     fn stake(&mut self, share: f64) {
         let bets = self.stakes.iter().flatten().count() as f64;
-        let each = share * self.reserve / bets;
-        self.stakes.iter_mut().flatten().for_each(|stake| *stake += each);
+        let per_bet = share * self.reserve / bets;
+        for stake in self.stakes.iter_mut().flatten() {
+            *stake += per_bet;
+        }
         self.reserve *= 1.0 - share;
     }
 }

@@ -35,12 +35,13 @@ pub(super) fn everywhere(tasks: &BTreeMap<TaskId, JudgedTask>) -> Vec<Group> {
             smallest.stable.insert(task);
         }
     }
+
     // If there are fewer stable tasks than nodes with new ones, some nodes share a group.
     let (mut groups, without_stable): (Vec<Group>, Vec<Group>) =
         groups.into_iter().partition(|group| !group.stable.is_empty());
-    for lonely in without_stable {
+    for unmatched in without_stable {
         if let Some(smallest) = groups.iter_mut().min_by_key(|group| group.new.len()) {
-            smallest.new.extend(lonely.new);
+            smallest.new.extend(unmatched.new);
         }
     }
     groups
@@ -65,21 +66,27 @@ fn by_node(tasks: &BTreeMap<TaskId, JudgedTask>) -> BTreeMap<NodeId, Group> {
 impl Group {
     /// The requests that each proxy sent to this group. Proxies with few requests are pooled into one element.
     pub(super) fn requests(&self, proxies: &BTreeMap<NodeId, TaskRequests>) -> Vec<Sides> {
-        let wanted = REQUESTS_MIN * self.new.len() as u64;
+        let requests_min = REQUESTS_MIN * self.new.len() as u64;
         let proxies = proxies.values().map(|tasks| self.sum(tasks));
         let (mut large, small): (Vec<Sides>, Vec<Sides>) =
-            proxies.partition(|sides| sides.new.all >= wanted);
-        let mut together = Sides::default();
-        small.iter().for_each(|sides| together.add(sides));
-        large.push(together);
+            proxies.partition(|sides| sides.new.all >= requests_min);
+
+        let mut pooled = Sides::default();
+        for sides in &small {
+            pooled.add(sides);
+        }
+        large.push(pooled);
         large
     }
 
     fn sum(&self, tasks: &TaskRequests) -> Sides {
         let mut sum = Sides::default();
-        self.new.iter().filter_map(|id| tasks.get(id)).for_each(|task| sum.new.add(&task.new));
-        let stable = self.stable.iter().filter_map(|id| tasks.get(id));
-        stable.for_each(|task| sum.stable.add(&task.stable));
+        for task in self.new.iter().filter_map(|id| tasks.get(id)) {
+            sum.new.add(&task.new);
+        }
+        for task in self.stable.iter().filter_map(|id| tasks.get(id)) {
+            sum.stable.add(&task.stable);
+        }
         sum
     }
 }

@@ -67,20 +67,12 @@ impl History {
     /// Adds another proxy's history of `tasks`. The last cells of both are from the same time.
     pub(crate) fn merge(&mut self, other: &Self, tasks: &BTreeSet<TaskId>) {
         self.add_latencies(other.latencies());
+
         while self.cells.len() < other.cells.len() {
             self.cells.push_front(HistoryCell::default());
         }
-        for (cell, more) in self.cells.iter_mut().rev().zip(other.cells.iter().rev()) {
-            cell.requests = cell.requests.saturating_add(more.requests);
-            for (task, numbers) in more.tasks.iter().filter(|(task, _)| tasks.contains(task)) {
-                let known = cell.tasks.iter_mut().find(|(known, _)| known == task);
-                if let Some((_, known)) = known {
-                    let pairs = known.iter_mut().zip(numbers);
-                    pairs.for_each(|(known, more)| *known = known.saturating_add(*more));
-                } else {
-                    cell.tasks.push((*task, *numbers));
-                }
-            }
+        for (cell, other_cell) in self.cells.iter_mut().rev().zip(other.cells.iter().rev()) {
+            cell.merge(other_cell, tasks);
         }
     }
 
@@ -88,9 +80,26 @@ impl History {
     pub(super) fn read(&self, metric: Metric) -> Vec<TaskRequests> {
         let cells = self.cells.iter().map(|cell| {
             let tasks = cell.tasks.iter();
-            tasks.map(|(task, numbers)| (*task, sides(metric, numbers))).collect()
+            tasks.map(|(task, numbers)| (*task, unpack(metric, numbers))).collect()
         });
         cells.collect()
+    }
+}
+
+impl HistoryCell {
+    /// Adds another proxy's requests from the same time. Only `tasks` are listed individually.
+    fn merge(&mut self, other: &Self, tasks: &BTreeSet<TaskId>) {
+        self.requests = self.requests.saturating_add(other.requests);
+
+        for (task, numbers) in other.tasks.iter().filter(|(task, _)| tasks.contains(task)) {
+            let Some((_, sums)) = self.tasks.iter_mut().find(|(listed, _)| listed == task) else {
+                self.tasks.push((*task, *numbers));
+                continue;
+            };
+            for (sum, number) in sums.iter_mut().zip(numbers) {
+                *sum = sum.saturating_add(*number);
+            }
+        }
     }
 }
 
@@ -113,7 +122,7 @@ impl Recorder {
             self.responses.merge(&counts.latency);
         }
         if self.cell.tasks.len() < HISTORY_TASKS {
-            self.cell.tasks.push((task, numbers(counts, &self.history.latencies.slow())));
+            self.cell.tasks.push((task, pack(counts, &self.history.latencies.slow())));
         }
     }
 
@@ -139,10 +148,12 @@ impl Recorder {
     }
 }
 
-fn numbers(counts: &Counts, slow: &[usize; WAYS]) -> TaskNumbers {
+/// Reduces the counts of a task to what a history stores.
+fn pack(counts: &Counts, slow: &[usize; WAYS]) -> TaskNumbers {
     let errors = Metric::Errors.read(counts, slow).stable;
     let Sides { new, stable } = Metric::Latency.read(counts, slow);
     let all = [errors.all, errors.bad[0], stable.all].into_iter().chain(stable.bad).chain(new.bad);
+
     let mut numbers = TaskNumbers::default();
     for (number, value) in numbers.iter_mut().zip(all) {
         *number = u32::try_from(value).unwrap_or(u32::MAX);
@@ -150,8 +161,9 @@ fn numbers(counts: &Counts, slow: &[usize; WAYS]) -> TaskNumbers {
     numbers
 }
 
-fn sides(metric: Metric, numbers: &TaskNumbers) -> Sides {
-    let [all, failed, answered, slow @ ..] = numbers.map(u64::from);
+/// Reads one metric from the result of [`pack`].
+fn unpack(metric: Metric, numbers: &TaskNumbers) -> Sides {
+    let [all, failed, responses, slow @ ..] = numbers.map(u64::from);
     match metric {
         Metric::Errors => {
             let requests = Requests { all, bad: [failed, 0, 0] };
@@ -161,12 +173,12 @@ fn sides(metric: Metric, numbers: &TaskNumbers) -> Sides {
         Metric::Unsuccessful => Sides::default(),
         // Nor these, but a stall is far above the 99th percentile, so there were few. See `past::limit`.
         Metric::Stalls => {
-            let requests = Requests { all: answered, bad: [0; WAYS] };
+            let requests = Requests { all: responses, bad: [0; WAYS] };
             Sides { new: requests, stable: requests }
         }
         Metric::Latency => {
             let requests = |first: usize| Requests {
-                all: answered,
+                all: responses,
                 bad: std::array::from_fn(|way| slow[first + way]),
             };
             Sides { new: requests(WAYS), stable: requests(0) }

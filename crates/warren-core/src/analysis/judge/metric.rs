@@ -66,6 +66,7 @@ impl Metric {
         let latency = &counts.latency;
         // A hanging request exceeds every latency threshold.
         let with_hanging = |count: u64| count.saturating_add_signed(counts.hanging);
+
         match self {
             Self::Errors => {
                 let requests = Requests { all: counts.total(), bad: [counts.errors(), 0, 0] };
@@ -75,16 +76,16 @@ impl Metric {
             // usual incidents. The stable version's count, because they may hide its 404s.
             Self::Unsuccessful => {
                 // The second way leaves out redirects, which are all that a link shortener returns.
-                let [rejected, redirected] =
-                    [RequestOutcome::ClientError, RequestOutcome::Redirect].map(|it| counts.of(it));
-                let with = |more| Requests {
+                let rejected = counts.of(RequestOutcome::ClientError);
+                let redirected = counts.of(RequestOutcome::Redirect);
+                let with_errors = |errors| Requests {
                     all: counts.total(),
-                    bad: [more + rejected + redirected, more + rejected, 0],
+                    bad: [errors + rejected + redirected, errors + rejected, 0],
                 };
-                Sides { new: with(0), stable: with(counts.errors()) }
+                Sides { new: with_errors(0), stable: with_errors(counts.errors()) }
             }
             Self::Stalls => {
-                let bad = [with_hanging(above(latency, stalled(slow))), 0, 0];
+                let bad = [with_hanging(above(latency, stall_threshold(slow))), 0, 0];
                 let requests = Requests { all: with_hanging(latency.total()), bad };
                 Sides { new: requests, stable: requests }
             }
@@ -106,7 +107,7 @@ pub(super) fn slow_for_new(stable: usize) -> usize {
 }
 
 /// The last latency bucket that isn't a stall, given the stable version's quantiles.
-pub(super) fn stalled(slow: &[usize; WAYS]) -> usize {
+pub(super) fn stall_threshold(slow: &[usize; WAYS]) -> usize {
     Histogram::bucket((Histogram::upper_end(slow[WAYS - 1]) * PATIENCE).max(STALL))
 }
 

@@ -43,7 +43,7 @@ use blocks::Ladder;
 use evidence::Evidence;
 use groups::Group;
 use metric::TaskRequests;
-use past::{CELL_SECONDS, HISTORY_CELLS, KeptPast, Past};
+use past::{CELL_SECONDS, HISTORY_CELLS, HistoricalBaseline, Past};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -94,7 +94,7 @@ pub struct Memory {
     epoch: u64,
     epoch_seconds: u64,
     /// Absent while a stable task gets requests.
-    past: Option<KeptPast>,
+    past: Option<HistoricalBaseline>,
 }
 
 /// No number in it is ever NaN.
@@ -144,13 +144,19 @@ struct Block {
 ///
 /// If it gets most of the requests, it would get most of the bad ones anyway. So each block says little.
 pub(crate) fn blocks_to_find(share: Weight, groups: u32) -> u32 {
-    let many = |share: Weight| 1000 * u64::from(share.per_mille());
-    let new = Requests { all: many(share), bad: [many(share) / 2, 0, 0] };
-    let stable = Requests { all: many(share.rest()), bad: [0; WAYS] };
+    let requests_at = |share: Weight| 1000 * u64::from(share.per_mille());
+    let new = Requests { all: requests_at(share), bad: [requests_at(share) / 2, 0, 0] };
+    let stable = Requests { all: requests_at(share.rest()), bad: [0; WAYS] };
     let block = vec![votes(Metric::Errors, &[Sides { new, stable }]); groups as usize];
+
     let mut evidence = Evidence::new(Metric::Errors.ways());
-    let is_enough = |_: &u32| evidence.add(&block, CELL.as_secs_f64()) >= NEEDED;
-    (1..BLOCKS_MAX).find(is_enough).unwrap_or(BLOCKS_MAX)
+    for count in 1..BLOCKS_MAX {
+        let amount = evidence.add(&block, CELL.as_secs_f64());
+        if amount >= NEEDED {
+            return count;
+        }
+    }
+    BLOCKS_MAX
 }
 
 impl Judge {
@@ -194,11 +200,14 @@ impl Judge {
     /// Discards the evidence so far, so that only later requests can lead to a finding. Blocks are as
     /// short as after a change of the split.
     pub fn restart(&mut self) {
-        let fresh = Evidence::new(self.metric.ways());
-        (self.memory.evidence, self.memory.on_same_node) = (fresh.clone(), fresh);
-        (self.memory.lowest, self.memory.requests) = (1.0, Sides::default());
+        self.memory.evidence = Evidence::new(self.metric.ways());
+        self.memory.on_same_node = Evidence::new(self.metric.ways());
+        self.memory.lowest = 1.0;
+        self.memory.requests = Sides::default();
         self.memory.epoch_seconds = 0;
-        (self.block.requests, self.block.total) = (BTreeMap::new(), Sides::default());
+
+        self.block.requests.clear();
+        self.block.total = Sides::default();
     }
 
     /// What a new leader needs to continue.
@@ -214,19 +223,25 @@ impl Judge {
         traffic: &Traffic<'_>,
         reports: &[(NodeId, ServiceCounts)],
     ) -> Option<Finding> {
-        self.read(reports);
+        self.record(reports);
         self.block.seconds += CELL_SECONDS;
+
+        // A change of the traffic split ends the block early.
         let is_same_split = traffic.epoch == self.memory.epoch;
         if is_same_split && self.block.seconds < self.block_length(traffic) {
             return None;
         }
-        let finding = self.close();
+
+        let finding = self.close_block();
         self.block = Block::open(self.metric, &mut self.memory, &self.past, traffic);
         finding
     }
 
-    fn read(&mut self, reports: &[(NodeId, ServiceCounts)]) {
-        let (mut total, mut latencies) = (Sides::default(), Histogram::default());
+    /// Counts the reports of one cell towards the open block and the history.
+    fn record(&mut self, reports: &[(NodeId, ServiceCounts)]) {
+        let mut total = Sides::default();
+        let mut stable_latencies = Histogram::default();
+
         for (proxy, report) in reports {
             let proxies = self.block.requests.entry(report.split_epoch).or_default();
             let requests = proxies.entry(*proxy).or_default();
@@ -238,12 +253,13 @@ impl Judge {
                     total.new.add(&sides.new);
                 } else {
                     total.stable.add(&sides.stable);
-                    latencies.merge(&counts.latency);
+                    stable_latencies.merge(&counts.latency);
                 }
             }
         }
+
         self.block.total.add(&total);
-        self.past.add(total, &latencies);
+        self.past.add(total, &stable_latencies);
     }
 
     /// The length of the open block in seconds.
@@ -251,20 +267,24 @@ impl Judge {
         if self.memory.past.is_some() {
             return blocks::SHORTEST;
         }
-        let ladder = self.memory.ladder.filter(|_| !traffic.is_trial);
+
+        let ladder = if traffic.is_trial { None } else { self.memory.ladder };
         let at_least = blocks::at_least(ladder, self.memory.epoch_seconds);
-        let new = self.block.tasks.values().filter(|judged| judged.is_new).count() as u64;
+
+        // The new tasks' request rate is `requests / seconds` times their weight, which is in thousandths.
+        let new_tasks = self.block.tasks.values().filter(|judged| judged.is_new).count() as u64;
         let (requests, seconds) = self.past.volume();
         let requests = requests.saturating_mul(traffic.new_share.per_mille().into());
-        blocks::length(at_least, new, requests, seconds * 1000)
+        blocks::length(at_least, new_tasks, requests, seconds * 1000)
     }
 
     /// Adds the votes of the open block to the evidence.
-    fn close(&mut self) -> Option<Finding> {
+    fn close_block(&mut self) -> Option<Finding> {
         let Self { metric, memory, block, excused, .. } = self;
         let seconds = block.seconds as f64;
         memory.epoch_seconds += block.seconds;
-        let past_limits = memory.past.as_ref().map(|past| past.limits);
+
+        // Compare with the stable tasks, or with their history once none is left.
         let all_votes = if let Some(past) = &mut memory.past {
             let votes = past.votes(*metric, &block.total.new, *excused);
             past.seconds += block.seconds;
@@ -273,24 +293,32 @@ impl Judge {
             block.votes(*metric, &groups::everywhere(&block.tasks), *excused)
         };
         let evidence = memory.evidence.add(&all_votes, seconds);
+
         let same_node = groups::on_same_node(&block.tasks);
-        let on_same_node =
-            memory.on_same_node.add(&block.votes(*metric, &same_node, *excused), seconds);
+        let same_node_votes = block.votes(*metric, &same_node, *excused);
+        let same_node_evidence = memory.on_same_node.add(&same_node_votes, seconds);
+
+        // A finding only quotes the requests since the evidence began to rise.
         memory.requests.add(&block.total);
         if evidence <= memory.lowest {
             memory.lowest = evidence;
             memory.requests = Sides::default();
         }
-        let way = memory.evidence.strongest_way();
-        let finding = Finding {
-            metric: *metric,
-            requests: memory.requests,
+
+        let may_be_bad_node = !same_node.is_empty() && same_node_evidence < NEEDED_ON_SAME_NODE;
+        if evidence >= NEEDED && !may_be_bad_node { Some(self.finding()) } else { None }
+    }
+
+    /// The numbers behind the evidence so far.
+    fn finding(&self) -> Finding {
+        let way = self.memory.evidence.strongest_way();
+        Finding {
+            metric: self.metric,
+            requests: self.memory.requests,
             way,
-            slow: block.slow,
-            past_limit: past_limits.map(|limits| limits[way]),
-        };
-        let is_the_node = !same_node.is_empty() && on_same_node < NEEDED_ON_SAME_NODE;
-        (evidence >= NEEDED && !is_the_node).then_some(finding)
+            slow: self.block.slow,
+            past_limit: self.memory.past.as_ref().map(|past| past.limits[way]),
+        }
     }
 }
 
@@ -303,13 +331,16 @@ impl Block {
             memory.evidence.split_changed();
             memory.on_same_node.split_changed();
         }
+
+        // The baseline is fixed when the last stable task leaves traffic, and dropped if one returns.
         let tasks = traffic.tasks.clone();
         let has_stable = tasks.values().any(|judged| !judged.is_new);
         if has_stable || tasks.is_empty() {
             memory.past = None;
         } else if memory.past.is_none() {
-            memory.past = past.keep(metric);
+            memory.past = past.baseline(metric);
         }
+
         Self {
             seconds: 0,
             tasks,
@@ -323,11 +354,9 @@ impl Block {
     fn votes(&self, metric: Metric, groups: &[Group], excused: f64) -> Vec<Vec<Vote>> {
         let mut all = Vec::new();
         for proxies in self.requests.values() {
-            all.extend(
-                groups
-                    .iter()
-                    .map(|group| votes_excusing(metric, &group.requests(proxies), excused)),
-            );
+            for group in groups {
+                all.push(votes_excusing(metric, &group.requests(proxies), excused));
+            }
         }
         all
     }

@@ -12,7 +12,7 @@ pub(super) const CELL_SECONDS: u64 = 2;
 /// The number of cells that are remembered: 30 minutes.
 pub(super) const HISTORY_CELLS: usize = 900;
 /// The decay factor per cell for latency counts: 0.5^(2/300), a half-life of 300s.
-const LATENCY_KEPT: f64 = 0.995_389_679_103_229_1;
+const LATENCY_DECAY: f64 = 0.995_389_679_103_229_1;
 /// The minimum window over which a rate of bad requests is measured, in cells: 10s.
 const WINDOW_CELLS: usize = 5;
 /// The minimum number of requests in such a window.
@@ -33,7 +33,9 @@ impl Default for Latencies {
 impl Latencies {
     /// Adds the latencies of one cell.
     pub(super) fn add(&mut self, cell: &Histogram) {
-        self.0.iter_mut().for_each(|count| *count *= LATENCY_KEPT);
+        for count in &mut self.0 {
+            *count *= LATENCY_DECAY;
+        }
         for (bucket, count) in cell.filled() {
             self.0[bucket] += f64::from(count);
         }
@@ -41,19 +43,23 @@ impl Latencies {
 
     /// Adds those that another proxy has counted, or that were counted before.
     pub(super) fn merge(&mut self, other: &[f64]) {
-        self.0.iter_mut().zip(other).for_each(|(count, more)| *count += more);
+        for (count, more) in self.0.iter_mut().zip(other) {
+            *count += more;
+        }
     }
 
     /// The bucket of each quantile. Without any requests, nothing is slow.
     pub(super) fn slow(&self) -> [usize; WAYS] {
         let total: f64 = self.0.iter().sum();
         QUANTILES.map(|quantile| {
-            let mut below = 0.0_f64;
-            let found = self.0.iter().position(|count| {
-                below += count;
-                below > 0.0 && below >= quantile * total
-            });
-            found.unwrap_or(BUCKETS - 1)
+            let mut cumulative = 0.0_f64;
+            for (bucket, count) in self.0.iter().enumerate() {
+                cumulative += count;
+                if cumulative > 0.0 && cumulative >= quantile * total {
+                    return bucket;
+                }
+            }
+            BUCKETS - 1
         })
     }
 }
@@ -65,7 +71,7 @@ pub(super) struct Past {
     /// The requests in each cell, oldest first.
     cells: VecDeque<Sides>,
     /// How many of the first cells are from before the rollout. They do not have the requests to all tasks.
-    remembered: usize,
+    cells_before_rollout: usize,
 }
 
 impl Past {
@@ -74,7 +80,7 @@ impl Past {
         self.latencies.add(latencies);
         if self.cells.len() == HISTORY_CELLS {
             self.cells.pop_front();
-            self.remembered = self.remembered.saturating_sub(1);
+            self.cells_before_rollout = self.cells_before_rollout.saturating_sub(1);
         }
         self.cells.push_back(cell);
     }
@@ -82,12 +88,15 @@ impl Past {
     /// Adds the requests to stable tasks in the cells before all others, oldest first, and the latencies until then.
     pub(super) fn remember(&mut self, cells: &[TaskRequests], latencies: &[f64]) {
         self.latencies.merge(latencies);
+
         let room = HISTORY_CELLS.saturating_sub(self.cells.len());
         for tasks in cells.iter().rev().take(room) {
             let mut cell = Sides::default();
-            tasks.values().for_each(|task| cell.stable.add(&task.stable));
+            for task in tasks.values() {
+                cell.stable.add(&task.stable);
+            }
             self.cells.push_front(cell);
-            self.remembered += 1;
+            self.cells_before_rollout += 1;
         }
     }
 
@@ -98,38 +107,49 @@ impl Past {
 
     /// The number of requests to both versions during the rollout, and the seconds in which they came.
     pub(super) fn volume(&self) -> (u64, u64) {
-        let cells = self.cells.iter().skip(self.remembered);
+        let cells = self.cells.iter().skip(self.cells_before_rollout);
         let seconds = cells.len() as u64 * CELL_SECONDS;
         let requests = cells.map(|cell| cell.new.all.saturating_add(cell.stable.all));
         (requests.fold(0, u64::saturating_add), seconds)
     }
 
     /// The baseline to compare with after the last stable task has left traffic. `None` if too little is known.
-    pub(super) fn keep(&self, metric: Metric) -> Option<KeptPast> {
+    pub(super) fn baseline(&self, metric: Metric) -> Option<HistoricalBaseline> {
         let cells: Vec<Requests> = self.cells.iter().map(|cell| cell.stable).collect();
-        let mut all = Requests::default();
-        cells.iter().for_each(|cell| all.add(cell));
-        let size = match metric {
-            Metric::Errors => all.all.clamp(WINDOW_REQUESTS, ERROR_WINDOW_REQUESTS),
+        let mut total = Requests::default();
+        for cell in &cells {
+            total.add(cell);
+        }
+
+        // A sliding window over the history finds the stable version's worst stretch.
+        let window_requests = match metric {
+            Metric::Errors => total.all.clamp(WINDOW_REQUESTS, ERROR_WINDOW_REQUESTS),
             Metric::Stalls | Metric::Latency | Metric::Unsuccessful => WINDOW_REQUESTS,
         };
-        let windows = (0..cells.len()).map_while(|start| window(&cells[start..], size));
+        let windows = (0..cells.len()).map_while(|start| window(&cells[start..], window_requests));
         let windows: Vec<Requests> = windows.collect();
+        if windows.is_empty() {
+            return None;
+        }
+
         let limits = std::array::from_fn(|way| {
             let worst = windows.iter().map(|window| window.share(way)).fold(0.0, f64::max);
-            limit(metric, way, worst, all.share(way), all.all)
+            limit(metric, way, worst, total.share(way), total.all)
         });
-        (!windows.is_empty()).then(|| KeptPast { seconds: 0, limits, slow: self.slow() })
+        Some(HistoricalBaseline { seconds: 0, limits, slow: self.slow() })
     }
 }
 
 /// The first 10s of `cells`, or the time until there were `size` requests. `None` if the cells end before.
 fn window(cells: &[Requests], size: u64) -> Option<Requests> {
     let mut sum = Requests::default();
-    cells.iter().enumerate().find_map(|(index, cell)| {
+    for (index, cell) in cells.iter().enumerate() {
         sum.add(cell);
-        (index + 1 >= WINDOW_CELLS && sum.all >= size).then_some(sum)
-    })
+        if index + 1 >= WINDOW_CELLS && sum.all >= size {
+            return Some(sum);
+        }
+    }
+    None
 }
 
 /// The highest rate of bad requests that the history explains. `worst` is the rate in the stable version's worst
@@ -155,7 +175,7 @@ pub(super) fn limit(metric: Metric, way: usize, worst: f64, average: f64, reques
 /// The historical baseline that the judge compares with after the last stable task has left traffic.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct KeptPast {
+pub(super) struct HistoricalBaseline {
     /// How long there has been no stable task.
     pub(super) seconds: u64,
     /// The highest rate of bad requests that the history explains, for each way.
@@ -164,10 +184,10 @@ pub(super) struct KeptPast {
     pub(super) slow: [usize; WAYS],
 }
 
-impl KeptPast {
-    /// The votes of a block with these requests to the new version. There are none outside the [`watch`] period.
+impl HistoricalBaseline {
+    /// The votes of a block with these requests to the new version. There are none outside the [`comparison_period`].
     pub(super) fn votes(&self, metric: Metric, new: &Requests, excused: f64) -> Vec<Vec<Vote>> {
-        if !watch(metric).contains(&self.seconds) {
+        if !comparison_period(metric).contains(&self.seconds) {
             return Vec::new();
         }
         let vote = |way| vote_against_past(new, way, self.limits[way] + excused);
@@ -178,7 +198,7 @@ impl KeptPast {
 /// The seconds after the last stable task has left traffic in which the history is a fair comparison. Errors count for
 /// as long as the rollout is monitored, even though an unrelated outage gets likelier. Before second 30, a cold start
 /// looks like a slow version.
-const fn watch(metric: Metric) -> Range<u64> {
+const fn comparison_period(metric: Metric) -> Range<u64> {
     match metric {
         Metric::Errors | Metric::Stalls => 0..u64::MAX,
         Metric::Latency => 30..u64::MAX,

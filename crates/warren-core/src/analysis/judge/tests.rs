@@ -36,7 +36,7 @@ fn failed(bad: u64, all: u64) -> Counts {
 /// A judge that has seen these requests to a stable task before the new version got some.
 fn judge_after(metric: Metric, past: (u64, Counts), traffic: &Traffic<'_>) -> Judge {
     let mut judge = Judge::new(metric, None, traffic);
-    judge.read(&[report([past])]);
+    judge.record(&[report([past])]);
     judge.block = Block::open(metric, &mut judge.memory, &judge.past, traffic);
     judge
 }

@@ -31,20 +31,27 @@ pub(super) fn votes_excusing(metric: Metric, proxies: &[Sides], excused: f64) ->
 /// Each proxy is a stratum with its own expected share. Otherwise, a proxy with many errors and many requests to new
 /// tasks would count against the new version (Simpson's paradox).
 pub(super) fn vote(proxies: &[Sides], way: usize, tolerance: Tolerance) -> Vote {
-    let [mut found, mut bad, mut allowed] = [0.0_f64; 3];
+    let mut observed = 0.0_f64;
+    let mut all_bad = 0.0_f64;
+    let mut allowed = 0.0_f64;
     for Sides { new, stable } in proxies {
         if new.all == 0 || stable.all == 0 {
             continue;
         }
+
+        // The fraction of this proxy's bad requests that new tasks get if they're `ratio` times worse.
         let weight = tolerance.ratio * new.all as f64;
-        let share = weight / (weight + stable.all as f64);
-        let both = new.bad[way] as f64 + stable.bad[way] as f64;
-        found += new.bad[way] as f64;
-        bad += both;
-        allowed += share * both + (1.0 - share) * tolerance.delta * new.all as f64;
+        let expected_share = weight / (weight + stable.all as f64);
+        let proxy_bad = new.bad[way] as f64 + stable.bad[way] as f64;
+        observed += new.bad[way] as f64;
+        all_bad += proxy_bad;
+        allowed +=
+            expected_share * proxy_bad + (1.0 - expected_share) * tolerance.delta * new.all as f64;
     }
-    let cap = (CAP * allowed).min(bad).max(1.0);
-    bets(found.min(cap) / cap, allowed / cap)
+
+    // The bets need an observation from 0 to 1.
+    let cap = (CAP * allowed).min(all_bad).max(1.0);
+    bets(observed.min(cap) / cap, allowed / cap)
 }
 
 /// Compares the new version with the stable one's history, whose rate of bad requests was at most `limit`.
@@ -56,7 +63,7 @@ pub(super) fn vote_against_past(new: &Requests, way: usize, limit: f64) -> Vote 
     bets(new.share(way).min(cap) / cap, limit / cap)
 }
 
-/// The e-values for the observation `found`, from 0 to 1, if its expectation is at most `allowed`.
-fn bets(found: f64, allowed: f64) -> Vote {
-    TIMES_WORSE.map(|times| (1.0 + (times - 1.0) * found) / (1.0 + (times - 1.0) * allowed))
+/// The e-values for the observation `observed`, from 0 to 1, if its expectation is at most `allowed`.
+fn bets(observed: f64, allowed: f64) -> Vote {
+    TIMES_WORSE.map(|times| (1.0 + (times - 1.0) * observed) / (1.0 + (times - 1.0) * allowed))
 }
