@@ -72,9 +72,12 @@ impl LiveTraffic {
     /// other.
     pub fn add(&mut self, node: NodeId, counts: &ServiceCounts, now: ClusterTime) {
         self.begin_span(now);
-        let known = self.nodes.remove(&node);
-        let known = known.filter(|known| now.since(known.at) < counts.span / 2);
-        let mut revisions = known.map(|known| known.revisions).unwrap_or_default();
+
+        // A report that follows the last one this closely is another part of it.
+        let previous = self.nodes.remove(&node);
+        let previous = previous.filter(|previous| now.since(previous.at) < counts.span / 2);
+        let mut revisions = previous.map(|previous| previous.revisions).unwrap_or_default();
+
         for task in &counts.tasks {
             let sums = revisions.entry(task.revision).or_default();
             sums.requests += task.counts.total();
@@ -120,9 +123,11 @@ impl LiveTraffic {
                 rate.in_flight += sums.in_flight;
             }
         }
+
         for (revision, rate) in &mut rates.revisions {
-            let latencies = self.latencies.iter().filter_map(|latencies| latencies.get(revision));
-            latencies.for_each(|latencies| rate.latency.merge(latencies));
+            for histogram in self.latencies.iter().filter_map(|span| span.get(revision)) {
+                rate.latency.merge(histogram);
+            }
         }
         rates
     }

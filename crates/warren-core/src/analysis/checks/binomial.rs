@@ -28,54 +28,62 @@ pub(super) fn at_least(part: f64, all: f64, share: f64) -> f64 {
     if part > all || share <= 0.0 {
         return 0.0;
     }
-    let (part, all) = limited(part, all);
-    let (bad, good) = (part, all - part + 1.0);
+
+    // The binomial tail equals the regularized incomplete beta function of these arguments.
+    let (part, all) = scaled_down(part, all);
+    let bad = part;
+    let good = all - part + 1.0;
     if bad.min(good) < MANY {
         incomplete_beta(bad, good, share)
     } else {
-        incomplete_beta_of_many(bad, good, share)
+        incomplete_beta_approx(bad, good, share)
     }
 }
 
 /// The probability that at most `part` of `all` requests are bad.
 pub(super) fn at_most(part: f64, all: f64, share: f64) -> f64 {
-    let (part, all) = limited(part, all);
+    let (part, all) = scaled_down(part, all);
     1.0 - at_least(part + 1.0, all, share)
 }
 
-fn limited(part: f64, all: f64) -> (f64, f64) {
+fn scaled_down(part: f64, all: f64) -> (f64, f64) {
     let kept = (REQUESTS_MAX / all).min(1.0);
     (part * kept, all * kept)
 }
 
 /// The upper confidence bound on the proportion, given `part` bad requests out of `all`.
-pub(super) fn highest(part: f64, all: f64) -> f64 {
-    if part >= all { 1.0 } else { search(|share| at_most(part, all, share) >= ALPHA) }
+pub(super) fn upper_bound(part: f64, all: f64) -> f64 {
+    if part >= all { 1.0 } else { bisect(|share| at_most(part, all, share) >= ALPHA) }
 }
 
 /// The minimum sample size that shows, if none of the requests is bad, that the proportion is below `share`.
-pub(super) fn needed(share: f64) -> u32 {
-    let too_few = (0..u32::BITS).rev().fold(0_u32, |few, bit| {
-        let more = few | (1 << bit);
-        if at_most(0.0, f64::from(more), share) >= ALPHA { more } else { few }
-    });
+pub(super) fn min_sample_size(share: f64) -> u32 {
+    // A binary search, bit by bit, for the largest sample that's still too small.
+    let mut too_few = 0_u32;
+    for bit in (0..u32::BITS).rev() {
+        let candidate = too_few | (1 << bit);
+        if at_most(0.0, f64::from(candidate), share) >= ALPHA {
+            too_few = candidate;
+        }
+    }
     too_few.saturating_add(1)
 }
 
 /// The lower confidence bound on the proportion, given `part` bad requests out of `all`.
-pub(super) fn lowest(part: f64, all: f64) -> f64 {
-    if part <= 0.0 { 0.0 } else { search(|share| at_least(part, all, share) < ALPHA) }
+pub(super) fn lower_bound(part: f64, all: f64) -> f64 {
+    if part <= 0.0 { 0.0 } else { bisect(|share| at_least(part, all, share) < ALPHA) }
 }
 
 /// The upper confidence bound on the true `quantile`, as a rank from 0 to 1 among `all` samples. The smaller the
 /// sample, the further it lies above `quantile`.
-pub(super) fn highest_quantile(quantile: f64, all: f64) -> f64 {
-    search(|share| at_least(share * all, all, quantile) >= ALPHA)
+pub(super) fn quantile_upper_bound(quantile: f64, all: f64) -> f64 {
+    bisect(|share| at_least(share * all, all, quantile) >= ALPHA)
 }
 
 /// Bisects for the largest proportion for which `holds` is true. It must hold for all smaller ones.
-fn search(holds: impl Fn(f64) -> bool) -> f64 {
-    let (mut low, mut high) = (0.0, 1.0);
+fn bisect(holds: impl Fn(f64) -> bool) -> f64 {
+    let mut low = 0.0;
+    let mut high = 1.0;
     for _ in 0..BISECTION_STEPS {
         let middle = f64::midpoint(low, high);
         if holds(middle) {
@@ -93,22 +101,23 @@ fn incomplete_beta(a: f64, b: f64, x: f64) -> f64 {
     let factor = logarithm.exp();
     // On each side of the mean, the fraction converges for one of the two forms.
     if x < (a + 1.0) / (a + b + 2.0) {
-        factor * fraction(a, b, x) / a
+        factor * continued_fraction(a, b, x) / a
     } else {
-        1.0 - factor * fraction(b, a, 1.0 - x) / b
+        1.0 - factor * continued_fraction(b, a, 1.0 - x) / b
     }
 }
 
 /// The same for large `a` and `b`, using the Wilson-Hilferty approximation. Its error is less than 0.00001 from
 /// [`MANY`] on.
-fn incomplete_beta_of_many(a: f64, b: f64, x: f64) -> f64 {
-    let (above, below) = ((b * x).cbrt(), (a * (1.0 - x)).cbrt());
+fn incomplete_beta_approx(a: f64, b: f64, x: f64) -> f64 {
+    let above = (b * x).cbrt();
+    let below = (a * (1.0 - x)).cbrt();
     let distance = above * (1.0 - 1.0 / (9.0 * b)) - below * (1.0 - 1.0 / (9.0 * a));
-    normal(3.0 * distance / (above * above / b + below * below / a).sqrt())
+    normal_cdf(3.0 * distance / (above * above / b + below * below / a).sqrt())
 }
 
 /// The standard normal CDF, by formula 26.2.17 of Abramowitz and Stegun. Its error is less than 1e-7.
-fn normal(x: f64) -> f64 {
+fn normal_cdf(x: f64) -> f64 {
     const FACTORS: [f64; 5] =
         [0.319_381_53, -0.356_563_782, 1.781_477_937, -1.821_255_978, 1.330_274_429];
     let t = 1.0 / (1.0 + 0.231_641_9 * x.abs());
@@ -118,14 +127,17 @@ fn normal(x: f64) -> f64 {
 }
 
 /// The continued fraction of the incomplete beta function, evaluated with Lentz's method.
-fn fraction(a: f64, b: f64, x: f64) -> f64 {
+fn continued_fraction(a: f64, b: f64, x: f64) -> f64 {
     let not_zero = |value: f64| if value.abs() < TINY { TINY } else { value };
-    let (mut c, mut d) = (1.0, 1.0 / not_zero(1.0 - (a + b) * x / (a + 1.0)));
+    let mut c = 1.0;
+    let mut d = 1.0 / not_zero(1.0 - (a + b) * x / (a + 1.0));
     let mut value = d;
+
     for step in 1..=FRACTION_STEPS_MAX {
         let m = f64::from(step);
         let even = m * (b - m) * x / ((a + 2.0 * m - 1.0) * (a + 2.0 * m));
         let odd = -(a + m) * (a + b + m) * x / ((a + 2.0 * m) * (a + 2.0 * m + 1.0));
+
         let mut change = 1.0;
         for term in [even, odd] {
             d = 1.0 / not_zero(1.0 + term * d);
@@ -154,6 +166,7 @@ fn ln_gamma(x: f64) -> f64 {
         9.984_369_578_019_572e-6,
         1.505_632_735_149_311_6e-7,
     ];
+
     let x = x - 1.0;
     let terms = OTHERS.iter().zip(1_u32..).map(|(factor, i)| factor / (x + f64::from(i)));
     let sum = FIRST + terms.sum::<f64>();
@@ -183,7 +196,7 @@ mod tests {
             use statrs::function::{beta, erf};
             prop_assert!((incomplete_beta(a, b, x) - beta::beta_reg(a, b, x)).abs() < 1e-8);
             let z = 12.0 * (x - 0.5);
-            prop_assert!((normal(z) - erf::erfc(-z / std::f64::consts::SQRT_2) / 2.0).abs() < 1e-7);
+            prop_assert!((normal_cdf(z) - erf::erfc(-z / std::f64::consts::SQRT_2) / 2.0).abs() < 1e-7);
         }
 
         #[test]
@@ -206,7 +219,7 @@ mod tests {
                 let mean = a / (a + b);
                 let share = mean + deviations * (mean * (1.0 - mean) / (a + b)).sqrt();
                 let (exact, found) =
-                    (incomplete_beta(a, b, share), incomplete_beta_of_many(a, b, share));
+                    (incomplete_beta(a, b, share), incomplete_beta_approx(a, b, share));
                 prop_assert!((exact - found).abs() < 1e-5, "{a} {b} {share}: {exact} {found}");
             }
         }
@@ -218,9 +231,9 @@ mod tests {
                 let part = (share * all).floor();
                 let deviation = (share * (1.0 - share) / all.min(REQUESTS_MAX)).sqrt();
                 let bounds = [
-                    highest(part, all) - part / all,
-                    part / all - lowest(part, all),
-                    highest_quantile(share, all) - share,
+                    upper_bound(part, all) - part / all,
+                    part / all - lower_bound(part, all),
+                    quantile_upper_bound(share, all) - share,
                 ];
                 // A normal distribution has 5 % beyond 1.645 standard deviations.
                 let is_near = |bound: f64| (1.6..1.7).contains(&(bound / deviation));
@@ -232,7 +245,7 @@ mod tests {
     #[test]
     fn few_errors_in_a_huge_sample_give_a_low_rate() {
         for all in [1e9, 1e12, 9e15] {
-            assert!(highest(3.0, all) < 1e-6 && at_least(3.0, all, 0.001) > 0.999, "{all}");
+            assert!(upper_bound(3.0, all) < 1e-6 && at_least(3.0, all, 0.001) > 0.999, "{all}");
             assert!(at_most(3.0, all, 0.001) < 0.001, "{all}");
         }
     }
@@ -243,19 +256,25 @@ mod tests {
         for (requests, share) in [(2_995.0, 0.001), (598.0, 0.005), (299.0, 0.01), (59.0, 0.05)] {
             assert!(at_most(0.0, requests, share) < ALPHA, "{requests}");
             assert!(at_most(0.0, requests - 1.0, share) >= ALPHA, "{requests}");
-            assert!(highest(0.0, requests) < share && highest(0.0, requests - 1.0) >= share);
-            assert!((f64::from(needed(share)) - requests).abs() < 0.5, "{}", needed(share));
+            assert!(
+                upper_bound(0.0, requests) < share && upper_bound(0.0, requests - 1.0) >= share
+            );
+            assert!(
+                (f64::from(min_sample_size(share)) - requests).abs() < 0.5,
+                "{}",
+                min_sample_size(share)
+            );
         }
-        let least = lowest(5.0, 100.0);
+        let least = lower_bound(5.0, 100.0);
         assert!((least - 0.019_9).abs() < 1e-4, "{least}");
-        assert!(least < 0.05 && highest(5.0, 100.0) > 0.05);
+        assert!(least < 0.05 && upper_bound(5.0, 100.0) > 0.05);
         let many = at_least(1_001_000.0, 100_000_000.0, 0.01);
         assert!((0.1..0.2).contains(&many), "{many}");
     }
 
     #[test]
     fn quantile_bound_tightens_with_sample_size() {
-        let found = [20.0, 100.0, 10_000.0].map(|all| highest_quantile(0.95, all));
+        let found = [20.0, 100.0, 10_000.0].map(|all| quantile_upper_bound(0.95, all));
         assert!(found[0] > 0.99, "the highest of 20 times may lie below it");
         assert!((0.97..0.99).contains(&found[1]), "{found:?}");
         assert!((0.95..0.96).contains(&found[2]), "{found:?}");

@@ -19,7 +19,7 @@ pub struct RequestWindow {
 
 #[derive(Clone, Debug)]
 struct Slice {
-    begun: ClusterTime,
+    start: ClusterTime,
     stable: Counts,
     canary: Counts,
 }
@@ -27,12 +27,16 @@ struct Slice {
 impl RequestWindow {
     /// Adds counts that arrive at `now`. Those that are older than `longest` are forgotten.
     pub fn add(&mut self, track: Track, counts: &Counts, now: ClusterTime, longest: Duration) {
-        let is_open = |slice: &Slice| now.since(slice.begun) < SLICE;
+        let is_open = |slice: &Slice| now.since(slice.start) < SLICE;
         if !self.slices.back().is_some_and(is_open) {
-            self.slices.retain(|slice| now.since(slice.begun) <= longest + SLICE);
-            let (stable, canary) = (Counts::default(), Counts::default());
-            self.slices.push_back(Slice { begun: now, stable, canary });
+            self.slices.retain(|slice| now.since(slice.start) <= longest + SLICE);
+            self.slices.push_back(Slice {
+                start: now,
+                stable: Counts::default(),
+                canary: Counts::default(),
+            });
         }
+
         let Some(slice) = self.slices.back_mut() else { return };
         match track {
             Track::Stable => slice.stable.merge(counts),
@@ -47,18 +51,22 @@ impl Source for RequestWindow {
             Ok(metric) => metric,
             Err(why) => return Sample::Error(why),
         };
+
         let mut counts = Counts::default();
-        for slice in self.slices.iter().filter(|slice| window.contains(slice.begun)) {
+        for slice in self.slices.iter().filter(|slice| window.contains(slice.start)) {
             counts.merge(match track {
                 Track::Stable => &slice.stable,
                 Track::Canary => &slice.canary,
             });
         }
-        let (all, errors) = (counts.total(), counts.errors());
+
+        let all = counts.total();
+        let errors = counts.errors();
         let hanging = u64::try_from(counts.hanging).unwrap_or_default();
         if all + hanging == 0 {
             return Sample::NoData("there were no requests".to_owned());
         }
+
         let latency = |quantile| Sample::Latency {
             quantile,
             latencies: Box::new(counts.latency.clone()),

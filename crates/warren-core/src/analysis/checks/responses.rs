@@ -52,7 +52,20 @@ impl MetricQuery {
 /// One server's latest response to each query about a rollout.
 #[derive(Clone, Debug, Default)]
 pub struct MetricResponses {
-    responses: BTreeMap<(String, Duration, Track), (ClusterTime, Sample)>,
+    responses: BTreeMap<QueryKey, Response>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct QueryKey {
+    query: String,
+    window: Duration,
+    track: Track,
+}
+
+#[derive(Clone, Debug)]
+struct Response {
+    received_at: ClusterTime,
+    sample: Sample,
 }
 
 impl MetricResponses {
@@ -63,9 +76,9 @@ impl MetricResponses {
     }
 
     /// Adds a response that arrives at `now`.
-    pub fn add(&mut self, question: &MetricQuery, response: Sample, now: ClusterTime) {
-        let key = (question.query.clone(), question.window, question.track);
-        self.responses.insert(key, (now, response));
+    pub fn add(&mut self, query: &MetricQuery, response: Sample, now: ClusterTime) {
+        let key = QueryKey { query: query.query.clone(), window: query.window, track: query.track };
+        self.responses.insert(key, Response { received_at: now, sample: response });
     }
 
     /// Whether there is a response to `query` in this window that arrived after the `last` measurement.
@@ -77,16 +90,20 @@ impl MetricResponses {
         window: Window,
         last: Option<ClusterTime>,
     ) -> bool {
-        let response = self.responses.get(&(query.to_owned(), window.length, track));
-        response.is_some_and(|(at, _)| window.contains(*at) && last.is_none_or(|last| *at > last))
+        let Some(response) = self.in_window(query, track, window) else { return false };
+        last.is_none_or(|last| response.received_at > last)
+    }
+
+    fn in_window(&self, query: &str, track: Track, window: Window) -> Option<&Response> {
+        let key = QueryKey { query: query.to_owned(), window: window.length, track };
+        self.responses.get(&key).filter(|response| window.contains(response.received_at))
     }
 }
 
 impl Source for MetricResponses {
     fn measure(&self, query: &str, track: Track, window: Window) -> Sample {
-        let response = self.responses.get(&(query.to_owned(), window.length, track));
-        match response.filter(|(at, _)| window.contains(*at)) {
-            Some((_, sample)) => sample.clone(),
+        match self.in_window(query, track, window) {
+            Some(response) => response.sample.clone(),
             None => Sample::NoData("the server has not been asked yet".to_owned()),
         }
     }

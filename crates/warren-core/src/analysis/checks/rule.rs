@@ -1,6 +1,6 @@
 //! What is measured in a step of a rollout, with the thresholds of that step.
 
-use super::binomial::needed;
+use super::binomial::min_sample_size;
 use crate::spec::{
     Amount, Bound, Confidence, Limits, Measuring, MetricCheck, MetricLimits, MetricSettings,
     MetricSource, RequestMetric, ServiceSpec, StepAnalysis, TriggerAction,
@@ -21,10 +21,14 @@ impl Rule {
     /// The name of the metric. For a trigger, also its threshold, as in `error_rate above 1%`.
     #[must_use]
     pub fn title(&self) -> String {
-        let limits = self.check.limits.critical.iter().filter(|_| self.trigger.is_some());
-        limits.fold(self.check.name.to_string(), |title, (bound, limit)| {
-            format!("{title} {}", bound.beyond(*limit))
-        })
+        let mut title = self.check.name.to_string();
+        if self.trigger.is_some() {
+            for (bound, limit) in &self.check.limits.critical {
+                title.push(' ');
+                title.push_str(&bound.beyond(*limit));
+            }
+        }
+        title
     }
 
     /// Whether Warren can measure the metric for this service. A profile may have metrics that not every service has.
@@ -38,10 +42,11 @@ impl Rule {
     #[must_use]
     pub fn proofs(&self) -> Vec<(Bound, Amount, u32)> {
         let Measuring { confidence, min_requests, .. } = self.measuring;
-        let is_proven =
-            confidence == Confidence::Proven && self.check.source == MetricSource::Proxy;
-        let metric = self.check.query.parse::<RequestMetric>().ok().filter(|_| is_proven);
-        let Some(metric) = metric else { return Vec::new() };
+        if confidence != Confidence::Proven || self.check.source != MetricSource::Proxy {
+            return Vec::new();
+        }
+        let Ok(metric) = self.check.query.parse::<RequestMetric>() else { return Vec::new() };
+
         let limits = self.check.limits.critical.iter().filter(|(bound, _)| !bound.compares());
         let proofs = limits.filter_map(|(bound, limit)| {
             // The proportion that the threshold allows: of errors, of successes, or of slower requests.
@@ -52,10 +57,11 @@ impl Rule {
                 RequestMetric::LatencyP99 => 0.01,
                 RequestMetric::RequestRate => return None,
             };
+
             // If the threshold is a minimum, all other requests are the bad ones.
             let bad = if bound.is_max() { share } else { 1.0 - share };
             let is_provable = bad > 0.0 && bad < 1.0;
-            is_provable.then(|| (*bound, *limit, needed(bad).max(min_requests)))
+            is_provable.then(|| (*bound, *limit, min_sample_size(bad).max(min_requests)))
         });
         proofs.collect()
     }
@@ -72,12 +78,14 @@ pub fn rules(metrics: &MetricSettings, analyze: &StepAnalysis) -> Vec<Rule> {
         let measuring = check.measuring.over(&metrics.defaults);
         Rule { check, measuring, trigger: None }
     });
+
     let triggers = metrics.triggers.iter().filter_map(|trigger| {
         let name = &trigger.when.metric;
         let known = metrics.named(name).cloned();
         let mut check = known.or_else(|| MetricCheck::built_in(name.clone()).ok())?;
         let critical = Limits::from([(trigger.when.bound, trigger.when.limit)]);
         check.limits = MetricLimits { critical, warning: Limits::new() };
+
         // One measurement covers the whole time for which the condition has to hold.
         let measuring = Measuring {
             window: trigger.window,
@@ -86,6 +94,7 @@ pub fn rules(metrics: &MetricSettings, analyze: &StepAnalysis) -> Vec<Rule> {
         };
         Some(Rule { check, measuring, trigger: Some(trigger.action) })
     });
+
     checks.chain(triggers).collect()
 }
 

@@ -1,6 +1,6 @@
 //! What a metric source reports about one revision, and how that compares with a threshold.
 
-use super::binomial::{ALPHA, at_least, at_most, highest, highest_quantile, lowest};
+use super::binomial::{ALPHA, at_least, at_most, lower_bound, quantile_upper_bound, upper_bound};
 use crate::analysis::request_counts::Histogram;
 use crate::spec::{Confidence, Measuring, Unit};
 use crate::variants::unknown_variant;
@@ -79,7 +79,7 @@ impl Sample {
     }
 
     /// The requests or events behind the value. Absent for a plain number.
-    fn counted(&self) -> Option<f64> {
+    fn sample_size(&self) -> Option<f64> {
         match self {
             Self::Share { all, .. } => Some(*all as f64),
             Self::Latency { latencies, hanging, .. } => Some((latencies.total() + hanging) as f64),
@@ -95,16 +95,17 @@ impl Sample {
             Self::Value(value) => return Some(*value),
             Self::Share { all: 0, .. } | Self::NoData(_) | Self::Error(_) => return None,
             Self::Share { part, all } => {
-                let bound = if is_max { highest } else { lowest };
+                let bound = if is_max { upper_bound } else { lower_bound };
                 return Some(bound(*part as f64, *all as f64));
             }
             Self::Latency { quantile, latencies, .. } => (*quantile, latencies.total() as f64),
             Self::Quantile { quantile, buckets } => (*quantile, events(buckets)),
         };
+
         if all < f64::from(min_requests) {
             return None;
         }
-        self.at(if is_max { highest_quantile(quantile, all) } else { quantile })
+        self.quantile_at(if is_max { quantile_upper_bound(quantile, all) } else { quantile })
     }
 
     /// How the value compares with `limit`, which is the highest good value if `is_max`, and otherwise the lowest.
@@ -125,30 +126,31 @@ impl Sample {
             }
             Self::Quantile { quantile, buckets } => {
                 let all = events(buckets);
-                (all - up_to(limit, is_max, buckets), all, 1.0 - quantile)
+                (all - events_up_to(limit, is_max, buckets), all, 1.0 - quantile)
             }
             Self::NoData(_) | Self::Error(_) => return Standing::Unclear,
         };
+
+        // The p-values of a one-sided binomial test in each direction.
+        let p_too_many = at_least(part, all, share);
+        let p_too_few = at_most(part, all, share);
+        let p_worse = if is_max { p_too_many } else { p_too_few };
+        let p_better = if is_max { p_too_few } else { p_too_many };
+
         // A measurement that decides on its own needs the same significance as two in a row.
         let alpha = if measuring.failures == 1 { ALPHA * ALPHA } else { ALPHA };
-        let (too_many, too_few) = (at_least(part, all, share), at_most(part, all, share));
-        let (bad, is_bad, is_proven) = if is_max {
-            (part, too_many < alpha, too_few < ALPHA)
-        } else {
-            (all - part, too_few < alpha, too_many < ALPHA)
-        };
-        let wanted = share * all;
-        let is_good = if is_max { part <= wanted } else { part >= wanted };
-        let has_enough = all > 0.0 && all >= f64::from(measuring.min_requests);
-        let counts = match measuring.confidence {
-            Confidence::Point => is_good && has_enough,
-            Confidence::Proven => is_proven && has_enough,
-        };
-        match (is_bad && bad >= BAD_MIN, counts) {
-            (true, _) => Standing::Beyond,
-            (false, true) => Standing::Within,
-            (false, false) => Standing::Unclear,
+        let bad = if is_max { part } else { all - part };
+        if p_worse < alpha && bad >= BAD_MIN {
+            return Standing::Beyond;
         }
+
+        let is_good = match measuring.confidence {
+            Confidence::Point if is_max => part <= share * all,
+            Confidence::Point => part >= share * all,
+            Confidence::Proven => p_better < ALPHA,
+        };
+        let has_enough = all > 0.0 && all >= f64::from(measuring.min_requests);
+        if is_good && has_enough { Standing::Within } else { Standing::Unclear }
     }
 
     /// The value as a number: a proportion from 0 to 1, a time in seconds, or the plain number. Absent if there is
@@ -157,13 +159,15 @@ impl Sample {
         match self {
             Self::Value(value) => Some(*value),
             Self::Share { part, all } => (*all > 0).then(|| *part as f64 / *all as f64),
-            Self::Latency { quantile, .. } | Self::Quantile { quantile, .. } => self.at(*quantile),
+            Self::Latency { quantile, .. } | Self::Quantile { quantile, .. } => {
+                self.quantile_at(*quantile)
+            }
             Self::NoData(_) | Self::Error(_) => None,
         }
     }
 
     /// The quantile `share` of the requests or events. Absent if there are none.
-    fn at(&self, share: f64) -> Option<f64> {
+    fn quantile_at(&self, share: f64) -> Option<f64> {
         match self {
             Self::Latency { latencies, .. } => {
                 latencies.quantile(share).map(|time| time.as_secs_f64())
@@ -183,7 +187,7 @@ impl Sample {
             Self::Quantile { .. } => (unit, "events"),
         };
         let value = unit.text(self.number().unwrap_or_default());
-        format!("{value} in {:.0} {what}", self.counted().unwrap_or_default())
+        format!("{value} in {:.0} {what}", self.sample_size().unwrap_or_default())
     }
 }
 
@@ -194,7 +198,7 @@ fn events(buckets: &[(f64, f64)]) -> f64 {
 
 /// The number of events up to a threshold. Their distribution within a bucket is unknown, so those in the bucket that
 /// contains the threshold count as good.
-fn up_to(limit: f64, is_max: bool, buckets: &[(f64, f64)]) -> f64 {
+fn events_up_to(limit: f64, is_max: bool, buckets: &[(f64, f64)]) -> f64 {
     let bucket = if is_max {
         buckets.iter().find(|(bound, _)| *bound >= limit)
     } else {
@@ -207,15 +211,18 @@ fn up_to(limit: f64, is_max: bool, buckets: &[(f64, f64)]) -> f64 {
 /// finite bound, this returns that bound.
 pub(crate) fn interpolated(share: f64, buckets: &[(f64, f64)]) -> f64 {
     let rank = share * events(buckets);
-    let mut below = (0.0_f64, 0.0);
+
+    let mut previous_bound = 0.0_f64;
+    let mut previous_count = 0.0;
     for &(bound, count) in buckets.iter().filter(|(bound, _)| bound.is_finite()) {
-        if count >= rank && count > below.1 {
-            let (begin, before) = (below.0.min(bound), below.1);
-            return begin + (bound - begin) * (rank - before) / (count - before);
+        if count >= rank && count > previous_count {
+            let start = previous_bound.min(bound);
+            return start + (bound - start) * (rank - previous_count) / (count - previous_count);
         }
-        below = (bound, count);
+        previous_bound = bound;
+        previous_count = count;
     }
-    below.0
+    previous_bound
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub(crate) fn is_built_in(name: &str) -> bool {
 
 /// How much a counter increased from one value to the next. A lower value means a counter reset, because its process
 /// restarted.
-pub(crate) fn rise(before: f64, now: f64) -> f64 {
+pub(crate) fn increase(before: f64, now: f64) -> f64 {
     if now < before { now } else { now - before }
 }
 
@@ -69,8 +69,10 @@ impl SourceProblems {
 #[derive(Clone, Debug, Default)]
 pub struct TaskValues {
     pub(super) series: BTreeMap<Series, VecDeque<(ClusterTime, f64)>>,
-    /// When the node last read the task, and why values were missing then.
-    pub(super) last: (ClusterTime, SourceProblems),
+    /// When the node last read the task.
+    pub(super) read_at: ClusterTime,
+    /// Why values were missing then.
+    pub(super) problems: SourceProblems,
 }
 
 impl TaskValues {
@@ -88,14 +90,17 @@ impl TaskValues {
     }
 
     /// How much the counters with this name have risen in the window. `None` if they have no value there.
-    pub(super) fn rise(&self, name: &str, window: Window) -> Option<f64> {
+    pub(super) fn increase(&self, name: &str, window: Window) -> Option<f64> {
         let series = self.series.iter().filter(|(series, _)| series.name == name);
-        let rises = series.filter_map(|(_, values)| {
-            values.back().filter(|(at, _)| window.contains(*at))?;
+        let increases = series.filter_map(|(_, values)| {
+            let (newest, _) = values.back()?;
+            if !window.contains(*newest) {
+                return None;
+            }
             let pairs = values.iter().zip(values.iter().skip(1));
             let pairs = pairs.filter(|(_, (at, _))| window.contains(*at));
-            Some(pairs.map(|((_, before), (_, now))| rise(*before, *now)).sum::<f64>())
+            Some(pairs.map(|((_, before), (_, now))| increase(*before, *now)).sum::<f64>())
         });
-        rises.reduce(|all, rise| all + rise)
+        increases.reduce(|all, increase| all + increase)
     }
 }

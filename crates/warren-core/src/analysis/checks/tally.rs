@@ -73,10 +73,12 @@ impl Tally {
                 self.blind_since.get_or_insert(at);
             }
         }
+
         if measurement.verdict != Verdict::Error {
             self.errors_in_a_row = 0;
             self.blind_since = None;
         }
+
         self.at = at;
         self.last = Some(measurement);
     }
@@ -90,8 +92,10 @@ impl Tally {
     /// How long the source has been failing. The time since the last measurement doesn't count, because the source
     /// hasn't been queried since. A new leader, for example, has to wait for a whole window first.
     pub(crate) fn blind_for(&self) -> Duration {
-        let since = self.blind_since.filter(|_| self.is_errored());
-        since.map_or(Duration::ZERO, |since| self.at.since(since))
+        match self.blind_since {
+            Some(since) if self.is_errored() => self.at.since(since),
+            Some(_) | None => Duration::ZERO,
+        }
     }
 
     /// The result of a metric that fails after `failures` bad measurements in a row. Absent while it's undecided.
@@ -101,14 +105,17 @@ impl Tally {
         let all = self.good + self.failed + self.unclear;
         let last = self.last.as_ref().map(|last| last.verdict);
         let is_good = matches!(last, Some(Verdict::Pass | Verdict::Warn));
+
         if fails {
             Some(MetricResult::Failed)
         } else if self.is_errored() {
             Some(MetricResult::Errored)
         } else if self.good >= GOOD_MIN && self.good * 2 > all && is_good {
             Some(MetricResult::Passed)
+        } else if self.unclear > UNCLEAR_MAX {
+            Some(MetricResult::Inconclusive)
         } else {
-            (self.unclear > UNCLEAR_MAX).then_some(MetricResult::Inconclusive)
+            None
         }
     }
 }

@@ -40,10 +40,11 @@ impl TaskQuery {
     #[must_use]
     pub fn with_autoscaling(service: &ServiceSpec, rules: &[Rule]) -> Option<Self> {
         let targets = service.autoscale.as_ref();
-        let container = targets.is_some_and(|it| it.cpu.is_some() || it.memory.is_some());
-        let (rules, own) =
-            (rules.iter().filter(|it| it.is_measured(service)), service.scale_check());
-        Self::of_checks(service, rules.map(|rule| &rule.check).chain(&own), container)
+        let container =
+            targets.is_some_and(|targets| targets.cpu.is_some() || targets.memory.is_some());
+        let scale_check = service.scale_check();
+        let rules = rules.iter().filter(|rule| rule.is_measured(service));
+        Self::of_checks(service, rules.map(|rule| &rule.check).chain(&scale_check), container)
     }
 
     fn of_checks<'c>(
@@ -61,11 +62,12 @@ impl TaskQuery {
                     let target = service.serving_place(target);
                     let new = || Scrape { target: target.clone(), names: BTreeSet::new() };
                     let scrape = scrapes.entry(target.to_string()).or_insert_with(new);
-                    scrape.names.extend(words(&check.query));
+                    scrape.names.extend(identifiers(&check.query));
                 }
                 MetricSource::Proxy | MetricSource::Prometheus(_) | MetricSource::Webhook(_) => {}
             }
         }
+
         let scrapes: Vec<Scrape> = scrapes.into_values().collect();
         let needs_any = container || gpu || !scrapes.is_empty();
         needs_any.then(|| Self { service: service.name.clone(), container, gpu, scrapes })
@@ -76,14 +78,14 @@ impl TaskQuery {
 ///
 /// # Errors
 /// The first metric that it does not serve, or why the node could not read it.
-pub fn check_names(rules: &[Rule], read: &TaskMetrics) -> Result<(), String> {
-    let is_served = |name: &str| read.values.iter().any(|(series, _)| series.name == name);
+pub fn check_names(rules: &[Rule], reported: &TaskMetrics) -> Result<(), String> {
+    let is_served = |name: &str| reported.values.iter().any(|(series, _)| series.name == name);
     for Rule { check, .. } in rules {
         let MetricSource::Scrape(target) = &check.source else { continue };
         let expression = Expression::parse(&check.query)?;
         if let Some(missing) = expression.names().into_iter().find(|name| !is_served(name)) {
-            if !read.problems.scrape.is_empty() {
-                return Err(read.problems.scrape.clone());
+            if !reported.problems.scrape.is_empty() {
+                return Err(reported.problems.scrape.clone());
             }
             return Err(format!(
                 "{}: the tasks have no metric {missing} at {target}. Check the name. If it appears later, let the \
@@ -97,11 +99,11 @@ pub fn check_names(rules: &[Rule], read: &TaskMetrics) -> Result<(), String> {
 
 /// The identifiers in a query that could be metric names. This runs far more often than a measurement, so the query is
 /// not parsed.
-fn words(query: &str) -> impl Iterator<Item = String> {
+fn identifiers(query: &str) -> impl Iterator<Item = String> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
-    let words = query.split(move |c: char| !is_part(c));
-    let words = words.filter(|word| word.starts_with(|c: char| !c.is_ascii_digit()));
-    words.filter(|word| !is_built_in(word)).map(str::to_owned)
+    let identifiers = query.split(move |c: char| !is_part(c));
+    let identifiers = identifiers.filter(|word| word.starts_with(|c: char| !c.is_ascii_digit()));
+    identifiers.filter(|word| !is_built_in(word)).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -114,7 +116,7 @@ mod tests {
     #[test]
     fn the_names_of_metrics_are_among_the_words_of_a_query() {
         let query = "histogram_quantile(0.95, rate(ttft_seconds_bucket{model=\"a\", kind=\"memory\"})) / up";
-        let found: BTreeSet<_> = words(query).collect();
+        let found: BTreeSet<_> = identifiers(query).collect();
         assert!(
             ["ttft_seconds_bucket", "up"].iter().all(|name| found.contains(*name)),
             "{found:?}"

@@ -21,22 +21,31 @@ pub struct TaskWindow {
 
 impl TaskWindow {
     /// Adds what a node has read, at `now`. Values older than `longest` are dropped.
-    pub fn add(&mut self, track: Track, read: TaskMetrics, now: ClusterTime, longest: Duration) {
-        let is_new = !self.tasks.contains_key(&(track, read.task));
+    pub fn add(
+        &mut self,
+        track: Track,
+        reported: TaskMetrics,
+        now: ClusterTime,
+        longest: Duration,
+    ) {
+        let is_new = !self.tasks.contains_key(&(track, reported.task));
         if is_new {
-            self.tasks.retain(|_, values| now.since(values.last.0) <= longest);
+            self.tasks.retain(|_, values| now.since(values.read_at) <= longest);
             if self.tasks.keys().filter(|(of, _)| *of == track).count() >= TASKS_MAX {
                 return;
             }
         }
-        let known = self.tasks.entry((track, read.task)).or_default();
-        known.last = (now, read.problems);
-        for (series, value) in read.values {
-            if known.series.len() < SERIES_MAX || known.series.contains_key(&series) {
-                known.series.entry(series).or_default().push_back((now, value));
+
+        let stored = self.tasks.entry((track, reported.task)).or_default();
+        stored.read_at = now;
+        stored.problems = reported.problems;
+        for (series, value) in reported.values {
+            if stored.series.len() < SERIES_MAX || stored.series.contains_key(&series) {
+                stored.series.entry(series).or_default().push_back((now, value));
             }
         }
-        known.series.retain(|_, values| {
+
+        stored.series.retain(|_, values| {
             // One older value stays, because a counter may have risen since then.
             while values.get(1).is_some_and(|(at, _)| now.since(*at) > longest) {
                 values.pop_front();
@@ -48,7 +57,7 @@ impl TaskWindow {
     /// When a task was last read. `None` if nothing is known about it here.
     #[must_use]
     pub fn last_read(&self, track: Track, task: TaskId) -> Option<ClusterTime> {
-        self.tasks.get(&(track, task)).map(|values| values.last.0)
+        self.tasks.get(&(track, task)).map(|values| values.read_at)
     }
 
     /// Whether there are values of a task.
@@ -71,8 +80,8 @@ impl TaskWindow {
     /// Why the tasks of a revision have no values for a query.
     #[must_use]
     pub fn missing(&self, query: &str, track: Track, window: Window) -> Sample {
-        let read = self.tasks(track).filter(|values| window.contains(values.last.0));
-        let mut problems = read.map(|values| values.last.1.of(query));
+        let reported = self.tasks(track).filter(|values| window.contains(values.read_at));
+        let mut problems = reported.map(|values| values.problems.of(query));
         match problems.find(|problem| !problem.is_empty()) {
             Some(problem) => Sample::Error(problem.to_owned()),
             None => Sample::NoData("no task has reported it".to_owned()),
@@ -85,6 +94,7 @@ impl TaskWindow {
             Ok(expression) => expression,
             Err(why) => return Sample::Error(why),
         };
+
         let tasks: Vec<_> = self.tasks(track).collect();
         let sample = expression.evaluate(&tasks, window);
         if let (Sample::NoData(_), Sample::Error(problem)) =
@@ -103,15 +113,17 @@ impl Source for TaskWindow {
         if !is_built_in(query) {
             return self.evaluate(query, track, window);
         }
-        let is_count = match query.parse::<ContainerMetric>() {
+
+        let is_counter = match query.parse::<ContainerMetric>() {
             Ok(ContainerMetric::Restarts | ContainerMetric::OomKills) => true,
             Ok(ContainerMetric::Cpu | ContainerMetric::Memory) | Err(_) => false,
         };
-        if is_count {
-            let rises = self.tasks(track).filter_map(|task| task.rise(query, window));
-            let all = rises.reduce(|all, rise| all + rise);
+        if is_counter {
+            let increases = self.tasks(track).filter_map(|task| task.increase(query, window));
+            let all = increases.reduce(|all, increase| all + increase);
             return all.map_or_else(|| self.missing(query, track, window), Sample::of);
         }
+
         let values = self.tasks(track).flat_map(|task| task.named(query, window));
         let values = values.filter(|(_, values)| !values.is_empty());
         let averages = values.map(|(_, values)| {

@@ -53,10 +53,13 @@ pub fn assess(
     canary: &Sample,
     stable: Option<&Sample>,
 ) -> Measurement {
-    let mut all = limits.critical.iter().chain(&limits.warning);
-    let unit = all.clone().find(|(bound, _)| !bound.compares()).map(|(_, limit)| limit.unit());
+    // A sample doesn't know its unit, so take that of an absolute threshold.
+    let mut thresholds = limits.critical.iter().chain(&limits.warning);
+    let unit =
+        thresholds.clone().find(|(bound, _)| !bound.compares()).map(|(_, limit)| limit.unit());
     let unit = unit.unwrap_or_default();
     let text = canary.text(unit);
+
     let measured = |verdict, text: String| Measurement {
         verdict,
         text: text.chars().take(TEXT_CHARS_MAX).collect(),
@@ -71,14 +74,16 @@ pub fn assess(
         | Sample::Latency { .. }
         | Sample::Quantile { .. } => {}
     }
-    let compares = all.any(|(bound, _)| bound.compares());
-    let text = match stable.filter(|_| compares) {
-        Some(stable) => format!("{text} (stable version: {})", stable.text(unit)),
-        None => text,
+
+    let compares = thresholds.any(|(bound, _)| bound.compares());
+    let text = match stable {
+        Some(stable) if compares => format!("{text} (stable version: {})", stable.text(unit)),
+        Some(_) | None => text,
     };
+
     let worst = |limits: &Limits| {
         let standing = |(bound, limit): (&Bound, &Amount)| {
-            (stands(*bound, *limit, measuring, canary, stable), *bound, *limit)
+            (compare_with_limit(*bound, *limit, measuring, canary, stable), *bound, *limit)
         };
         limits.iter().map(standing).max_by_key(|(standing, ..)| *standing)
     };
@@ -96,7 +101,7 @@ pub fn assess(
     }
 }
 
-fn stands(
+fn compare_with_limit(
     bound: Bound,
     limit: Amount,
     measuring: &Measuring,
@@ -107,15 +112,18 @@ fn stands(
     if !bound.compares() {
         return canary.standing(limit, bound.is_max(), measuring);
     }
+
     let Some(stable) = stable else { return Standing::Within };
     let Some(base) = stable.baseline(bound.is_max(), measuring.min_requests) else {
         return Standing::Unclear;
     };
+
     // A ratio to a baseline of 0 is undefined, so a higher value is inconclusive.
     if bound == Bound::RatioMax && base <= 0.0 {
         let is_higher = canary.number().is_none_or(|value| value > base);
         return if is_higher { Standing::Unclear } else { Standing::Within };
     }
+
     let limit = match bound {
         Bound::RatioMax | Bound::RatioMin => base * limit,
         Bound::DeltaMax | Bound::DeltaMin => base + limit,

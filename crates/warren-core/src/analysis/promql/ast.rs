@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 pub(super) enum Node {
     Number(f64),
     /// One value for each series.
-    Series(Selector, Reading),
+    Series(Selector, RangeFunction),
     /// An aggregation over all series.
-    Total(Total, Box<Self>),
+    Aggregation(Aggregation, Box<Self>),
     /// A quantile of a histogram, whose buckets are series.
-    Quantile(f64, Selector, Reading),
-    Pair(Box<Self>, Operation, Box<Self>),
+    Quantile(f64, Selector, RangeFunction),
+    Binary(Box<Self>, Operation, Box<Self>),
 }
 
 /// A binary operator: `+`, `-`, `*` or `/`.
@@ -21,7 +21,7 @@ pub(super) type Operation = fn(f64, f64) -> f64;
 
 /// How a series' values in the window are reduced to one value.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Reading {
+pub(super) enum RangeFunction {
     Average,
     /// How much a counter has increased.
     Increase,
@@ -33,7 +33,7 @@ pub(super) enum Reading {
 
 /// An aggregation operator, which combines several series into one value.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Total {
+pub(super) enum Aggregation {
     Sum,
     Average,
     Max,
@@ -50,39 +50,39 @@ pub(super) struct Selector {
 #[derive(Clone, Debug)]
 pub(super) struct Matcher {
     pub(super) label: String,
-    pub(super) value: Wanted,
+    pub(super) value: LabelValue,
     /// Whether the match is inverted.
     pub(super) is_negated: bool,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Wanted {
+pub(super) enum LabelValue {
     Text(String),
     Pattern(Regex),
 }
 
 impl Node {
     /// The selectors at the leaves of the syntax tree.
-    pub(super) fn leaves(&self) -> Vec<(&Selector, Reading)> {
+    pub(super) fn leaves(&self) -> Vec<(&Selector, RangeFunction)> {
         match self {
             Self::Number(_) => Vec::new(),
-            Self::Series(selector, reading) | Self::Quantile(_, selector, reading) => {
-                vec![(selector, *reading)]
+            Self::Series(selector, function) | Self::Quantile(_, selector, function) => {
+                vec![(selector, *function)]
             }
-            Self::Total(_, inner) => inner.leaves(),
-            Self::Pair(left, _, right) => [left.leaves(), right.leaves()].concat(),
+            Self::Aggregation(_, inner) => inner.leaves(),
+            Self::Binary(left, _, right) => [left.leaves(), right.leaves()].concat(),
         }
     }
 }
 
 impl Selector {
     /// Whether a series with these labels matches.
-    pub(super) fn fits(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(super) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.matchers.iter().all(|matcher| {
             let value = labels.get(&matcher.label).map_or("", String::as_str);
             let is_equal = match &matcher.value {
-                Wanted::Text(text) => value == text,
-                Wanted::Pattern(pattern) => pattern.is_match(value.as_bytes()),
+                LabelValue::Text(text) => value == text,
+                LabelValue::Pattern(pattern) => pattern.is_match(value.as_bytes()),
             };
             is_equal != matcher.is_negated
         })

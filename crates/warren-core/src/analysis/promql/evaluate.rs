@@ -1,9 +1,9 @@
 //! Evaluates a query against what the tasks of one revision have reported.
 
-use super::ast::{Node, Operation, Reading, Selector, Total};
+use super::ast::{Aggregation, Node, Operation, RangeFunction, Selector};
 use super::expression::Expression;
 use crate::analysis::checks::sample::{Sample, interpolated};
-use crate::analysis::checks::series::{TaskValues, rise};
+use crate::analysis::checks::series::{TaskValues, increase};
 use crate::analysis::checks::source::Window;
 use crate::time::ClusterTime;
 use std::collections::BTreeMap;
@@ -17,21 +17,23 @@ impl Expression {
     pub fn evaluate(&self, tasks: &[&TaskValues], window: Window) -> Sample {
         let leaves = self.0.leaves();
         // A task that has just started has no rate yet. It must not count as idle.
-        let reports = |task: &&TaskValues| {
-            leaves.iter().any(|(selector, reading)| {
+        let has_values = |task: &&TaskValues| {
+            leaves.iter().any(|(selector, function)| {
                 let mut series = task.named(&selector.name, window);
-                series.any(|(_, values)| reading.of(&values).is_some())
+                series.any(|(_, values)| function.of(&values).is_some())
             })
         };
-        let tasks = tasks.iter().copied().filter(reports).collect();
+        let tasks = tasks.iter().copied().filter(has_values).collect();
         let reports = Reports { tasks, window };
-        if let Node::Quantile(quantile, selector, reading) = &self.0 {
+
+        if let Node::Quantile(quantile, selector, function) = &self.0 {
             // The number of events determines the quantile's uncertainty.
-            return match reports.buckets(selector, *reading) {
+            return match reports.buckets(selector, *function) {
                 Ok(buckets) => Sample::Quantile { quantile: *quantile, buckets },
                 Err(sample) => sample,
             };
         }
+
         match reports.value(&self.0) {
             Ok(Value::Number(number)) => Sample::of(number),
             Ok(Value::Series(points)) => average(&points),
@@ -67,34 +69,43 @@ impl<'a> Reports<'a> {
     fn value(&self, node: &'a Node) -> Result<Value<'a>, Sample> {
         Ok(match node {
             Node::Number(number) => Value::Number(*number),
-            Node::Series(selector, reading) => Value::Series(self.points(selector, *reading)?),
-            Node::Total(total, inner) => match self.value(inner)? {
-                Value::Series(points) => Value::Number(self.total(*total, &points)),
+            Node::Series(selector, function) => Value::Series(self.points(selector, *function)?),
+            Node::Aggregation(aggregation, inner) => match self.value(inner)? {
+                Value::Series(points) => Value::Number(self.aggregate(*aggregation, &points)),
                 number @ Value::Number(_) => number,
             },
-            Node::Quantile(quantile, selector, reading) => {
-                Value::Number(interpolated(*quantile, &self.buckets(selector, *reading)?))
+            Node::Quantile(quantile, selector, function) => {
+                Value::Number(interpolated(*quantile, &self.buckets(selector, *function)?))
             }
-            Node::Pair(left, operation, right) => {
-                pair(self.value(left)?, *operation, self.value(right)?)?
+            Node::Binary(left, operation, right) => {
+                binary(self.value(left)?, *operation, self.value(right)?)?
             }
         })
     }
 
-    fn points(&self, selector: &'a Selector, reading: Reading) -> Result<Vec<Point<'a>>, Sample> {
+    fn points(
+        &self,
+        selector: &'a Selector,
+        function: RangeFunction,
+    ) -> Result<Vec<Point<'a>>, Sample> {
         let mut points = Vec::new();
         for (task, reported) in self.tasks.iter().copied().enumerate() {
             let series = reported.named(&selector.name, self.window);
-            let series = series.filter(|(series, _)| selector.fits(&series.labels));
-            points.extend(series.filter_map(|(series, values)| {
-                Some(Point { task, labels: &series.labels, value: reading.of(&values)? })
-            }));
+            let series = series.filter(|(series, _)| selector.matches(&series.labels));
+            for (series, values) in series {
+                if let Some(value) = function.of(&values) {
+                    points.push(Point { task, labels: &series.labels, value });
+                }
+            }
         }
+
         if points.is_empty() {
             let labels = if selector.matchers.is_empty() { "" } else { " with these labels" };
-            let needed = match reading {
-                Reading::Average => "a value",
-                Reading::Increase | Reading::Rate | Reading::Slope => "two values",
+            let needed = match function {
+                RangeFunction::Average => "a value",
+                RangeFunction::Increase | RangeFunction::Rate | RangeFunction::Slope => {
+                    "two values"
+                }
             };
             let why = format!("no task has reported {needed} of {}{labels}", selector.name);
             return Err(Sample::NoData(why));
@@ -103,37 +114,46 @@ impl<'a> Reports<'a> {
     }
 
     /// The buckets of a histogram, with the events that all tasks have counted there in the window.
-    fn buckets(&self, selector: &'a Selector, reading: Reading) -> Result<Vec<(f64, f64)>, Sample> {
-        let counted = match reading {
-            Reading::Rate | Reading::Increase | Reading::Slope => Reading::Increase,
-            Reading::Average => Reading::Average,
+    fn buckets(
+        &self,
+        selector: &'a Selector,
+        function: RangeFunction,
+    ) -> Result<Vec<(f64, f64)>, Sample> {
+        let counted = match function {
+            RangeFunction::Rate | RangeFunction::Increase | RangeFunction::Slope => {
+                RangeFunction::Increase
+            }
+            RangeFunction::Average => RangeFunction::Average,
         };
         buckets_of(&self.points(selector, counted)?)
     }
 
-    fn total(&self, total: Total, points: &[Point<'_>]) -> f64 {
+    fn aggregate(&self, aggregation: Aggregation, points: &[Point<'_>]) -> f64 {
         let values = points.iter().map(|point| point.value);
-        match total {
-            Total::Sum => values.sum::<f64>() / self.tasks.len() as f64,
-            Total::Average => values.sum::<f64>() / points.len() as f64,
-            Total::Max => values.fold(f64::NEG_INFINITY, f64::max),
+        match aggregation {
+            Aggregation::Sum => values.sum::<f64>() / self.tasks.len() as f64,
+            Aggregation::Average => values.sum::<f64>() / points.len() as f64,
+            Aggregation::Max => values.fold(f64::NEG_INFINITY, f64::max),
         }
     }
 }
 
-impl Reading {
+impl RangeFunction {
     /// The value of a series from its values in the window, oldest first. `None` if there are too few, or the result
     /// isn't finite.
     fn of(self, values: &[(ClusterTime, f64)]) -> Option<f64> {
-        let ((first, _), (last, _)) = (values.first()?, values.last()?);
-        let took = last.since(*first).as_secs_f64();
-        let growth = || -> f64 { values.windows(2).map(|pair| rise(pair[0].1, pair[1].1)).sum() };
+        let (first, _) = values.first()?;
+        let (last, _) = values.last()?;
+        let seconds = last.since(*first).as_secs_f64();
+        let growth =
+            || -> f64 { values.windows(2).map(|pair| increase(pair[0].1, pair[1].1)).sum() };
         let sum = || -> f64 { values.iter().map(|(_, value)| value).sum() };
+
         let value = match self {
             Self::Average => sum() / values.len() as f64,
-            Self::Increase | Self::Rate | Self::Slope if took <= 0.0 => return None,
+            Self::Increase | Self::Rate | Self::Slope if seconds <= 0.0 => return None,
             Self::Increase => growth(),
-            Self::Rate => growth() / took,
+            Self::Rate => growth() / seconds,
             Self::Slope => slope(values),
         };
         value.is_finite().then_some(value)
@@ -163,32 +183,40 @@ fn average(points: &[Point<'_>]) -> Sample {
 }
 
 /// Applies a binary operator. Series on the two sides match if they have the same labels.
-fn pair<'a>(left: Value<'a>, operation: Operation, right: Value<'a>) -> Result<Value<'a>, Sample> {
-    let change = |mut points: Vec<Point<'a>>, change: &dyn Fn(f64) -> f64| {
-        points.iter_mut().for_each(|point| point.value = change(point.value));
+fn binary<'a>(
+    left: Value<'a>,
+    operation: Operation,
+    right: Value<'a>,
+) -> Result<Value<'a>, Sample> {
+    let map_values = |mut points: Vec<Point<'a>>, apply: &dyn Fn(f64) -> f64| {
+        for point in &mut points {
+            point.value = apply(point.value);
+        }
         Value::Series(points)
     };
+
     Ok(match (left, right) {
         (Value::Number(left), Value::Number(right)) => Value::Number(operation(left, right)),
         (Value::Series(points), Value::Number(right)) => {
-            change(points, &|left| operation(left, right))
+            map_values(points, &|left| operation(left, right))
         }
         (Value::Number(left), Value::Series(points)) => {
-            change(points, &|right| operation(left, right))
+            map_values(points, &|right| operation(left, right))
         }
         (Value::Series(left), Value::Series(right)) => {
             let right = right.into_iter().map(|point| ((point.task, point.labels), point.value));
             let right: BTreeMap<_, f64> = right.collect();
-            let both = left.into_iter().filter_map(|point| {
+            let matched = left.into_iter().filter_map(|point| {
                 let right = right.get(&(point.task, point.labels))?;
                 Some(Point { value: operation(point.value, *right), ..point })
             });
-            let both: Vec<Point<'_>> = both.collect();
-            if both.is_empty() {
+            let matched: Vec<Point<'_>> = matched.collect();
+
+            if matched.is_empty() {
                 let why = "the two metrics have different labels: write sum(…) around each of them";
                 return Err(Sample::Error(why.to_owned()));
             }
-            Value::Series(both)
+            Value::Series(matched)
         }
     })
 }
@@ -198,18 +226,24 @@ fn buckets_of(points: &[Point<'_>]) -> Result<Vec<(f64, f64)>, Sample> {
     let bound = |point: &Point<'_>| point.labels.get("le")?.parse::<f64>().ok();
     let buckets = points.iter().filter_map(|point| Some((bound(point)?, point.value)));
     let mut buckets: Vec<(f64, f64)> = buckets.collect();
+
+    // Merge the buckets that have the same upper bound.
     buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
     buckets.dedup_by(|next, kept| {
         let is_same = next.0.total_cmp(&kept.0).is_eq();
-        kept.1 += if is_same { next.1 } else { 0.0 };
+        if is_same {
+            kept.1 += next.1;
+        }
         is_same
     });
+
     let is_wrong = |count: &f64| !(0.0..=EVENTS_MAX).contains(count);
     if let Some(count) = buckets.iter().map(|(_, count)| *count).find(is_wrong) {
         return Err(Sample::Error(format!(
             "a bucket of the histogram has {count:e} events, which cannot be right: check what the application reports"
         )));
     }
+
     let last = buckets.last().filter(|(bound, _)| bound.is_infinite() && buckets.len() > 1);
     match last {
         None => {

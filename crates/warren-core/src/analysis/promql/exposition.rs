@@ -13,7 +13,7 @@ const QUOTED_CHARS_MAX: usize = 60;
 pub struct Exposition<'a> {
     names: &'a BTreeSet<String>,
     /// A partial line whose end hasn't arrived yet.
-    begun: Vec<u8>,
+    partial_line: Vec<u8>,
     lines: usize,
     found: BTreeMap<Series, f64>,
 }
@@ -22,24 +22,24 @@ impl<'a> Exposition<'a> {
     /// Keeps the series with these names.
     #[must_use]
     pub const fn new(names: &'a BTreeSet<String>) -> Self {
-        Self { names, begun: Vec::new(), lines: 0, found: BTreeMap::new() }
+        Self { names, partial_line: Vec::new(), lines: 0, found: BTreeMap::new() }
     }
 
     /// Parses the next chunk of the page.
     ///
     /// # Errors
     /// A line is malformed, or there are too many series.
-    pub fn read(&mut self, piece: &[u8]) -> Result<(), String> {
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
-            self.begun.extend_from_slice(part);
-            if self.begun.len() > LINE_BYTES_MAX {
+    pub fn read(&mut self, chunk: &[u8]) -> Result<(), String> {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+            self.partial_line.extend_from_slice(part);
+            if self.partial_line.len() > LINE_BYTES_MAX {
                 return Err(format!("line {} is longer than 64 KB", self.lines + 1));
             }
             if part.ends_with(b"\n") {
-                let mut line = std::mem::take(&mut self.begun);
+                let mut line = std::mem::take(&mut self.partial_line);
                 self.add(&line)?;
                 line.clear();
-                self.begun = line;
+                self.partial_line = line;
             }
         }
         Ok(())
@@ -50,7 +50,7 @@ impl<'a> Exposition<'a> {
     /// # Errors
     /// The page is truncated.
     pub fn finish(self) -> Result<Vec<(Series, f64)>, String> {
-        if !self.begun.is_empty() {
+        if !self.partial_line.is_empty() {
             return Err("the page ends in the middle of a line".to_owned());
         }
         Ok(self.found.into_iter().collect())
@@ -63,16 +63,18 @@ impl<'a> Exposition<'a> {
         if line.is_empty() || line.starts_with('#') {
             return Ok(());
         }
-        let refuse = || {
+
+        let malformed = || {
             let quoted: String = line.chars().take(QUOTED_CHARS_MAX).collect();
             let number = self.lines;
             format!("line {number} is not a metric in the text format of Prometheus: {quoted:?}")
         };
-        let (name, labels, value) = split(line).ok_or_else(refuse)?;
+        let (name, labels, value) = split(line).ok_or_else(malformed)?;
         if self.names.contains(name) {
-            let labels = read_labels(labels).ok_or_else(refuse)?;
+            let labels = read_labels(labels).ok_or_else(malformed)?;
             self.found.insert(Series { name: name.to_owned(), labels }, value);
         }
+
         if self.found.len() > SERIES_MAX {
             return Err(format!(
                 "there are more than {SERIES_MAX} series, the last one of {name}: use a metric with fewer labels"
@@ -107,12 +109,17 @@ pub(crate) fn split_name(text: &str) -> Option<(&str, &str)> {
 
 /// The position of the brace that closes the labels. Label values may contain braces too.
 fn end_of_labels(text: &str) -> Option<usize> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
-    text.bytes().position(|byte| {
-        is_quoted ^= byte == b'"' && !is_escaped;
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    for (at, byte) in text.bytes().enumerate() {
+        match byte {
+            b'"' if !is_escaped => is_quoted = !is_quoted,
+            b'}' if !is_quoted => return Some(at),
+            _ => {}
+        }
         is_escaped = byte == b'\\' && !is_escaped;
-        byte == b'}' && !is_quoted
-    })
+    }
+    None
 }
 
 fn read_labels(mut text: &str) -> Option<BTreeMap<String, String>> {
@@ -122,11 +129,13 @@ fn read_labels(mut text: &str) -> Option<BTreeMap<String, String>> {
         if text.is_empty() {
             return Some(labels);
         }
+
         let (name, rest) = split_name(text)?;
         let (value, rest) = unquote(rest.trim_start().strip_prefix('=')?.trim_start())?;
         labels.insert(name.to_owned(), value);
+
         let rest = rest.trim_start();
-        text = rest.strip_prefix(',').or_else(|| rest.is_empty().then_some(rest))?;
+        text = if rest.is_empty() { rest } else { rest.strip_prefix(',')? };
     }
 }
 

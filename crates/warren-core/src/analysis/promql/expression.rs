@@ -1,6 +1,6 @@
 //! A parsed query, and what it needs from tasks.
 
-use super::ast::{Node, Reading};
+use super::ast::{Node, RangeFunction};
 use super::parse;
 use std::collections::BTreeSet;
 
@@ -30,10 +30,10 @@ impl Expression {
     /// Whether it compares the values of a series at several times.
     #[must_use]
     pub fn reads_counters(&self) -> bool {
-        let is_counter = |reading| match reading {
-            Reading::Increase | Reading::Rate | Reading::Slope => true,
-            Reading::Average => false,
+        let is_counter = |function| match function {
+            RangeFunction::Increase | RangeFunction::Rate | RangeFunction::Slope => true,
+            RangeFunction::Average => false,
         };
-        self.0.leaves().into_iter().any(|(_, reading)| is_counter(reading))
+        self.0.leaves().into_iter().any(|(_, function)| is_counter(function))
     }
 }

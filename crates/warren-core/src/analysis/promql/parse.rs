@@ -1,6 +1,6 @@
 //! A recursive descent parser for queries.
 
-use super::ast::{Matcher, Node, Operation, Reading, Selector, Total, Wanted};
+use super::ast::{Aggregation, LabelValue, Matcher, Node, Operation, RangeFunction, Selector};
 use crate::analysis::checks::series::is_built_in;
 use crate::analysis::promql::exposition::{split_name, unquote};
 use crate::spec::compile_pattern;
@@ -32,25 +32,26 @@ impl<'a> Parser<'a> {
     fn sum(&mut self) -> Result<Node, String> {
         let mut node = self.product()?;
         while let Some(operation) = self.operation(SUMS) {
-            node = Node::Pair(Box::new(node), operation, Box::new(self.product()?));
+            node = Node::Binary(Box::new(node), operation, Box::new(self.product()?));
         }
         Ok(node)
     }
 
     fn product(&mut self) -> Result<Node, String> {
-        let mut node = self.part()?;
+        let mut node = self.primary()?;
         while let Some(operation) = self.operation(PRODUCTS) {
-            node = Node::Pair(Box::new(node), operation, Box::new(self.part()?));
+            node = Node::Binary(Box::new(node), operation, Box::new(self.primary()?));
         }
         Ok(node)
     }
 
     /// A number, a metric, a function, or something in parentheses.
-    fn part(&mut self) -> Result<Node, String> {
+    fn primary(&mut self) -> Result<Node, String> {
         self.parts += 1;
         if self.parts > PARTS_MAX {
             return Err(format!("the query has more than {PARTS_MAX} parts"));
         }
+
         if self.eat("(") {
             let inner = self.sum()?;
             self.expect(")")?;
@@ -59,17 +60,19 @@ impl<'a> Parser<'a> {
         if let Some(number) = self.number() {
             return Ok(Node::Number(number));
         }
-        let name = self.word()?;
+
+        let name = self.identifier()?;
         if !self.eat("(") {
-            return Ok(Node::Series(self.selector(name)?, Reading::Average));
+            return Ok(Node::Series(self.selector(name)?, RangeFunction::Average));
         }
+
         let node = match name {
-            "rate" => self.counter(Reading::Rate)?,
-            "increase" => self.counter(Reading::Increase)?,
-            "deriv" => self.counter(Reading::Slope)?,
-            "sum" => Node::Total(Total::Sum, Box::new(self.sum()?)),
-            "avg" => Node::Total(Total::Average, Box::new(self.sum()?)),
-            "max" => Node::Total(Total::Max, Box::new(self.sum()?)),
+            "rate" => self.range_function(RangeFunction::Rate)?,
+            "increase" => self.range_function(RangeFunction::Increase)?,
+            "deriv" => self.range_function(RangeFunction::Slope)?,
+            "sum" => Node::Aggregation(Aggregation::Sum, Box::new(self.sum()?)),
+            "avg" => Node::Aggregation(Aggregation::Average, Box::new(self.sum()?)),
+            "max" => Node::Aggregation(Aggregation::Max, Box::new(self.sum()?)),
             "histogram_quantile" => self.quantile()?,
             _ => {
                 return Err(format!(
@@ -81,20 +84,22 @@ impl<'a> Parser<'a> {
         Ok(node)
     }
 
-    fn counter(&mut self, reading: Reading) -> Result<Node, String> {
-        let name = self.word()?;
-        Ok(Node::Series(self.selector(name)?, reading))
+    fn range_function(&mut self, function: RangeFunction) -> Result<Node, String> {
+        let name = self.identifier()?;
+        Ok(Node::Series(self.selector(name)?, function))
     }
 
     fn quantile(&mut self) -> Result<Node, String> {
         let quantile = self.number().filter(|number| *number > 0.0 && *number < 1.0);
         let quantile = quantile.ok_or("write a quantile between 0 and 1, as in 0.95")?;
         self.expect(",")?;
-        if let Node::Series(selector, reading) = self.part()?
+
+        if let Node::Series(selector, function) = self.primary()?
             && selector.name.ends_with("_bucket")
         {
-            return Ok(Node::Quantile(quantile, selector, reading));
+            return Ok(Node::Quantile(quantile, selector, function));
         }
+
         let why = "histogram_quantile takes the buckets of a histogram and adds them up itself: write it as in \
                    histogram_quantile(0.95, rate(latency_seconds_bucket))";
         Err(why.to_owned())
@@ -107,6 +112,7 @@ impl<'a> Parser<'a> {
                 "Warren measures {name} itself: take it from the source container or gpu"
             ));
         }
+
         let mut matchers = Vec::new();
         if self.eat("{") {
             while !self.eat("}") {
@@ -121,61 +127,71 @@ impl<'a> Parser<'a> {
     }
 
     fn matcher(&mut self) -> Result<Matcher, String> {
-        let label = self.word()?.to_owned();
-        let sign = ["=~", "!~", "!=", "="].into_iter().find(|sign| self.eat(sign));
-        let sign = sign.ok_or_else(|| self.unexpected())?;
+        let label = self.identifier()?.to_owned();
+        let token = ["=~", "!~", "!=", "="].into_iter().find(|token| self.eat(token));
+        let token = token.ok_or_else(|| self.unexpected())?;
+
         let (text, rest) = unquote(self.rest.trim_start()).ok_or_else(|| self.unexpected())?;
         self.rest = rest;
-        let value = if sign.ends_with('~') {
-            Wanted::Pattern(compile_pattern(&text)?)
+        let value = if token.ends_with('~') {
+            LabelValue::Pattern(compile_pattern(&text)?)
         } else {
-            Wanted::Text(text)
+            LabelValue::Text(text)
         };
-        Ok(Matcher { label, value, is_negated: sign.starts_with('!') })
+        Ok(Matcher { label, value, is_negated: token.starts_with('!') })
     }
 
     fn number(&mut self) -> Option<f64> {
         let rest = self.rest.trim_start();
+        if !rest.starts_with(|c: char| c.is_ascii_digit()) {
+            return None;
+        }
+
         let is_part = |c: char| c.is_ascii_alphanumeric() || c == '.';
         let end = rest.find(|c: char| !is_part(c)).unwrap_or(rest.len());
-        let is_number = rest.starts_with(|c: char| c.is_ascii_digit());
-        let number = rest[..end].parse().ok().filter(|_| is_number)?;
+        let number = rest[..end].parse().ok()?;
         self.rest = &rest[end..];
         Some(number)
     }
 
     /// The name of a metric, a label or a function.
-    fn word(&mut self) -> Result<&'a str, String> {
-        let (word, rest) = split_name(self.rest.trim_start()).ok_or_else(|| self.unexpected())?;
+    fn identifier(&mut self) -> Result<&'a str, String> {
+        let (identifier, rest) =
+            split_name(self.rest.trim_start()).ok_or_else(|| self.unexpected())?;
         self.rest = rest;
-        Ok(word)
+        Ok(identifier)
     }
 
     fn operation(&mut self, known: [(&str, Operation); 2]) -> Option<Operation> {
-        known.into_iter().find(|(sign, _)| self.eat(sign)).map(|(_, operation)| operation)
+        for (token, operation) in known {
+            if self.eat(token) {
+                return Some(operation);
+            }
+        }
+        None
     }
 
-    /// Consumes `sign` if it comes next.
-    fn eat(&mut self, sign: &str) -> bool {
-        let rest = self.rest.trim_start().strip_prefix(sign);
-        self.rest = rest.unwrap_or(self.rest);
-        rest.is_some()
+    /// Consumes `token` if it comes next.
+    fn eat(&mut self, token: &str) -> bool {
+        let Some(rest) = self.rest.trim_start().strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
-    fn expect(&mut self, sign: &str) -> Result<(), String> {
-        if self.eat(sign) { Ok(()) } else { Err(self.unexpected()) }
+    fn expect(&mut self, token: &str) -> Result<(), String> {
+        if self.eat(token) { Ok(()) } else { Err(self.unexpected()) }
     }
 
     /// The error message for unexpected input.
     fn unexpected(&self) -> String {
         let rest = self.rest.trim_start();
         let quoted: String = rest.chars().take(QUOTED_CHARS_MAX).collect();
-        let word = split_name(rest).map(|(word, _)| word);
+        let identifier = split_name(rest).map(|(identifier, _)| identifier);
         if rest.is_empty() {
             "the query is incomplete".to_owned()
         } else if rest.starts_with('[') {
             "remove ranges such as [5m]: the window of the metric replaces them".to_owned()
-        } else if matches!(word, Some("by" | "without")) {
+        } else if matches!(identifier, Some("by" | "without")) {
             "remove by and without: functions combine all series".to_owned()
         } else {
             format!("{quoted:?} is unexpected: write a query as in sum(rate(jobs_total))")

@@ -107,7 +107,9 @@ impl Histogram {
 
     /// Adds all counts of `other`.
     pub fn merge(&mut self, other: &Self) {
-        other.filled().for_each(|(bucket, count)| self.add(bucket, count));
+        for (bucket, count) in other.filled() {
+            self.add(bucket, count);
+        }
     }
 
     /// The buckets that are not empty, with their counts.
@@ -124,13 +126,15 @@ impl Histogram {
     /// The quantile `share`, from 0 to 1, as the upper bound of its bucket. `None` if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
-        let wanted = (self.total() as f64 * share).ceil().max(1.0);
-        let mut below = 0_u64;
-        let found = self.filled().find(|(_, count)| {
-            below += u64::from(*count);
-            below as f64 >= wanted
-        });
-        found.map(|(bucket, _)| Self::upper_end(bucket))
+        let rank = (self.total() as f64 * share).ceil().max(1.0);
+        let mut cumulative = 0_u64;
+        for (bucket, count) in self.filled() {
+            cumulative += u64::from(count);
+            if cumulative as f64 >= rank {
+                return Some(Self::upper_end(bucket));
+            }
+        }
+        None
     }
 }
 
@@ -250,7 +254,9 @@ impl Counts {
 
     /// Adds all counts of `other`.
     pub fn merge(&mut self, other: &Self) {
-        RequestOutcome::iter().for_each(|outcome| self.add(outcome, other.of(outcome)));
+        for outcome in RequestOutcome::iter() {
+            self.add(outcome, other.of(outcome));
+        }
         self.latency.merge(&other.latency);
         self.hanging = self.hanging.saturating_add(other.hanging);
     }
