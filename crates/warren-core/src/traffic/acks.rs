@@ -45,16 +45,18 @@ pub fn settled_at(
     epoch: u64,
     since: ClusterTime,
 ) -> ClusterTime {
-    let patience = SilenceDeadlines::of(state).given_up;
-    let cut_off = since.max(observed.told_from).after(patience);
+    let timeout = SilenceDeadlines::of(state).given_up;
+    let cut_off = since.max(observed.told_from).after(timeout);
+
     let settled = state.nodes().filter_map(|node| match observed.nodes.get(&node.id) {
-        Some(known) => {
-            let waited = known.connected && node.up;
-            let until = if waited { cut_off } else { known.heard.after(patience) };
-            Some(known.acks.since(epoch).unwrap_or(until))
+        Some(node_observed) => {
+            let is_online = node_observed.connected && node.up;
+            let until = if is_online { cut_off } else { node_observed.heard.after(timeout) };
+            Some(node_observed.acks.since(epoch).unwrap_or(until))
         }
-        None => node.up.then(|| observed.since.after(patience)),
+        None => node.up.then(|| observed.since.after(timeout)),
     });
+
     settled.max().unwrap_or(since).min(cut_off).max(since)
 }
 
@@ -63,11 +65,14 @@ pub fn settled_at(
 #[must_use]
 pub fn drained(state: &State, observed: &Observed) -> BTreeSet<TaskId> {
     let up = state.nodes().filter(|node| node.up);
-    let heard = up.map(|node| observed.nodes.get(&node.id).filter(|known| known.connected));
-    let nodes: Vec<&NodeObserved> = heard.collect::<Option<_>>().unwrap_or_default();
+    let reports = up.map(|node| observed.nodes.get(&node.id).filter(|known| known.connected));
+    let nodes: Vec<&NodeObserved> = reports.collect::<Option<_>>().unwrap_or_default();
+
+    // Intersect the nodes' sets, starting from the smallest.
     let fewest = nodes.iter().map(|node| &node.drained).min_by_key(|drained| drained.len());
-    let by_all = |task: &&TaskId| nodes.iter().all(|node| node.drained.contains(*task));
-    fewest.into_iter().flatten().filter(by_all).copied().collect()
+    let is_drained_everywhere =
+        |task: &&TaskId| nodes.iter().all(|node| node.drained.contains(*task));
+    fewest.into_iter().flatten().filter(is_drained_everywhere).copied().collect()
 }
 
 /// The connected nodes that aren't serving `epoch` yet.

@@ -16,35 +16,36 @@ use std::sync::Arc;
 /// Builds the traffic view from the state and from what the leader has heard.
 #[must_use]
 pub fn view(state: &State, observed: &Observed) -> TrafficView {
-    let services = state.services().filter(|service| !service.deleting);
+    let services = state.services().filter(|service| !service.deleting).map(|service| {
+        let traffic = service_traffic(state, observed, service);
+        (service.spec.name.clone(), Arc::new(traffic))
+    });
+
     TrafficView {
         epoch: state.traffic_epoch(),
         proxies: Arc::clone(state.proxies()),
         pool: state.cluster().map(|cluster| cluster.pool),
         zone: state.cluster().map(|cluster| cluster.zone.clone()).unwrap_or_default(),
-        services: services
-            .map(|service| {
-                (service.spec.name.clone(), Arc::new(service_traffic(state, observed, service)))
-            })
-            .collect(),
+        services: services.collect(),
         hosts: state.nodes().map(|node| (node.facts.hostname.clone(), Host::of(node))).collect(),
     }
 }
 
 /// The revision from which a rollout started. `None` after its tasks have stopped permanently.
 fn outgoing(live: &Rollout, endpoints: &[Endpoint]) -> Option<RevisionNumber> {
-    let serves = |from: &RevisionNumber| endpoints.iter().any(|one| one.revision == *from);
+    let serves =
+        |from: &RevisionNumber| endpoints.iter().any(|endpoint| endpoint.revision == *from);
     live.from.filter(|from| live.phase != Phase::Finalizing || serves(from))
 }
 
 /// Builds the traffic data of one service.
 #[must_use]
 pub fn service_traffic(state: &State, observed: &Observed, service: &Service) -> ServiceTraffic {
-    let up = |node| state.node(node).is_some_and(|node| node.up);
-    let mut leaving = false;
+    let is_up = |node| state.node(node).is_some_and(|node| node.up);
+    let mut has_leaving_task = false;
     let mut endpoints = Vec::new();
     for task in state.tasks_of(service.id) {
-        if task.serves() && up(task.node) {
+        if task.serves() && is_up(task.node) {
             endpoints.push(Endpoint {
                 task: task.id,
                 revision: task.revision,
@@ -53,16 +54,20 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
                 ready: observed.is_ready(task.id),
             });
         } else {
-            leaving |= task.is_live() && !task.is_wanted();
+            has_leaving_task |= task.is_live() && !task.is_wanted();
         }
     }
     keep_last_resort(&service.split.weights, observed, &mut endpoints);
+
     let live_rollout = service.active_rollout();
     let incoming = live_rollout.filter(|live| live.from.is_some()).map(|live| live.to);
-    let changing = service.stable.is_some() && live_rollout.is_some();
+    let is_updating = service.stable.is_some() && live_rollout.is_some();
+
     let virtual_address = service.virtual_address;
     let ports = Ports::new(service, &endpoints);
+    let named_ports = service.spec.template.ports.iter().filter(|port| port.name.is_some());
     let pool = state.cluster().map(|cluster| cluster.pool);
+
     ServiceTraffic {
         split_epoch: service.split.epoch,
         weights: service.split.weights.clone(),
@@ -70,15 +75,8 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
         incoming,
         outgoing: live_rollout.and_then(|live| outgoing(live, &endpoints)),
         incoming_was_public: live_rollout.is_some_and(|live| live.has_shifted()),
-        ttl: if changing || leaving { TTL_LIVE } else { state.timings().ttl },
-        ports: service
-            .spec
-            .template
-            .ports
-            .iter()
-            .filter(|port| port.name.is_some())
-            .cloned()
-            .collect(),
+        ttl: if is_updating || has_leaving_task { TTL_LIVE } else { state.timings().ttl },
+        ports: named_ports.cloned().collect(),
         published: ports.published(virtual_address.zip(pool)),
         drain: service.spec.update.drain,
         routes: ports.routes(),
@@ -100,13 +98,19 @@ fn split_rules(service: &Service) -> Option<SplitRules> {
     let of_step = live.current_step().map(|step| &step.match_rules[..]).unwrap_or_default();
     let match_rules = [&match_rules[..], of_step].concat();
     let rules = SplitRules { match_rules, sticky: sticky.clone(), mirror: *mirror };
-    let moves = live.phase > Phase::Queued && !live.phase.is_accepted() && !live.phase.is_back();
-    (moves && rules != SplitRules::default()).then_some(rules)
+
+    let is_advancing =
+        live.phase > Phase::Queued && !live.phase.is_accepted() && !live.phase.is_back();
+    (is_advancing && rules != SplitRules::default()).then_some(rules)
 }
 
 impl Scope {
     fn of(state: &State, service: &Service) -> Option<Arc<Self>> {
-        let network = Some(&service.spec.network).filter(|network| network.is_scoped())?.clone();
+        if !service.spec.network.is_scoped() {
+            return None;
+        }
+
+        let network = service.spec.network.clone();
         let tasks = state.all_tasks_of(service.id).filter(|task| task.is_live());
         let addresses = tasks.map(|task| task.address).collect();
         Some(Arc::new(Self { app: service.app.clone(), network, addresses }))

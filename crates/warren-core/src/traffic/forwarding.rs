@@ -27,20 +27,24 @@ pub fn forwarded(
     endpoints: &[&Endpoint],
     is_ready: impl Fn(&Endpoint) -> bool,
 ) -> Vec<Forwarded> {
-    let weighted = || endpoints.iter().copied().filter(|one| service.has_weight(one.revision));
-    let mut chosen: Vec<_> = weighted().filter(|one| is_ready(one)).collect();
+    let weighted =
+        || endpoints.iter().copied().filter(|endpoint| service.has_weight(endpoint.revision));
+    let mut chosen: Vec<_> = weighted().filter(|endpoint| is_ready(endpoint)).collect();
     if chosen.is_empty() {
-        chosen = weighted().filter(|one| Some(one.revision) == service.stable).collect();
+        chosen = weighted().filter(|endpoint| Some(endpoint.revision) == service.stable).collect();
     }
     if chosen.is_empty() {
         chosen = weighted().collect();
     }
+
+    // Each revision's weight is divided evenly among its tasks.
     let per_task = service.weights.iter().map(|(revision, weight)| {
-        let tasks = chosen.iter().filter(|one| one.revision == *revision).count();
+        let tasks = chosen.iter().filter(|endpoint| endpoint.revision == *revision).count();
         let tasks = u32::try_from(tasks).unwrap_or(SCALE).max(1);
         (*revision, u32::from(weight.per_mille()) * SCALE / tasks)
     });
     let per_task: Vec<_> = per_task.collect();
+
     let forwarded = chosen.iter().map(|endpoint| {
         let weight = per_task.iter().find(|(revision, _)| *revision == endpoint.revision);
         Forwarded { address: endpoint.address, weight: weight.map_or(1, |(_, weight)| *weight) }

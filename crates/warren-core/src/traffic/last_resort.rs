@@ -17,9 +17,10 @@ pub(super) fn keep_last_resort(
     observed: &Observed,
     endpoints: &mut [Endpoint],
 ) {
-    if !endpoints.iter().any(|one| one.ready && has_weight(weights, one.revision)) {
+    if !endpoints.iter().any(|endpoint| endpoint.ready && has_weight(weights, endpoint.revision)) {
         for endpoint in endpoints {
-            endpoint.ready |= observed.tasks.get(&endpoint.task).is_some_and(|one| one.is_suspect);
+            endpoint.ready |=
+                observed.tasks.get(&endpoint.task).is_some_and(|task| task.is_suspect);
         }
     }
 }
@@ -32,13 +33,19 @@ pub fn local_readiness(
     statuses: &BTreeMap<TaskId, TaskStatus>,
 ) -> BTreeMap<TaskId, bool> {
     let has_substitute = |task: &TaskId| {
-        let service = assignments.get(task).and_then(|one| view.services.get(&one.name));
+        let service = assignments.get(task).and_then(|assigned| view.services.get(&assigned.name));
         service.is_some_and(|service| {
-            let is_ready =
-                |one: &&Endpoint| one.ready && statuses.get(&one.task).is_none_or(|own| own.ready);
-            service.endpoints.iter().filter(is_ready).any(|one| service.has_weight(one.revision))
+            let is_ready = |endpoint: &&Endpoint| {
+                endpoint.ready && statuses.get(&endpoint.task).is_none_or(|own| own.ready)
+            };
+            service
+                .endpoints
+                .iter()
+                .filter(is_ready)
+                .any(|endpoint| service.has_weight(endpoint.revision))
         })
     };
+
     let is_usable =
         |task, status: &TaskStatus| status.ready || (status.is_suspect && !has_substitute(task));
     statuses.iter().map(|(task, status)| (*task, is_usable(task, status))).collect()

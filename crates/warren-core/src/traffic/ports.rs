@@ -32,37 +32,51 @@ impl<'s> Ports<'s> {
         let ServiceSpec { publish, template, .. } = self.spec;
         let opened: Vec<_> = NodePorts::of(self.spec, template).collect();
         let (published, others) = opened.split_at(publish.len());
-        let is_free = |port: &NodePorts| others.iter().all(|one| one.conflict(port).is_none());
+        let is_free = |port: &NodePorts| others.iter().all(|other| other.conflict(port).is_none());
         let free = publish.iter().zip(published).filter(|(_, opened)| is_free(opened));
         let ports = free.map(|(port, _)| PublishedTraffic {
             app: port.app_in(template),
             targets: self.targets(|template| port.target_in(template)),
             port: Arc::new(port.clone()),
         });
-        let at = internal.into_iter().flat_map(|(address, pool)| self.published_at(address, pool));
-        ports.chain(at).collect()
+
+        let mut ports: Vec<_> = ports.collect();
+        if let Some((address, pool)) = internal {
+            ports.extend(self.published_at(address, pool));
+        }
+        ports
     }
 
     /// The ports of the tasks at `address`, with the same numbers. If the revisions have different numbers for the same
     /// name, clients may use both.
     fn published_at(&self, address: Ipv4Addr, pool: Ipv4Net) -> Vec<PublishedTraffic> {
-        let mut known = BTreeSet::new();
+        let is_auto = self.spec.address == AddressMode::Auto;
         let older = self.serving.iter().map(|revision| &revision.template);
-        let ports = [&self.spec.template].into_iter().chain(older).flat_map(|one| &one.ports);
-        let ports = ports.filter(|port| known.insert((port.container, port.protocol)));
-        let published = ports.map(|port| {
-            // A task may be a reverse proxy itself, whose `X-Forwarded-*` headers describe the real client.
+        let templates = [&self.spec.template].into_iter().chain(older);
+
+        let mut seen = BTreeSet::new();
+        let mut ports = Vec::new();
+        for port in templates.flat_map(|template| &template.ports) {
+            if !seen.insert((port.container, port.protocol)) {
+                continue;
+            }
+
+            // Only nodes whose tasks are processes proxy other protocols than HTTP, and only if asked to.
             let mut published = PublishedPort::of_task(port, address.into());
+            let app = published.app_in(&self.spec.template);
+            if is_auto && !app.has_requests() {
+                continue;
+            }
+
+            // A task may be a reverse proxy itself, whose `X-Forwarded-*` headers describe the real client.
             published.options.trusted_proxies = vec![pool.into(), LOOPBACK.into()];
-            PublishedTraffic {
-                app: published.app_in(&self.spec.template),
+            ports.push(PublishedTraffic {
+                app,
                 targets: self.targets(|template| Some(same_port(port, template))),
                 port: Arc::new(published),
-            }
-        });
-        // Only nodes whose tasks are processes proxy other protocols, and only if asked to.
-        let is_auto = self.spec.address == AddressMode::Auto;
-        published.filter(|port| port.app.has_requests() || !is_auto).collect()
+            });
+        }
+        ports
     }
 
     pub(super) fn routes(&self) -> Vec<RouteTraffic> {
@@ -77,7 +91,9 @@ impl<'s> Ports<'s> {
     /// The port that `find` returns for the template of each revision.
     fn targets(&self, find: impl Fn(&Template) -> Option<u16>) -> Vec<(RevisionNumber, u16)> {
         let revisions = self.serving.iter();
-        revisions.filter_map(|one| Some((one.number, find(&one.template)?))).collect()
+        revisions
+            .filter_map(|revision| Some((revision.number, find(&revision.template)?)))
+            .collect()
     }
 }
 

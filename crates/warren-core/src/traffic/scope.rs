@@ -11,10 +11,15 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Aliases {
     callers: BTreeMap<Ipv4Addr, Arc<Scope>>,
-    names: BTreeMap<NetworkName, BTreeMap<Vec<u8>, Vec<Named>>>,
+    names: BTreeMap<NetworkName, BTreeMap<Vec<u8>, Vec<AliasTarget>>>,
 }
 
-type Named = (ServiceName, Arc<Scope>);
+/// A service that an alias may stand for.
+#[derive(Clone, Debug)]
+struct AliasTarget {
+    service: ServiceName,
+    scope: Arc<Scope>,
+}
 
 impl Aliases {
     pub(super) fn new(view: &TrafficView) -> Self {
@@ -25,8 +30,8 @@ impl Aliases {
             for network in scope.network.named() {
                 let names = all.names.entry(network.clone()).or_default();
                 for alias in &scope.network.aliases {
-                    let named = names.entry(alias.as_str().into()).or_default();
-                    named.push((name.clone(), Arc::clone(scope)));
+                    let targets = names.entry(alias.as_str().into()).or_default();
+                    targets.push(AliasTarget { service: name.clone(), scope: Arc::clone(scope) });
                 }
             }
         }
@@ -40,7 +45,7 @@ impl Aliases {
         let networks = caller.network.named().filter_map(|network| self.names.get(network));
         let found = networks.filter_map(|names| names.get(alias)).flatten();
         let (is_foreign, name) =
-            found.map(|(name, scope)| (scope.app != caller.app, name)).min()?;
+            found.map(|target| (target.scope.app != caller.app, &target.service)).min()?;
         (!is_foreign || !alias.contains(&b'.')).then_some(name)
     }
 }
@@ -68,12 +73,14 @@ impl Isolation {
         let mut networks: BTreeMap<&NetworkName, BTreeSet<Ipv4Addr>> = BTreeMap::new();
         let mut unknown: BTreeSet<_> = scoped.iter().copied().collect();
         let mut policy = Self::default();
+
         for service in view.services.values() {
             let Some(Scope { network, addresses, .. }) = service.scope.as_deref() else { continue };
             let local = addresses.iter().copied().filter(|address| subnet.contains(address));
             for address in local.clone() {
                 unknown.remove(&address);
             }
+
             for name in network.named() {
                 let members = addresses.iter().copied().chain(service.virtual_address);
                 networks.entry(name).or_default().extend(members);
@@ -81,12 +88,17 @@ impl Isolation {
             if !network.is_in_default() {
                 policy.closed.extend(local.clone().chain(service.virtual_address));
             }
-            policy.internal.extend(local.filter(|_| network.internal));
+            if network.internal {
+                policy.internal.extend(local);
+            }
         }
+
         policy.closed.extend(&unknown);
         policy.internal.extend(unknown);
+
         let is_here = |members: &BTreeSet<_>| members.iter().any(|member| subnet.contains(member));
         policy.networks = networks.into_values().filter(is_here).collect();
+
         if !policy.closed.is_empty() || !policy.internal.is_empty() {
             let subnets = view.hosts.values().filter_map(|host| host.subnet);
             policy.gateways = subnets.filter_map(|subnet| subnet.hosts().next()).collect();

@@ -31,13 +31,16 @@ pub fn serving_tasks(state: &State) -> Vec<ServingTask> {
     let mut found = Vec::new();
     for service in state.services() {
         let live = service.active_rollout().filter(|live| live.from.is_some());
-        let usual = ScrapeTarget::default();
-        let published = service.spec.serving_place(&usual).port;
+        let default_target = ScrapeTarget::default();
+        let published = service.spec.serving_place(&default_target).port;
+
         for task in state.tasks_of(service.id).filter(|task| task.phase == TaskPhase::Running) {
             let revision = service.revisions.get(&task.revision);
             let port = revision.map(|revision| &revision.template.ports[..]);
-            let port = port.and_then(|ports| usual.port_of(ports)).or(published);
-            let Some((port, node)) = port.zip(state.node(task.node)) else { continue };
+            let port = port.and_then(|ports| default_target.port_of(ports)).or(published);
+            let Some(port) = port else { continue };
+            let Some(node) = state.node(task.node) else { continue };
+
             let is_new = live.is_some_and(|live| live.to == task.revision);
             found.push(ServingTask {
                 address: SocketAddrV4::new(task.address, port),

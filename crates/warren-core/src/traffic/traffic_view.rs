@@ -47,8 +47,9 @@ impl TrafficView {
         let head =
             (self.epoch, &self.zone, self.pool, &self.hosts, &self.proxies, self.services.len());
         hash_json(&mut hash, &head);
+
         for (name, service) in &self.services {
-            // There are many endpoints, and they consist of numbers. So they are hashed as numbers.
+            // Every field is named, so that a new one can't be forgotten.
             let ServiceTraffic {
                 split_epoch,
                 weights,
@@ -73,6 +74,8 @@ impl TrafficView {
             let of_service = (of_service, published, drain, routes, virtual_address, split);
             let of_service = (of_service, incoming_was_public, address_mode, is_set_here, scope);
             hash_json(&mut hash, &(name, app, of_service, endpoints.len()));
+
+            // There are many endpoints, so they're hashed as raw numbers rather than as JSON.
             for Endpoint { task, revision, node, address, ready } in endpoints {
                 let mut bytes = [0; 25];
                 bytes[..8].copy_from_slice(&task.0.to_le_bytes());
@@ -83,6 +86,7 @@ impl TrafficView {
                 hash.update(bytes);
             }
         }
+
         hash.finalize().into()
     }
 
@@ -95,14 +99,14 @@ impl TrafficView {
         let services = self.services.iter();
         let services =
             services.map(|(name, traffic)| (name.clone(), Arc::new(traffic.cut_off()))).collect();
-        let (hosts, proxies) = (self.hosts.clone(), Arc::clone(&self.proxies));
+
         Self {
             epoch: self.epoch,
             zone: self.zone.clone(),
             pool: self.pool,
             services,
-            hosts,
-            proxies,
+            hosts: self.hosts.clone(),
+            proxies: Arc::clone(&self.proxies),
         }
     }
 }
@@ -205,10 +209,10 @@ impl PublishedTraffic {
     /// The nodes of the tasks of `service` that the port routes to. Ready or not, a task will respond soon. So a node
     /// opens the port if it [reaches](crate::traffic::route::reaches) one of them.
     pub fn nodes(&self, service: &ServiceTraffic) -> impl Iterator<Item = NodeId> {
-        let leads_to = move |endpoint: &&Endpoint| {
+        let is_target = move |endpoint: &&Endpoint| {
             self.targets.iter().any(|(revision, _)| *revision == endpoint.revision)
         };
-        service.endpoints.iter().filter(leads_to).map(|endpoint| endpoint.node)
+        service.endpoints.iter().filter(is_target).map(|endpoint| endpoint.node)
     }
 }
 
@@ -231,14 +235,14 @@ impl ServiceTraffic {
         let ready = |revision| {
             self.endpoints.iter().any(|endpoint| endpoint.ready && endpoint.revision == revision)
         };
-        let mut alone = Self { ttl: TTL_LIVE, split: None, ..self.clone() };
+        let mut fallback = Self { ttl: TTL_LIVE, split: None, ..self.clone() };
         if let Some(stable) = self.stable.filter(|stable| ready(*stable))
             && !self.weights.is_empty()
             && !self.is_set_here
         {
-            alone.weights = vec![(stable, Weight::FULL)];
+            fallback.weights = vec![(stable, Weight::FULL)];
         }
-        alone
+        fallback
     }
 }
 
@@ -274,5 +278,6 @@ pub struct Scope {
 /// Whether a traffic split with these `weights` gives `revision` any traffic. Without weights, all revisions get some.
 #[must_use]
 pub fn has_weight(weights: &[(RevisionNumber, Weight)], revision: RevisionNumber) -> bool {
-    weights.is_empty() || weights.iter().any(|one| one.0 == revision && one.1 > Weight::ZERO)
+    weights.is_empty()
+        || weights.iter().any(|&(number, weight)| number == revision && weight > Weight::ZERO)
 }

@@ -103,6 +103,6 @@ pub(super) fn records(ttl: Duration, data: Vec<Data>) -> Answer {
     Answer::Records { ttl, data, extra: Vec::new() }
 }
 
-pub(super) fn id<T: std::str::FromStr>(label: &[u8]) -> Option<T> {
+pub(super) fn parse_label<T: std::str::FromStr>(label: &[u8]) -> Option<T> {
     std::str::from_utf8(label).ok()?.parse().ok()
 }

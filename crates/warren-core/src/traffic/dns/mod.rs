@@ -24,7 +24,7 @@ mod names;
 mod pool;
 
 pub use message::{Answer, Data, QueryType, Question, Room};
-use message::{id, records};
+use message::{parse_label, records};
 use names::{Names, unready_of};
 pub use pool::{ANSWER_SIZE_MAX, Drawn, Pool, Target};
 
@@ -72,40 +72,45 @@ impl Index {
     /// agent knows better. Unchanged parts of `previous` are reused.
     #[must_use]
     pub fn new(view: &TrafficView, unready: &BTreeSet<TaskId>, previous: Option<&Self>) -> Self {
-        let mut services = Vec::with_capacity(view.services.len());
         let mut tasks = previous.map(|index| index.tasks.clone()).unwrap_or_default();
-        let mut added = Vec::new();
-        for (name, _) in previous.into_iter().flat_map(|index| &index.services) {
-            if !view.services.contains_key(name) {
-                let gone = previous.and_then(|index| index.names(name.as_str().as_bytes()));
-                remove_tasks(&mut tasks, name, gone);
+        if let Some(previous) = previous {
+            for (name, names) in &previous.services {
+                if !view.services.contains_key(name) {
+                    remove_tasks(&mut tasks, name, Some(names));
+                }
             }
         }
+
+        let mut services = Vec::with_capacity(view.services.len());
+        let mut changed = Vec::new();
         for (name, traffic) in &view.services {
-            let out = unready_of(traffic, unready);
+            let excluded = unready_of(traffic, unready);
             let old = previous.and_then(|index| index.names(name.as_str().as_bytes()));
             let names = match old {
-                Some(old) if Arc::ptr_eq(&old.traffic, traffic) && old.unready == out => {
+                Some(old) if Arc::ptr_eq(&old.traffic, traffic) && old.unready == excluded => {
                     old.clone()
                 }
                 Some(_) | None => {
                     remove_tasks(&mut tasks, name, old);
-                    added.push((name, traffic));
-                    Arc::new(Names::new(traffic, out))
+                    changed.push((name, traffic));
+                    Arc::new(Names::new(traffic, excluded))
                 }
             };
             services.push((name.clone(), names));
         }
-        for (name, traffic) in added {
+
+        for (name, traffic) in changed {
             for endpoint in &traffic.endpoints {
                 tasks.insert(endpoint.address, (name.clone(), endpoint.task));
             }
         }
+
         let hosts = match previous {
             Some(index) if index.hosts.by_name == view.hosts => index.hosts.clone(),
             Some(_) | None => Arc::new(Hosts::new(&view.hosts)),
         };
-        let (zone, aliases) = (view.zone.to_ascii_lowercase(), Arc::new(Aliases::new(view)));
+        let zone = view.zone.to_ascii_lowercase();
+        let aliases = Arc::new(Aliases::new(view));
         Self { epoch: view.epoch, zone, services, hosts, aliases, tasks }
     }
 
@@ -119,7 +124,7 @@ impl Index {
     /// Like [`Self::unalias`] for a whole name. An alias stands on its own, or right before the zone.
     #[must_use]
     pub fn unalias_labels<'a>(&'a self, caller: IpAddr, mut name: Vec<&'a [u8]>) -> Vec<&'a [u8]> {
-        if let Some(at) = self.inside(&name).and_then(|inside| inside.len().checked_sub(1)) {
+        if let Some(at) = self.strip_zone(&name).and_then(|labels| labels.len().checked_sub(1)) {
             name[at] = self.unalias(caller, name[at]);
         } else if let IpAddr::V4(caller) = caller.to_canonical()
             && let Some(service) = self.aliases.resolve(caller, &name.join(&b'.'))
@@ -157,9 +162,10 @@ impl Index {
     /// Like [`Self::pool`], for the short name `SERVICE` without the zone.
     #[must_use]
     pub fn short_pool(&self, service: &[u8]) -> Option<(&Pool, Duration, usize)> {
-        let at = self
-            .position(service)
-            .filter(|_| service != self.zone.as_bytes() && service != b"localhost")?;
+        if service == self.zone.as_bytes() || service == b"localhost" {
+            return None;
+        }
+        let at = self.position(service)?;
         let names = &self.services[at].1;
         Some((names.short(), names.traffic.ttl, at))
     }
@@ -171,13 +177,17 @@ impl Index {
             question.labels.iter().all(|label| !label.iter().any(u8::is_ascii_uppercase)),
             "names are asked in lower case"
         );
+
         if let Some(address) = reverse_address(&question.labels) {
             return self.reverse(address, question.kind);
         }
-        let labels = self.inside(&question.labels);
+
+        // A name without the zone may still be the short form of one of ours.
+        let labels = self.strip_zone(&question.labels);
+        let is_short = labels.is_none();
         let answer = match labels.unwrap_or(&question.labels) {
-            [] | [b"node"] | [.., b"localhost"] if labels.is_none() => Answer::NoSuchName,
-            [_, .., last] if labels.is_none() && is_top_level_domain(last) => Answer::NoSuchName,
+            [] | [b"node"] | [.., b"localhost"] if is_short => Answer::NoSuchName,
+            [_, .., last] if is_short && is_top_level_domain(last) => Answer::NoSuchName,
             [] if question.kind == QueryType::Soa => records(TTL_NEGATIVE, vec![Data::Soa]),
             [] | [b"node"] => Answer::NoData,
             [host @ .., b"node"] => self.host(host, question.kind),
@@ -186,9 +196,10 @@ impl Index {
                 None => Answer::NoSuchName,
             },
         };
+
         match answer {
             // A service named `app` must not hide `example.app`.
-            Answer::NoSuchName if labels.is_none() => Answer::Foreign,
+            Answer::NoSuchName if is_short => Answer::Foreign,
             _ if question.kind == QueryType::Any => Answer::Refused,
             Answer::Foreign
             | Answer::NoSuchName
@@ -199,19 +210,16 @@ impl Index {
     }
 
     /// The labels before the zone; `None` for a name outside of it.
-    fn inside<'q, 'a>(&self, labels: &'q [&'a [u8]]) -> Option<&'q [&'a [u8]]> {
+    fn strip_zone<'q, 'a>(&self, labels: &'q [&'a [u8]]) -> Option<&'q [&'a [u8]]> {
         if self.zone.is_empty() {
             return None;
         }
+
         let zone = self.zone.split('.').rev().map(str::as_bytes);
         let depth = zone.clone().count();
         let split = labels.len().checked_sub(depth)?;
-        labels
-            .iter()
-            .rev()
-            .zip(zone)
-            .all(|(ours, theirs)| *ours == theirs)
-            .then(|| &labels[..split])
+        let is_in_zone = labels.iter().rev().zip(zone).all(|(label, expected)| *label == expected);
+        is_in_zone.then(|| &labels[..split])
     }
 
     fn names(&self, service: &[u8]) -> Option<&Arc<Names>> {
@@ -225,7 +233,7 @@ impl Index {
     fn service(
         &self,
         names: &Names,
-        before: &[&[u8]],
+        prefix: &[&[u8]],
         service: &[u8],
         question: &Question<'_>,
         draw: u64,
@@ -233,18 +241,19 @@ impl Index {
         let service = String::from_utf8_lossy(service);
         let kind = question.kind;
         let chosen = |pool| chosen(pool, question.room, draw);
-        match before {
+
+        match prefix {
             [] if kind == QueryType::Txt => {
                 records(names.traffic.ttl, vec![names.text(self.epoch)])
             }
             [] if kind == QueryType::A && question.labels.len() == 1 => {
                 addresses(&chosen(names.short()), names.traffic.ttl)
             }
-            [task] if let Some(task) = id::<TaskId>(task) => names.task(task, kind),
-            [] | [_] => match names.pool(before.first().copied()) {
+            [task] if let Some(task) = parse_label::<TaskId>(task) => names.task(task, kind),
+            [] | [_] => match names.pool(prefix.first().copied()) {
                 Some(pool) if kind == QueryType::A => addresses(&chosen(pool), names.traffic.ttl),
                 Some(_) => Answer::NoData,
-                None if names.has_protocol(before) => Answer::NoData,
+                None if names.has_protocol(prefix) => Answer::NoData,
                 None => Answer::NoSuchName,
             },
             [port, protocol, qualifier @ ..] if qualifier.len() <= 1 => {
@@ -262,19 +271,18 @@ impl Index {
     }
 
     fn srv(&self, chosen: &[&Target], port: u16, service: &str, ttl: Duration) -> Answer {
-        let extra: Vec<_> = chosen
-            .iter()
-            .map(|target| {
-                let mut name = format!("{service}.{}", self.zone);
-                if target.is_task() {
-                    name = format!("{}.{name}", target.task);
-                }
-                (name, target.address)
-            })
-            .collect();
-        if extra.is_empty() {
+        if chosen.is_empty() {
             return Answer::NoData;
         }
+
+        let name_of = |target: &Target| {
+            if target.is_task() {
+                format!("{}.{service}.{}", target.task, self.zone)
+            } else {
+                format!("{service}.{}", self.zone)
+            }
+        };
+        let extra: Vec<_> = chosen.iter().map(|target| (name_of(target), target.address)).collect();
         let data = extra.iter().map(|(target, _)| Data::Srv { port, target: target.clone() });
         Answer::Records { ttl, data: data.collect(), extra }
     }
@@ -305,6 +313,7 @@ impl Index {
         }
         let hosts = self.hosts.by_address.get(&address).into_iter().flatten();
         data.extend(hosts.map(|host| Data::Ptr(format!("{host}.node.{}", self.zone))));
+
         match kind {
             _ if data.is_empty() || self.zone.is_empty() => Answer::Foreign,
             QueryType::Ptr => records(crate::traffic::TTL, data),
@@ -355,9 +364,11 @@ fn remove_tasks(
     service: &ServiceName,
     names: Option<&Arc<Names>>,
 ) {
-    for endpoint in names.into_iter().flat_map(|names| &names.traffic.endpoints) {
-        let ours = |(name, task): &(ServiceName, TaskId)| name == service && *task == endpoint.task;
-        if tasks.get(&endpoint.address).is_some_and(ours) {
+    let Some(names) = names else { return };
+    for endpoint in &names.traffic.endpoints {
+        let is_same_task =
+            |(name, task): &(ServiceName, TaskId)| name == service && *task == endpoint.task;
+        if tasks.get(&endpoint.address).is_some_and(is_same_task) {
             tasks.remove(&endpoint.address);
         }
     }
@@ -369,7 +380,7 @@ fn reverse_address(labels: &[&[u8]]) -> Option<IpAddr> {
         [digits @ .., b"in-addr", b"arpa"] if digits.len() == 4 => {
             let mut octets = [0; 4];
             for (octet, label) in octets.iter_mut().rev().zip(digits) {
-                *octet = id::<u8>(label).filter(|n| n.to_string().as_bytes() == *label)?;
+                *octet = parse_label::<u8>(label).filter(|n| n.to_string().as_bytes() == *label)?;
             }
             Some(IpAddr::from(octets))
         }

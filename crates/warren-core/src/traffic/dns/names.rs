@@ -1,6 +1,6 @@
 //! The DNS names of one service.
 
-use super::message::{Answer, Data, QueryType, id, records};
+use super::message::{Answer, Data, QueryType, parse_label, records};
 use super::pool::{Pool, Target};
 use crate::id::{RevisionNumber, TaskId};
 use crate::spec::{AddressMode, Port, Protocol};
@@ -17,13 +17,15 @@ pub(super) struct Names {
     all: Pool,
     virtual_address: Option<Pool>,
     revisions: Vec<(RevisionNumber, Pool)>,
-    nothing: Pool,
+    empty: Pool,
 }
 
 impl Names {
     pub(super) fn new(traffic: &Arc<ServiceTraffic>, unready: Vec<TaskId>) -> Self {
         let ready =
             |endpoint: &&Endpoint| endpoint.ready && unready.binary_search(&endpoint.task).is_err();
+
+        // A known revision without ready tasks gets an empty pool, so that its name is NODATA rather than NXDOMAIN.
         let mut by_revision: BTreeMap<RevisionNumber, Vec<Target>> = BTreeMap::new();
         let named = traffic.weights.iter().map(|(revision, _)| *revision);
         for revision in named.chain(traffic.stable).chain(traffic.incoming).chain(traffic.outgoing)
@@ -37,19 +39,30 @@ impl Names {
             let target = Target { task: endpoint.task, address: endpoint.address };
             by_revision.entry(endpoint.revision).or_default().push(target);
         }
+
         let all = if traffic.weights.is_empty() {
             Pool::even(by_revision.values().flatten().copied().collect())
         } else {
             let track = |(revision, weight)| (weight, by_revision[&revision].as_slice());
             Pool::weighted(traffic.weights.iter().copied().map(track))
         };
-        let revisions = by_revision.into_iter().map(|(n, targets)| (n, Pool::even(targets)));
+        let revisions =
+            by_revision.into_iter().map(|(number, targets)| (number, Pool::even(targets)));
         let revisions = revisions.collect();
-        let address =
-            traffic.virtual_address.filter(|_| traffic.address_mode != AddressMode::Tasks);
-        let virtual_address = address.map(|address| Pool::even(vec![Target::of_service(address)]));
-        let (traffic, nothing) = (traffic.clone(), Pool::default());
-        Self { traffic, unready, all, virtual_address, revisions, nothing }
+
+        let virtual_address = if traffic.address_mode == AddressMode::Tasks {
+            None
+        } else {
+            traffic.virtual_address.map(|address| Pool::even(vec![Target::of_service(address)]))
+        };
+        Self {
+            traffic: traffic.clone(),
+            unready,
+            all,
+            virtual_address,
+            revisions,
+            empty: Pool::default(),
+        }
     }
 
     /// What the service's name resolves to without the zone.
@@ -58,21 +71,21 @@ impl Names {
     }
 
     pub(super) fn pool(&self, qualifier: Option<&[u8]>) -> Option<&Pool> {
-        let of = |revision: RevisionNumber| {
+        let pool_of = |revision: RevisionNumber| {
             let found = self.revisions.binary_search_by_key(&revision, |(number, _)| *number);
             found.ok().map(|at| &self.revisions[at].1)
         };
         match qualifier {
             None if self.traffic.address_mode == AddressMode::Virtual => Some(self.short()),
             None => Some(&self.all),
-            Some(b"stable") => self.traffic.stable.map_or(Some(&self.nothing), of),
+            Some(b"stable") => self.traffic.stable.map_or(Some(&self.empty), pool_of),
             Some(b"blue") => {
-                self.traffic.outgoing.or(self.traffic.stable).map_or(Some(&self.nothing), of)
+                self.traffic.outgoing.or(self.traffic.stable).map_or(Some(&self.empty), pool_of)
             }
             Some(b"canary" | b"preview" | b"green") => {
-                self.traffic.incoming.map_or(Some(&self.nothing), of)
+                self.traffic.incoming.map_or(Some(&self.empty), pool_of)
             }
-            Some(label) => of(id(label)?),
+            Some(label) => pool_of(parse_label(label)?),
         }
     }
 
@@ -111,6 +124,7 @@ impl Names {
             vec![format!("epoch={epoch}"), format!("split-epoch={}", traffic.split_epoch)];
         facts.extend(traffic.stable.map(|revision| format!("stable={revision}")));
         facts.extend(traffic.incoming.map(|revision| format!("incoming={revision}")));
+
         for (revision, pool) in &self.revisions {
             let weight = traffic.weights.iter().find(|(weighted, _)| weighted == revision);
             let weight = match weight {
@@ -129,9 +143,9 @@ pub(super) fn unready_of(traffic: &ServiceTraffic, unready: &BTreeSet<TaskId>) -
         return Vec::new();
     }
     let tasks = traffic.endpoints.iter().map(|endpoint| endpoint.task);
-    let mut out: Vec<_> = tasks.filter(|task| unready.contains(task)).collect();
-    out.sort_unstable();
-    out
+    let mut of_service: Vec<_> = tasks.filter(|task| unready.contains(task)).collect();
+    of_service.sort_unstable();
+    of_service
 }
 
 fn label_of(protocol: Protocol) -> &'static [u8] {

@@ -85,6 +85,7 @@ impl Pool {
                 pool.total += weight;
             }
         }
+
         // No track may have to supply more endpoints than it has. This limits the size of the answer.
         let affordable = pool.tracks.iter().map(|track| track.ready * pool.total / track.weight);
         pool.size = affordable.min().map_or(0, |least| least.max(1));
@@ -133,14 +134,16 @@ impl Pool {
     /// `total`, from a random start, hit each track ⌊size · share⌋ times or once more. The mean is exactly its share,
     /// and all tracks together are hit `size` times.
     fn hits(&self, size: usize, start: usize) -> impl Iterator<Item = (Range<usize>, usize)> {
-        let (mut point, mut end, mut first) = (start, 0, 0);
+        let mut point = start;
+        let mut end = 0;
+        let mut first = 0;
         self.tracks.iter().map(move |track| {
             end += size * track.weight;
             let hits = if point < end { (end - point).div_ceil(self.total) } else { 0 };
             point += hits * self.total;
-            let places = first..first + track.ready;
-            first = places.end;
-            (places, hits)
+            let indices = first..first + track.ready;
+            first = indices.end;
+            (indices, hits)
         })
     }
 }

@@ -134,25 +134,34 @@ impl Routes {
     /// view says: this node's own agent knows better.
     #[must_use]
     pub fn new(view: &TrafficView, own: NodeId, unready: &BTreeSet<TaskId>) -> Self {
-        let me = view.hosts.values().find(|host| host.node == own);
-        let reached = view.hosts.values().filter(|host| me.is_some_and(|me| reaches(me, host)));
-        let reached: BTreeSet<NodeId> = reached.map(|host| host.node).collect();
+        let own_host = view.hosts.values().find(|host| host.node == own);
+        let reachable = view
+            .hosts
+            .values()
+            .filter(|host| own_host.is_some_and(|own_host| reaches(own_host, host)));
+        let reachable: BTreeSet<NodeId> = reachable.map(|host| host.node).collect();
         let is_usable = |endpoint: &Endpoint| {
-            endpoint.ready && reached.contains(&endpoint.node) && !unready.contains(&endpoint.task)
+            endpoint.ready
+                && reachable.contains(&endpoint.node)
+                && !unready.contains(&endpoint.task)
         };
+
         let mut routes =
             Self { epoch: view.epoch, proxies: Arc::clone(&view.proxies), ..Self::default() };
         routes.insiders = Arc::new(Insiders::new(view, own));
-        routes.transparent = me.filter(|me| !me.hides_clients).and_then(|me| me.subnet);
+        routes.transparent =
+            own_host.filter(|host| !host.hides_clients).and_then(|host| host.subnet);
+
         for (name, service) in &view.services {
             if service.published.is_empty() && service.routes.is_empty() {
                 continue;
             }
-            let usable = service.endpoints.iter().filter(|one| is_usable(one)).collect();
+            let usable = service.endpoints.iter().filter(|endpoint| is_usable(endpoint)).collect();
             let rules = Rules::new(name, service).map(Arc::new);
             let insiders = Arc::clone(&routes.insiders);
             routes.add(&Origin { name, service, usable, own, rules, insiders });
         }
+
         // A port bound to a specific address takes precedence over one bound to all addresses, and a longer path over a
         // shorter one.
         for ports in routes.ports.values_mut() {
@@ -161,6 +170,7 @@ impl Routes {
         for paths in routes.hosts.values_mut() {
             paths.sort_by_key(|route| Reverse(route.path().len()));
         }
+
         let endpoints = view.services.values().flat_map(|service| &service.endpoints);
         routes.tasks = Arc::new(endpoints.map(|endpoint| endpoint.task).collect());
         routes
@@ -170,12 +180,13 @@ impl Routes {
     fn add(&mut self, origin: &Origin<'_>) {
         for PublishedTraffic { port, app, targets } in &origin.service.published {
             let port = &self.behind_proxies(port);
-            for step in 0..port.count {
-                let at = (app.transport(), port.port.saturating_add(step));
-                let route = Route::new(origin, Arc::clone(port), *app, targets, step);
-                self.ports.entry(at).or_default().push(Arc::new(route));
+            for offset in 0..port.count {
+                let key = (app.transport(), port.port.saturating_add(offset));
+                let route = Route::new(origin, Arc::clone(port), *app, targets, offset);
+                self.ports.entry(key).or_default().push(Arc::new(route));
             }
         }
+
         for RouteTraffic { route: ingress, app, targets } in &origin.service.routes {
             let port = self.behind_proxies(&ingress.port);
             let route = Route::new(origin, port, *app, targets, 0);
@@ -254,7 +265,7 @@ impl Routes {
         path: &str,
         matches: fn(&Route, &str) -> bool,
     ) -> Option<&Arc<Route>> {
-        let host = plain_host(host);
+        let host = normalize_host(host);
         let path = url_path::normalize(path);
         let at = |host: &str| self.hosts.get(host)?.iter().find(|route| matches(route, &path));
 
@@ -276,7 +287,7 @@ impl Routes {
     /// share it.
     #[must_use]
     pub fn tls(&self, host: &str, route: &IngressRoute) -> Option<&RouteTls> {
-        let hosts = [&*plain_host(host), route.host.as_str().trim_start_matches('*')]
+        let hosts = [&*normalize_host(host), route.host.as_str().trim_start_matches('*')]
             .map(|key| self.hosts.get(key));
         let routes = hosts.into_iter().flatten().flatten();
         routes.filter_map(|route| Some(&route.ingress.as_ref()?.tls)).find(|tls| tls.is_on())
@@ -285,7 +296,7 @@ impl Routes {
     /// Whether a service has a route for this hostname, whatever its path.
     #[must_use]
     pub fn knows_host(&self, host: &str) -> bool {
-        let host = plain_host(host);
+        let host = normalize_host(host);
         let is_wild = || host.find('.').is_some_and(|dot| self.hosts.contains_key(&host[dot..]));
         self.hosts.contains_key(&*host) || is_wild()
     }
@@ -297,7 +308,7 @@ impl Routes {
 }
 
 /// Normalizes a hostname: lowercase, without the port or trailing dot.
-fn plain_host(host: &str) -> Cow<'_, str> {
+fn normalize_host(host: &str) -> Cow<'_, str> {
     let host = host.split_once(':').map_or(host, |(name, _)| name);
     let host = host.strip_suffix('.').unwrap_or(host);
     if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
@@ -328,53 +339,84 @@ struct Origin<'v> {
     insiders: Arc<Insiders>,
 }
 
+impl Origin<'_> {
+    /// The usable tasks of each revision that has a port in `targets`, at that port plus `offset`.
+    fn backends(
+        &self,
+        targets: &[(RevisionNumber, u16)],
+        offset: u16,
+    ) -> BTreeMap<RevisionNumber, Vec<Backend>> {
+        let targets: BTreeMap<_, _> = targets.iter().copied().collect();
+
+        let mut by_revision: BTreeMap<RevisionNumber, Vec<Backend>> = BTreeMap::new();
+        for endpoint in &self.usable {
+            let Some(port) = targets.get(&endpoint.revision) else { continue };
+            by_revision.entry(endpoint.revision).or_default().push(Backend {
+                task: endpoint.task,
+                revision: endpoint.revision,
+                address: SocketAddrV4::new(endpoint.address, port.saturating_add(offset)),
+                node: endpoint.node,
+                is_local: endpoint.node == self.own,
+            });
+        }
+        by_revision
+    }
+
+    /// Groups the backends by weight, and leaves out the groups that can't get traffic.
+    fn weighted_groups(
+        &self,
+        mut by_revision: BTreeMap<RevisionNumber, Vec<Backend>>,
+    ) -> Vec<WeightedGroup> {
+        let is_new = |revision| self.rules.as_ref().is_some_and(|rules| rules.new == revision);
+
+        let mut groups = Vec::new();
+        if !self.service.weights.is_empty() {
+            for (revision, weight) in &self.service.weights {
+                groups.push(WeightedGroup {
+                    weight: weight.per_mille().into(),
+                    is_new: is_new(*revision),
+                    backends: by_revision.remove(revision).unwrap_or_default(),
+                });
+            }
+        } else if self.rules.is_some() {
+            // Rules need the revisions apart. Weighting each by its size keeps all tasks equal.
+            for (revision, backends) in by_revision {
+                let weight = backends.len() as u64;
+                groups.push(WeightedGroup { weight, is_new: is_new(revision), backends });
+            }
+        } else {
+            let backends = by_revision.into_values().flatten().collect();
+            groups.push(WeightedGroup { weight: 1, is_new: false, backends });
+        }
+
+        // A rule reaches the new revision even at a weight of 0.
+        groups.retain(|group| (group.weight > 0 || group.is_new) && !group.backends.is_empty());
+        groups
+    }
+}
+
 impl Route {
-    /// The route to the ports in `targets` that are `step` after the first ones of their range.
+    /// The route to the ports in `targets` that are `offset` after the first ones of their range.
     fn new(
         origin: &Origin<'_>,
         port: Arc<PublishedPort>,
         app: AppProtocol,
         targets: &[(RevisionNumber, u16)],
-        step: u16,
+        offset: u16,
     ) -> Self {
-        let Origin { name, service, usable, own, rules, insiders } = origin;
-        let targets: BTreeMap<_, _> = targets.iter().copied().collect();
-        let mut by_revision: BTreeMap<RevisionNumber, Vec<Backend>> = BTreeMap::new();
-        for endpoint in usable {
-            let Some(port) = targets.get(&endpoint.revision) else { continue };
-            by_revision.entry(endpoint.revision).or_default().push(Backend {
-                task: endpoint.task,
-                revision: endpoint.revision,
-                address: SocketAddrV4::new(endpoint.address, port.saturating_add(step)),
-                node: endpoint.node,
-                is_local: endpoint.node == *own,
-            });
+        let Origin { name, service, rules, insiders, .. } = origin;
+        let by_revision = origin.backends(targets, offset);
+
+        let mut public = Vec::new();
+        if by_revision.len() > 1 {
+            for (revision, backends) in &by_revision {
+                if service.is_public(*revision) {
+                    public.extend_from_slice(backends);
+                }
+            }
         }
-        let public = by_revision.iter().filter(|(revision, _)| service.is_public(**revision));
-        let public = public.filter(|_| by_revision.len() > 1);
-        let public = public.flat_map(|(_, backends)| backends).copied().collect();
-        let is_new = |revision| rules.as_ref().is_some_and(|rules| rules.new == revision);
-        let groups: Vec<WeightedGroup> = if !service.weights.is_empty() {
-            let weighted = service.weights.iter().map(|(revision, weight)| WeightedGroup {
-                weight: weight.per_mille().into(),
-                is_new: is_new(*revision),
-                backends: by_revision.remove(revision).unwrap_or_default(),
-            });
-            weighted.collect()
-        } else if rules.is_some() {
-            let groups = by_revision.into_iter().map(|(revision, backends)| WeightedGroup {
-                weight: backends.len() as u64,
-                is_new: is_new(revision),
-                backends,
-            });
-            groups.collect()
-        } else {
-            let backends = by_revision.into_values().flatten().collect();
-            vec![WeightedGroup { weight: 1, is_new: false, backends }]
-        };
-        let has_traffic = |group: &WeightedGroup| group.weight > 0 || group.is_new;
-        let serves = |group: &WeightedGroup| has_traffic(group) && !group.backends.is_empty();
-        let groups: Vec<WeightedGroup> = groups.into_iter().filter(serves).collect();
+
+        let groups = origin.weighted_groups(by_revision);
         Self {
             service: (*name).clone(),
             owner: service.app.clone(),
@@ -436,6 +478,7 @@ impl Route {
         if rules.apply_to(caller) {
             return Some((new, RoutingReason::Rule));
         }
+
         let gets_new = rules.user_gets_new(caller)?;
         let old = self.groups.iter().filter(|group| !group.is_new);
         let group = if gets_new { Some(new) } else { old.max_by_key(|group| group.weight) };
@@ -476,24 +519,26 @@ impl Route {
         load: impl Fn(&Backend) -> u32,
     ) -> Option<&Backend> {
         let revision = failed.first()?.revision;
-        let is_open = |group: &&WeightedGroup| {
+        let takes_retries = |group: &&WeightedGroup| {
             group.weight > 0 || group.backends.iter().any(|backend| backend.revision == revision)
         };
-        let open = || self.groups.iter().filter(is_open).flat_map(|group| &group.backends);
-        let is_new = |backend: &&Backend| failed.iter().all(|tried| tried.task != backend.task);
+        let candidates =
+            || self.groups.iter().filter(takes_retries).flat_map(|group| &group.backends);
+        let is_untried = |backend: &&Backend| failed.iter().all(|tried| tried.task != backend.task);
+
         let rank = |backend: &Backend| {
             (is_usable(backend), last && backend.is_local, backend.revision == revision)
         };
-        let best = open().filter(is_new).map(rank).max()?;
-        let equal = || open().filter(is_new).filter(|backend| rank(backend) == best);
-        less_busy(equal(), equal().count(), random, load)
+        let best = candidates().filter(is_untried).map(rank).max()?;
+        let tied = || candidates().filter(is_untried).filter(|backend| rank(backend) == best);
+        less_busy(tied(), tied().count(), random, load)
     }
 
     /// A task that may have an asset which the revisions in `lacking` don't. It's never a preview that the public
     /// hasn't seen yet.
     #[must_use]
     pub fn asset_fallback(&self, lacking: &[RevisionNumber], random: u64) -> Option<&Backend> {
-        let others = || self.public.iter().filter(|one| !lacking.contains(&one.revision));
+        let others = || self.public.iter().filter(|backend| !lacking.contains(&backend.revision));
         less_busy(others(), others().count(), random, |_| 0)
     }
 
@@ -508,10 +553,12 @@ impl Route {
 
     /// The group whose turn it is. Each group gets its share of every series of turns, exact to one.
     fn group(&self, turn: u64) -> Option<&WeightedGroup> {
-        let (mut turn, mut total) = (turn % self.total.max(1), self.total);
+        let mut turn = turn % self.total.max(1);
+        let mut total = self.total;
         for group in self.groups.iter().filter(|group| group.weight > 0) {
             // Of the turns 0..n, this group gets n · weight / total.
-            let [before, after] = [turn, turn + 1].map(|turns| turns * group.weight / total);
+            let before = turn * group.weight / total;
+            let after = (turn + 1) * group.weight / total;
             if after > before {
                 return Some(group);
             }
@@ -536,8 +583,10 @@ fn less_busy<'b>(
     // An offset from 1 to count - 1 always picks a different task.
     let step = if count > 1 { 1 + (random & 0xffff_ffff) % (count - 1) } else { 0 };
     let second = (first + step) % count;
-    let at = |place: u64| backends.clone().nth(usize::try_from(place).unwrap_or_default());
-    let (first, second) = (at(first)?, at(second)?);
+
+    let at = |index: u64| backends.clone().nth(usize::try_from(index).unwrap_or_default());
+    let first = at(first)?;
+    let second = at(second)?;
     Some(if load(second) < load(first) { second } else { first })
 }
 

@@ -49,7 +49,7 @@ pub(super) struct Rules {
     pub(super) new: RevisionNumber,
     /// The percentage of requests to mirror.
     pub(super) mirror: u64,
-    matches: Vec<(RuleSource, Test)>,
+    matches: Vec<(RuleSource, Matcher)>,
     sticky: Sticky,
     /// The prefix of each user's hash: the service and the new revision, so that different users go first in each
     /// rollout.
@@ -60,13 +60,13 @@ pub(super) struct Rules {
 
 /// A matcher for a value.
 #[derive(Clone, Debug)]
-enum Test {
+enum Matcher {
     Exact(String),
     Prefix(String),
     Regex(Regex),
 }
 
-impl Test {
+impl Matcher {
     /// `None` for a pattern that is not valid. Specs do not contain such patterns.
     fn new(value: &RuleValue) -> Option<Self> {
         Some(match value {
@@ -88,14 +88,15 @@ impl Test {
 impl Rules {
     /// The rules of a service. `None` if there are none, as is the case outside of rollouts.
     pub(super) fn new(name: &ServiceName, service: &ServiceTraffic) -> Option<Self> {
-        let (new, split) = (service.incoming?, service.split.as_ref()?);
+        let new = service.incoming?;
+        let split = service.split.as_ref()?;
         let SplitRules { match_rules, sticky, mirror } = &**split;
-        let prepare = |rule: &TrafficRule| Some((rule.source.clone(), Test::new(&rule.value)?));
+        let compile = |rule: &TrafficRule| Some((rule.source.clone(), Matcher::new(&rule.value)?));
         let seed = Sha256::new().chain_update(format!("{name} {new} "));
         Some(Self {
             new,
             mirror: (*mirror).into(),
-            matches: match_rules.iter().filter_map(prepare).collect(),
+            matches: match_rules.iter().filter_map(compile).collect(),
             sticky: sticky.clone(),
             seed,
             share: share(service, new),
@@ -104,11 +105,11 @@ impl Rules {
 
     /// Whether a match rule sends the request to the new revision.
     pub(super) fn apply_to(&self, caller: &Caller<'_>) -> bool {
-        self.matches.iter().any(|(source, test)| match source {
+        self.matches.iter().any(|(source, matcher)| match source {
             RuleSource::Header(name) => {
-                (caller.headers)(name).into_iter().any(|value| test.accepts(value))
+                (caller.headers)(name).into_iter().any(|value| matcher.accepts(value))
             }
-            RuleSource::Cookie(name) => caller.cookies(name).any(|value| test.accepts(value)),
+            RuleSource::Cookie(name) => caller.cookies(name).any(|value| matcher.accepts(value)),
         })
     }
 
@@ -135,7 +136,10 @@ impl Rules {
 
     /// The ID for a client that has none. `None` if it has one, needs none, or cannot get one.
     pub(super) fn new_cookie(&self, caller: &Caller<'_>) -> Option<String> {
-        let id = caller.new_id.filter(|_| self.sticky == Sticky::Cookie)?;
+        if self.sticky != Sticky::Cookie {
+            return None;
+        }
+        let id = caller.new_id?;
         caller.cookies(STICKY_COOKIE).next().is_none().then(|| format!("{id:016x}"))
     }
 }

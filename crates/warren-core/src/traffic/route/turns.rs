@@ -27,7 +27,8 @@ impl Turns {
         if self.left.is_empty() || length != self.length {
             self.left.clear();
             self.left.extend((self.next_series..).take(length));
-            (self.length, self.next_series) = (length, self.next_series + length as u64);
+            self.length = length;
+            self.next_series += length as u64;
             self.random.shuffle(&mut self.left);
         }
         self.left.last().copied().unwrap_or_default()
