@@ -58,22 +58,25 @@ impl Results {
         template: &Template,
         healthy_deadline: Duration,
     ) -> Vec<(Check, HealthCheck)> {
-        let port = |port| {
+        let mut checks = Vec::new();
+        if let Some(check) = self.health_check(template) {
+            checks.push((Check::Health, check.clone()));
+        }
+        if let Some(check) = probing(template.readiness.as_ref()) {
+            checks.push((Check::Readiness, check.clone()));
+        }
+        if let Some(port) = self.closed_port(template) {
             let check = HealthCheck::new(Probe::Tcp { port });
-            (Check::Port(port), HealthCheck { interval: SHORT_INTERVAL, ..check })
-        };
-        let health = self.health_check(template).map(|check| (Check::Health, check.clone()));
-        let readiness = probing(template.readiness.as_ref());
-        let readiness = readiness.map(|check| (Check::Readiness, check.clone()));
-        let all = health.into_iter().chain(readiness).chain(self.closed_port(template).map(port));
-        let with_start = |(kind, mut check): (Check, HealthCheck)| {
-            if check.start_period.is_none() || (kind == Check::Health && template.health.is_none())
-            {
+            checks.push((Check::Port(port), HealthCheck { interval: SHORT_INTERVAL, ..check }));
+        }
+
+        for (kind, check) in &mut checks {
+            let is_from_image = *kind == Check::Health && template.health.is_none();
+            if check.start_period.is_none() || is_from_image {
                 check.start_period = check.start_period.max(Some(healthy_deadline));
             }
-            (kind, check)
-        };
-        all.map(with_start).collect()
+        }
+        checks
     }
 
     fn health_check<'a>(&'a self, template: &'a Template) -> Option<&'a HealthCheck> {
@@ -96,7 +99,8 @@ impl Results {
     pub(super) fn record(&mut self, check: Check, passes: bool) {
         match check {
             Check::Health => {
-                (self.health, self.failing) = (Some(passes), false);
+                self.health = Some(passes);
+                self.failing = false;
                 self.was_healthy |= passes;
             }
             Check::Readiness => self.readiness = Some(passes),
@@ -148,8 +152,10 @@ impl Results {
 
     /// Whether the last health probe succeeded. Absent without a health check, or before its first result.
     pub(super) fn healthy(&self, template: &Template) -> Option<bool> {
-        let healthy = self.health.filter(|_| self.health_check(template).is_some());
-        healthy.map(|healthy| healthy && !self.failing)
+        match self.health {
+            Some(passes) if self.health_check(template).is_some() => Some(passes && !self.failing),
+            Some(_) | None => None,
+        }
     }
 }
 

@@ -44,7 +44,7 @@ pub struct HealthFold {
     /// The number of consecutive failures that count.
     failures: u32,
     /// When the last of them was observed.
-    failed: Tick,
+    last_failure: Tick,
     /// The number of probes that were excused since the last one that counted.
     excused: u32,
 }
@@ -77,8 +77,10 @@ impl HealthFold {
     ) -> Option<HealthStatus> {
         let before = self.status;
         self.excused = 0;
+
         if pass {
-            (self.passes, self.failures) = (self.passes.saturating_add(1), 0);
+            self.passes = self.passes.saturating_add(1);
+            self.failures = 0;
             if self.passes >= check.successes {
                 self.status = HealthStatus::Healthy;
             }
@@ -86,6 +88,7 @@ impl HealthFold {
             self.passes = 0;
             self.fail(check, started, now);
         }
+
         (self.status != before).then_some(self.status)
     }
 
@@ -93,9 +96,12 @@ impl HealthFold {
         if self.is_starting(check, started, now) {
             return;
         }
-        if self.failures == 0 || now.since(self.failed) >= check.interval {
-            (self.failures, self.failed) = (self.failures.saturating_add(1), now);
+
+        if self.failures == 0 || now.since(self.last_failure) >= check.interval {
+            self.failures = self.failures.saturating_add(1);
+            self.last_failure = now;
         }
+
         if self.failures >= check.retries {
             self.status = HealthStatus::Unhealthy;
         } else if self.status == HealthStatus::Healthy {

@@ -176,38 +176,43 @@ pub struct ConvergeResult {
 #[must_use]
 pub fn converge(
     inputs: Inputs<'_>,
-    memories: &mut BTreeMap<TaskId, TaskState>,
+    task_states: &mut BTreeMap<TaskId, TaskState>,
     now: Tick,
 ) -> ConvergeResult {
     let mut result = ConvergeResult::default();
-    let (own, strays) = sort(inputs);
-    memories.retain(|task, _| {
+    let (own, orphans) = partition_containers(inputs);
+    task_states.retain(|task, _| {
         inputs.assignments.contains_key(task)
             || inputs.busy.contains(task)
-            || strays.iter().any(|stray| stray.task == *task)
+            || orphans.iter().any(|orphan| orphan.task == *task)
     });
-    sweep(inputs, &strays, memories, now, &mut result);
+    sweep(inputs, &orphans, task_states, now, &mut result);
 
     // A task that joins another's network needs that one's state from this round.
     let mut assignments: Vec<_> = inputs.assignments.values().collect();
     assignments.sort_by_key(|assignment| assignment.template.container.network_owner().is_some());
 
     for assignment in assignments {
-        let owner =
-            shared_network::find_owner(assignment, inputs.assignments, inputs.containers, memories);
-        let memory = memories.entry(assignment.task).or_default();
+        let owner = shared_network::find_owner(
+            assignment,
+            inputs.assignments,
+            inputs.containers,
+            task_states,
+        );
+        let task_state = task_states.entry(assignment.task).or_default();
         if !inputs.busy.contains(&assignment.task) {
-            let blocked = strays.iter().any(|stray| stray.task == assignment.task);
+            let blocked = orphans.iter().any(|orphan| orphan.task == assignment.task);
             let container = own.get(&assignment.task).copied();
-            let steps = task_steps(inputs, assignment, container, blocked, owner, memory, now);
+            let steps = task_steps(inputs, assignment, container, blocked, owner, task_state, now);
             if !steps.is_empty() {
                 result.jobs.entry(assignment.task).or_default().extend(steps);
             }
         }
-        result.statuses.insert(assignment.task, memory.status(assignment, now));
+        result.statuses.insert(assignment.task, task_state.status(assignment, now));
     }
-    let waits = memories.iter().filter(|(task, _)| !inputs.busy.contains(task));
-    result.wake_at = waits.filter_map(|(_, memory)| memory.wake_at(now)).min();
+
+    let waits = task_states.iter().filter(|(task, _)| !inputs.busy.contains(task));
+    result.wake_at = waits.filter_map(|(_, task_state)| task_state.wake_at(now)).min();
     result
 }
 
@@ -215,12 +220,12 @@ pub fn converge(
 #[must_use]
 pub fn unknown(
     assignments: &Assignments,
-    memories: &mut BTreeMap<TaskId, TaskState>,
+    task_states: &mut BTreeMap<TaskId, TaskState>,
     why: &str,
     now: Tick,
 ) -> BTreeMap<TaskId, TaskStatus> {
     let status = |assignment: &Assignment| {
-        let mut status = memories.entry(assignment.task).or_default().status(assignment, now);
+        let mut status = task_states.entry(assignment.task).or_default().status(assignment, now);
         if !status.phase.is_final() {
             why.clone_into(&mut status.detail);
             status.unseen = true;
@@ -231,42 +236,44 @@ pub fn unknown(
 }
 
 /// Returns the container of each assigned task, preferring a running one, and all other containers.
-fn sort(inputs: Inputs<'_>) -> (BTreeMap<TaskId, &Container>, Vec<&Container>) {
+fn partition_containers(inputs: Inputs<'_>) -> (BTreeMap<TaskId, &Container>, Vec<&Container>) {
     let mut own: BTreeMap<TaskId, &Container> = BTreeMap::new();
-    let mut strays = Vec::new();
+    let mut orphans = Vec::new();
     for container in inputs.containers {
         let assigned = inputs.assignments.get(&container.task);
         if !assigned.is_some_and(|assignment| container.is_of(assignment)) {
-            strays.push(container);
+            orphans.push(container);
             continue;
         }
         match own.get(&container.task) {
-            Some(kept) if kept.is_running() || !container.is_running() => strays.push(container),
-            Some(_) | None => strays.extend(own.insert(container.task, container)),
+            Some(kept) if kept.is_running() || !container.is_running() => orphans.push(container),
+            Some(_) | None => orphans.extend(own.insert(container.task, container)),
         }
     }
-    (own, strays)
+    (own, orphans)
 }
 
 /// Removes orphans. If suspiciously many of them are running, the running ones stay.
 fn sweep(
     inputs: Inputs<'_>,
-    strays: &[&Container],
-    memories: &mut BTreeMap<TaskId, TaskState>,
+    orphans: &[&Container],
+    task_states: &mut BTreeMap<TaskId, TaskState>,
     now: Tick,
     result: &mut ConvergeResult,
 ) {
     let OrphanPolicy::AtMost(allowance) = inputs.sweep else { return };
+
     // Exited containers of another epoch can be removed too. An adopted task leaves one behind when it stops.
-    let is_ours = |stray: &Container| stray.epoch == inputs.epoch || !stray.is_running();
-    let ours = || strays.iter().filter(|stray| is_ours(stray));
-    let running = ours().filter(|stray| stray.is_running()).count();
+    let is_removable = |orphan: &Container| orphan.epoch == inputs.epoch || !orphan.is_running();
+    let removable = || orphans.iter().filter(|orphan| is_removable(orphan));
+    let foreign = orphans.len() - removable().count();
+
+    let running = removable().filter(|orphan| orphan.is_running()).count();
     let all = inputs.containers.iter().filter(|container| container.is_running()).count();
-    let most = allowance.map_or_else(|| stop_limit(all), |allowance| allowance as usize);
-    let foreign = strays.len() - ours().count();
-    if running > most {
+    let limit = allowance.map_or_else(|| stop_limit(all), |allowance| allowance as usize);
+    if running > limit {
         result.held = Some(format!(
-            "{running} of {all} running containers belong to no assignment, which is more than the {most} that may be \
+            "{running} of {all} running containers belong to no assignment, which is more than the {limit} that may be \
              stopped at once: they keep running until the manager allows it"
         ));
     } else if foreign > 0 {
@@ -275,30 +282,37 @@ fn sweep(
              them by hand once they are not needed"
         ));
     }
-    for stray in ours().filter(|stray| !inputs.busy.contains(&stray.task)) {
-        let memory = memories.entry(stray.task).or_default();
-        if memory.due(now).is_some() || (stray.is_running() && running > most) {
+
+    for orphan in removable().filter(|orphan| !inputs.busy.contains(&orphan.task)) {
+        let task_state = task_states.entry(orphan.task).or_default();
+        if task_state.due(now).is_some() || (orphan.is_running() && running > limit) {
             continue;
         }
-        if runs_on(inputs, stray, memory, now) {
+        if lingers(inputs, orphan, task_state, now) {
             continue;
         }
-        let steps = result.jobs.entry(stray.task).or_default();
-        if stray.is_running() {
-            steps.push(memory.stop_step(&stray.key, Stop::default()));
+
+        let steps = result.jobs.entry(orphan.task).or_default();
+        if orphan.is_running() {
+            steps.push(task_state.stop_step(&orphan.key, Stop::default()));
         }
-        steps.push(RuntimeStep::Remove(stray.key.clone()));
+        steps.push(RuntimeStep::Remove(orphan.key.clone()));
     }
 }
 
 /// Whether to keep a container running for now although the cluster has given up on it. Its task was considered lost,
 /// or has no record any more, but no one requested a stop.
-fn runs_on(inputs: Inputs<'_>, container: &Container, memory: &mut TaskState, now: Tick) -> bool {
+fn lingers(
+    inputs: Inputs<'_>,
+    container: &Container,
+    task_state: &mut TaskState,
+    now: Tick,
+) -> bool {
     let given_up = match inputs.assignments.get(&container.task).map(|assignment| assignment.want) {
         Some(Want::Run | Want::Stop) => false,
         Some(Want::Keep) | None => true,
     };
-    given_up && container.is_running() && memory.outlives(forgotten_within(inputs.lease), now)
+    given_up && container.is_running() && task_state.linger(forgotten_within(inputs.lease), now)
 }
 
 fn task_steps(
@@ -307,38 +321,40 @@ fn task_steps(
     container: Option<&Container>,
     blocked: bool,
     owner: Option<Owner>,
-    memory: &mut TaskState,
+    task_state: &mut TaskState,
     now: Tick,
 ) -> Vec<RuntimeStep> {
     // This comes first, so that the leader never learns of an exit without knowing whether it may roll back.
     if let Some(container) = container
-        && memory.needs_scan(assignment, container, now)
+        && task_state.needs_scan(assignment, container, now)
     {
         return vec![RuntimeStep::Scan(container.key.clone())];
     }
 
-    memory.observe(assignment, container, now);
-    let wanted = assignment.want == Want::Run && !memory.phase().is_final();
+    task_state.observe(assignment, container, now);
+    let wanted = assignment.want == Want::Run && !task_state.phase().is_final();
     if wanted {
-        memory.is_wanted();
+        task_state.mark_wanted();
     }
-    if memory.due(now).is_some()
-        || container.is_some_and(|container| runs_on(inputs, container, memory, now))
+
+    if task_state.due(now).is_some()
+        || container.is_some_and(|container| lingers(inputs, container, task_state, now))
     {
         return Vec::new();
     }
+
     let is_running = container.is_some_and(Container::is_running);
     if wanted && !is_running && has_earlier_writer(inputs, assignment) {
-        memory.note("waits until an earlier task no longer writes to its volume".to_owned());
+        task_state.note("waits until an earlier task no longer writes to its volume".to_owned());
         return Vec::new();
     }
 
     if wanted {
-        match shared_network::follow_owner(assignment, container, owner, memory) {
+        match shared_network::follow_owner(assignment, container, owner, task_state) {
             Action::Proceed => {}
             Action::Wait => return Vec::new(),
             Action::Replace(key) => {
-                let stop = memory.stop_step(&key, assignment.template.stop.clone());
+                let stop = task_state.stop_step(&key, assignment.template.stop.clone());
                 return vec![stop, RuntimeStep::Remove(key)];
             }
         }
@@ -346,8 +362,8 @@ fn task_steps(
 
     let is_attached = assignment.run.is_some_and(|run| run.is_attached);
     match container.map(|container| (&container.key, container.state)) {
-        Some((key, ContainerState::Running(_))) if !wanted || memory.must_stop() => {
-            vec![memory.stop_step(key, assignment.template.stop.clone())]
+        Some((key, ContainerState::Running(_))) if !wanted || task_state.must_stop() => {
+            vec![task_state.stop_step(key, assignment.template.stop.clone())]
         }
         Some(_) if is_attached => Vec::new(),
         Some((key, ContainerState::Created | ContainerState::Exited(_))) if wanted => {
@@ -355,7 +371,7 @@ fn task_steps(
         }
         Some(_) => Vec::new(),
         None if wanted && blocked => {
-            memory.note("waits until an older container of the same name is gone".to_owned());
+            task_state.note("waits until an older container of the same name is gone".to_owned());
             Vec::new()
         }
         None if wanted && is_attached => vec![RuntimeStep::Fetch, RuntimeStep::Create],
@@ -385,6 +401,7 @@ fn has_earlier_writer(inputs: Inputs<'_>, assignment: &Assignment) -> bool {
     // A job that has not been cancelled in time may still start its container.
     let may_start =
         |task: &TaskId| inputs.assignments.get(task).is_none_or(|known| known.want != Want::Run);
+
     assignment.template.exclusive_volume(1).is_some()
         && (running.any(may_write) || inputs.busy.iter().any(may_start))
 }

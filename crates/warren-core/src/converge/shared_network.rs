@@ -33,15 +33,16 @@ pub(super) fn find_owner(
     assignment: &Assignment,
     all: &Assignments,
     containers: &[Container],
-    memories: &BTreeMap<TaskId, TaskState>,
+    task_states: &BTreeMap<TaskId, TaskState>,
 ) -> Option<Owner> {
     let name = assignment.template.container.network_owner()?;
     let owners = containers.iter().filter_map(|container| {
         let ContainerState::Running(started_at) = container.state else { return None };
         let task =
             all.get(&container.task).filter(|task| task.name == *name && task.run.is_none())?;
-        let healthy =
-            memories.get(&task.task).and_then(|memory| memory.healthy_run(&task.template));
+        let healthy = task_states
+            .get(&task.task)
+            .and_then(|task_state| task_state.healthy_run(&task.template));
         Some(Owner { started_at, is_healthy: healthy == Some(started_at) })
     });
     owners.min_by_key(|owner| owner.started_at)
@@ -52,7 +53,7 @@ pub(super) fn follow_owner(
     assignment: &Assignment,
     container: Option<&Container>,
     owner: Option<Owner>,
-    memory: &mut TaskState,
+    task_state: &mut TaskState,
 ) -> Action {
     let options = &assignment.template.container;
     let Some(name) = options.network_owner() else { return Action::Proceed };
@@ -61,10 +62,11 @@ pub(super) fn follow_owner(
         let Some(owner) = owner.filter(|owner| owner.is_healthy || !options.wait_for_network)
         else {
             let state = if options.wait_for_network { "is healthy" } else { "runs" };
-            memory.note(format!("waits until {name}, whose network it uses, {state} on this node"));
+            task_state
+                .note(format!("waits until {name}, whose network it uses, {state} on this node"));
             return Action::Wait;
         };
-        memory.owner_start = Some(owner.started_at);
+        task_state.owner_start = Some(owner.started_at);
         return Action::Proceed;
     };
 
@@ -72,15 +74,15 @@ pub(super) fn follow_owner(
     if let (Some(owner), ContainerState::Running(since)) = (owner, container.state)
         && since > owner.started_at
     {
-        memory.owner_start.get_or_insert(owner.started_at);
+        task_state.owner_start.get_or_insert(owner.started_at);
     }
 
     // A job's task starts at most once.
-    let has_network = owner.is_some_and(|owner| memory.owner_start == Some(owner.started_at));
+    let has_network = owner.is_some_and(|owner| task_state.owner_start == Some(owner.started_at));
     if has_network || assignment.run.is_some() {
         return Action::Proceed;
     }
 
-    memory.expect_removal();
+    task_state.expect_removal();
     Action::Replace(container.key.clone())
 }

@@ -1,6 +1,8 @@
 //! What a node remembers about one task between rounds of [`converge`](super::converge).
 
-use super::cause::{Cause, code_message, removed_cause};
+use super::cause::{
+    Cause, SIGKILL_CODE, code_message, removed_cause, stop_timeout_message, unhealthy_message,
+};
 use super::checks::{Check, Results};
 use super::failure::{Failure, FailureKind};
 use super::mounts::{Fingerprint, MountWatch};
@@ -21,7 +23,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The wait after a step whose container was gone. The next listing shows the real state. The wait prevents a busy loop
 /// if the runtime contradicts itself.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const RELIST_DELAY: Duration = Duration::from_millis(100);
 /// The number of retries after a conflict (an address or host port in use, or a foreign container with the task's
 /// name). With the backoff above they take 15 s, which is longer than the default stop timeout of a previous task.
 const CONFLICTS_MAX: u32 = 4;
@@ -70,15 +72,17 @@ pub struct TaskState {
     /// The earliest time of the next step.
     due: Option<Tick>,
     /// Whether a container exists whose exit hasn't been counted yet.
-    open: bool,
+    is_exit_pending: bool,
     /// The current run.
     run: Option<u64>,
     /// The last exit that was counted, so that none counts twice.
-    counted: Option<u64>,
+    counted_exit: Option<u64>,
     /// The number of runs that ended in an OOM kill.
     oom_kills: u32,
-    /// The number of processes that were OOM-killed in earlier runs, and in the current one.
-    killed: (u32, u32),
+    /// The number of processes that were OOM-killed in earlier runs.
+    earlier_kills: u32,
+    /// The same in the current run.
+    current_kills: u32,
     /// When the container started whose network it has joined.
     pub(super) owner_start: Option<u64>,
     checks: Results,
@@ -108,7 +112,7 @@ impl TaskState {
     pub fn adopted(run: u64) -> Self {
         Self {
             phase: TaskPhase::Running,
-            open: true,
+            is_exit_pending: true,
             run: Some(run),
             checks: Results::ready(),
             smoke: SmokeGate::adopted(),
@@ -136,7 +140,7 @@ impl TaskState {
 
     /// Records that the node itself removes the container, so that this doesn't count as a crash.
     pub(super) const fn expect_removal(&mut self) {
-        self.open = false;
+        self.is_exit_pending = false;
     }
 
     /// How many runs ended in an OOM kill. Resets to 0 when the agent restarts.
@@ -154,19 +158,19 @@ impl TaskState {
     /// Whether a task must keep running although the cluster has given up on it, for example because its node was
     /// considered lost. DNS answers may still point to the task for `span`. That time starts when the node learns of
     /// the decision, which is later than the decision itself.
-    pub(super) fn outlives(&mut self, span: Duration, now: Tick) -> bool {
+    pub(super) fn linger(&mut self, span: Duration, now: Tick) -> bool {
         let until = self.given_up.get_or_insert(now).after(span);
-        let on = until > now && !self.phase.is_final();
-        if on {
+        let keeps_running = until > now && !self.phase.is_final();
+        if keeps_running {
             self.due = Some(until);
             "kept running until cached DNS answers expire: the cluster has given up this task"
                 .clone_into(&mut self.detail);
         }
-        on
+        keeps_running
     }
 
     /// Records that the task is assigned to this node, even if it had been given up before.
-    pub(super) fn is_wanted(&mut self) {
+    pub(super) fn mark_wanted(&mut self) {
         if self.given_up.take().is_some() {
             self.due = None;
             self.detail.clear();
@@ -180,13 +184,13 @@ impl TaskState {
     /// When to look at the task again, even if nothing happens.
     pub(super) fn wake_at(&self, now: Tick) -> Option<Tick> {
         let deadline = self.deadline.filter(|at| *at > now && self.run.is_some());
-        self.due(now).into_iter().chain(deadline).chain(self.mounts.wake_at(now)).min()
+        [self.due(now), deadline, self.mounts.wake_at(now)].into_iter().flatten().min()
     }
 
     /// Records the start of a step.
     pub fn begin(&mut self, step: &RuntimeStep) {
         if matches!(step, RuntimeStep::Start(_) | RuntimeStep::StartCreated) {
-            self.open = true;
+            self.is_exit_pending = true;
             self.mounts.start();
         }
         if let Some(phase) = step.phase()
@@ -211,37 +215,43 @@ impl TaskState {
 
     /// Records that a step failed, and with it the rest of its job.
     pub fn failed(&mut self, step: &RuntimeStep, failure: Failure, now: Tick) {
-        let starts = step.phase().is_some();
+        let is_starting = step.phase().is_some();
         let give_up = match failure.kind {
             FailureKind::Moot => {
-                self.due = Some(now.after(LOOK_AGAIN));
+                self.due = Some(now.after(RELIST_DELAY));
                 return;
             }
             FailureKind::Passing => false,
             FailureKind::Conflict => self.failures >= CONFLICTS_MAX,
             FailureKind::Fatal | FailureKind::VolumeMissing(_) | FailureKind::StartedBefore => true,
         };
-        if starts && give_up {
-            let phase =
-                if self.phase < TaskPhase::Running && failure.kind != FailureKind::StartedBefore {
-                    TaskPhase::Rejected
-                } else {
-                    TaskPhase::Failed
-                };
-            if phase == TaskPhase::Rejected {
-                self.mounts.never_started();
-            }
-            let mut end = TaskEnd { message: failure.message, ..TaskEnd::default() };
-            if let FailureKind::VolumeMissing(name) = failure.kind {
-                end.missing_volume = Some(name);
-            }
-            return self.finish(phase, end);
+        if is_starting && give_up {
+            return self.fail_to_start(failure);
         }
+
+        // A container that didn't stop is killed next time.
         self.kill = matches!(step, RuntimeStep::Stop(..) | RuntimeStep::Kill(_));
+
+        // Retry with exponential backoff.
         let factor = 1_u32.checked_shl(self.failures.min(16)).unwrap_or(u32::MAX);
         self.failures = self.failures.saturating_add(1);
         self.due = Some(now.after(RETRY.saturating_mul(factor).min(RETRY_MAX)));
         self.detail = failure.message;
+    }
+
+    /// Ends a task whose container can't be started. It counts as rejected if it has never run.
+    fn fail_to_start(&mut self, failure: Failure) {
+        let has_run =
+            self.phase >= TaskPhase::Running || failure.kind == FailureKind::StartedBefore;
+        if !has_run {
+            self.mounts.never_started();
+        }
+
+        let mut end = TaskEnd { message: failure.message, ..TaskEnd::default() };
+        if let FailureKind::VolumeMissing(name) = failure.kind {
+            end.missing_volume = Some(name);
+        }
+        self.finish(if has_run { TaskPhase::Failed } else { TaskPhase::Rejected }, end);
     }
 
     /// The checks that the current run needs now. The caller probes the task accordingly.
@@ -345,20 +355,26 @@ impl TaskState {
         container: Option<&Container>,
         now: Tick,
     ) {
-        let saw_oom_kill = self.killed.1 > 0;
+        // Read this first, because an exit resets the count.
+        let saw_oom_kill = self.current_kills > 0;
         if let Some(container) = container {
             self.checks.set_image(container.health.as_ref());
             self.count_kills(container);
+
             let timeout = assignment.run.and_then(|run| run.timeout);
-            if let Some(timeout) = timeout.filter(|_| container.is_running()) {
+            if let Some(timeout) = timeout
+                && container.is_running()
+            {
                 let left = timeout.saturating_sub(container.age);
-                self.timed_out = *self.deadline.get_or_insert_with(|| now.after(left)) <= now;
+                let deadline = *self.deadline.get_or_insert_with(|| now.after(left));
+                self.timed_out = deadline <= now;
             }
         }
+
         let container = container.map(|container| &container.state);
         let ended = match container {
             Some(ContainerState::Created) => {
-                self.open = true;
+                self.is_exit_pending = true;
                 None
             }
             Some(ContainerState::Running(run)) => {
@@ -368,13 +384,22 @@ impl TaskState {
             Some(ContainerState::Exited(exit)) => {
                 // It has run and has logs, even if it was too quick to be seen running.
                 self.advance(TaskPhase::Running);
-                self.open = false;
-                let new = self.counted.replace(exit.at) != Some(exit.at);
-                self.oom_kills += u32::from(new && exit.out_of_memory);
-                new.then(|| self.exit_cause(exit, saw_oom_kill))
+                self.is_exit_pending = false;
+
+                // An exited container stays in the listing, but its exit only counts once.
+                let is_new = self.counted_exit != Some(exit.at);
+                self.counted_exit = Some(exit.at);
+                if is_new && exit.out_of_memory {
+                    self.oom_kills += 1;
+                }
+                is_new.then(|| self.exit_cause(exit, saw_oom_kill))
             }
-            None => std::mem::take(&mut self.open).then(removed_cause),
+            None => {
+                let has_vanished = std::mem::take(&mut self.is_exit_pending);
+                has_vanished.then(removed_cause)
+            }
         };
+
         self.run = None;
         if self.phase.is_final() {
             return;
@@ -382,7 +407,7 @@ impl TaskState {
         match assignment.want {
             Want::Run => {
                 if let Some(cause) = ended {
-                    self.count_end(assignment, cause, now);
+                    self.handle_exit(assignment, cause, now);
                 }
             }
             Want::Stop => self.stopped(assignment, container, ended),
@@ -391,24 +416,29 @@ impl TaskState {
     }
 
     fn count_kills(&mut self, container: &Container) {
-        let (earlier, current) = self.killed;
-        self.killed = match container.state {
+        match container.state {
             ContainerState::Running(run) if self.run == Some(run) => {
-                (earlier, current.max(container.oom_kills))
+                self.current_kills = self.current_kills.max(container.oom_kills);
             }
-            ContainerState::Running(_) => (earlier + current, container.oom_kills),
-            ContainerState::Exited(exit) if self.counted != Some(exit.at) => {
-                (earlier + current.max(exit.out_of_memory.into()), 0)
+            ContainerState::Running(_) => {
+                self.earlier_kills += self.current_kills;
+                self.current_kills = container.oom_kills;
             }
-            ContainerState::Created | ContainerState::Exited(_) => self.killed,
-        };
+            ContainerState::Exited(exit) if self.counted_exit != Some(exit.at) => {
+                self.earlier_kills += self.current_kills.max(exit.out_of_memory.into());
+                self.current_kills = 0;
+            }
+            ContainerState::Created | ContainerState::Exited(_) => {}
+        }
     }
 
     fn running(&mut self, run: u64) {
-        self.open = true;
+        self.is_exit_pending = true;
         if self.run == Some(run) {
             return;
         }
+
+        // A new run has to pass its checks again.
         self.run = Some(run);
         self.checks.clear();
         self.smoke = SmokeGate::default();
@@ -433,38 +463,25 @@ impl TaskState {
     }
 
     fn exit_cause(&self, exit: &Exit, saw_oom_kill: bool) -> Cause {
-        let message = match (self.unhealthy, exit.out_of_memory, exit.code) {
-            // A probe can notice the death of a process before the runtime reports it. The kill is the real cause.
-            (true, _, _) if exit.out_of_memory || saw_oom_kill => format!(
-                "unhealthy after a process was killed for using more memory than its limit: {}",
-                self.detail
-            ),
-            (true, _, _) if !self.checks.was_healthy() => format!(
-                "unhealthy: {}; if it needs longer to start, raise --health-start-period or --healthy-deadline",
-                self.detail
-            ),
-            (true, _, _) if self.detail.is_empty() => "unhealthy".to_owned(),
-            (true, _, _) => format!("unhealthy: {}", self.detail),
-            (_, true, _) => "killed for using more memory than its limit".to_owned(),
-            _ if exit.interrupted => {
-                "exit code 0, but it may have been interrupted: Docker stopped it, or has restarted since".to_owned()
-            }
-            (_, _, Some(code)) => code_message(code),
-            (_, _, None) => "exited with an unknown code".to_owned(),
+        let message = if self.unhealthy {
+            unhealthy_message(&self.detail, &self.checks, exit.out_of_memory || saw_oom_kill)
+        } else if exit.out_of_memory {
+            "killed for using more memory than its limit".to_owned()
+        } else if exit.interrupted {
+            "exit code 0, but it may have been interrupted: Docker stopped it, or has restarted since".to_owned()
+        } else if let Some(code) = exit.code {
+            code_message(code)
+        } else {
+            "exited with an unknown code".to_owned()
         };
-        Cause {
-            code: exit.code,
-            out_of_memory: exit.out_of_memory,
-            failed: self.unhealthy
-                || exit.out_of_memory
-                || exit.interrupted
-                || exit.code != Some(0),
-            message,
-        }
+
+        let failed =
+            self.unhealthy || exit.out_of_memory || exit.interrupted || exit.code != Some(0);
+        Cause { code: exit.code, out_of_memory: exit.out_of_memory, failed, message }
     }
 
     /// Decides what follows when the task's container exits on its own: a restart, or the final phase.
-    fn count_end(&mut self, assignment: &Assignment, mut cause: Cause, now: Tick) {
+    fn handle_exit(&mut self, assignment: &Assignment, mut cause: Cause, now: Tick) {
         if !cause.failed && assignment.smoke.expects_server() {
             cause.failed = true;
             cause.message += ", but a server must keep running in the foreground";
@@ -475,32 +492,40 @@ impl TaskState {
         let policy = &assignment.restart;
         self.unhealthy = false;
         self.forget_restarts(policy.window, now);
-        let again = match policy.condition {
+        let wants_restart = match policy.condition {
             RestartCondition::Any => true,
             RestartCondition::OnFailure => cause.failed,
             RestartCondition::Never => false,
         };
-        let made = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
+
+        let restarts = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
         let Cause { code, out_of_memory, failed, message } = cause;
-        if again && made < policy.attempts {
-            let wait = policy.backoff(made);
+        if wants_restart && restarts < policy.attempts {
+            let backoff = policy.backoff(restarts);
             self.restarts.push_back(now);
-            self.due = Some(now.after(wait));
+            self.due = Some(now.after(backoff));
             let attempts = policy.attempts;
-            self.detail = format!("{message}: restart {} of {attempts} after {wait:?}", made + 1);
+            self.detail =
+                format!("{message}: restart {} of {attempts} after {backoff:?}", restarts + 1);
             self.last_end = message;
             return;
         }
-        let phase = if failed || again { TaskPhase::Failed } else { TaskPhase::Completed };
-        let message = if again && policy.attempts > 0 {
+
+        let phase = if failed || wants_restart { TaskPhase::Failed } else { TaskPhase::Completed };
+        let timeout = assignment.run.and_then(|run| run.timeout);
+        let message = if self.timed_out
+            && let Some(timeout) = timeout
+        {
+            format!("stopped at its timeout of {}", Span(timeout))
+        } else if wants_restart && policy.attempts > 0 {
             let window = policy.window;
-            format!("{message}; restarted {made} times within {window:?}, another task replaces it")
+            format!(
+                "{message}; restarted {restarts} times within {window:?}, another task replaces it"
+            )
         } else {
             message
         };
-        let timeout = assignment.run.and_then(|run| run.timeout).filter(|_| self.timed_out);
-        let message =
-            timeout.map_or(message, |it| format!("stopped at its timeout of {}", Span(it)));
+
         let timed_out = self.timed_out;
         self.finish(
             phase,
@@ -518,22 +543,9 @@ impl TaskState {
             Some(ContainerState::Exited(exit)) => Some(exit),
             Some(ContainerState::Created | ContainerState::Running(_)) | None => None,
         };
-        let stop = &assignment.template.stop;
+
         let message = match (exit.map(|exit| exit.code), ended) {
-            (Some(Some(137)), _) => {
-                let signal =
-                    stop.signal.map_or_else(|| "its stop signal".to_owned(), |one| one.to_string());
-                let init = if assignment.template.init {
-                    ""
-                } else {
-                    ", or add --init if it ignores signals as PID 1"
-                };
-                format!(
-                    "killed: it did not stop within {:?} after {signal}; raise --stop-timeout, set the right \
-                     --stop-signal{init}",
-                    stop.timeout
-                )
-            }
+            (Some(Some(SIGKILL_CODE)), _) => stop_timeout_message(&assignment.template),
             (Some(Some(code)), _) => format!("stopped: {}", code_message(code)),
             (Some(None), _) => "stopped".to_owned(),
             (None, Some(cause)) => cause.message,
@@ -543,6 +555,7 @@ impl TaskState {
             }
             (None, None) => "stopped before it started".to_owned(),
         };
+
         let code = exit.and_then(|exit| exit.code);
         let out_of_memory = exit.is_some_and(|exit| exit.out_of_memory);
         self.finish(
@@ -587,8 +600,8 @@ impl TaskState {
             ready: may_serve && passes_checks,
             smoke,
             is_suspect: may_serve && self.checks.is_suspect(template),
-            oom_kills: self.killed.0 + self.killed.1,
-            healthy: self.checks.healthy(template).filter(|_| up),
+            oom_kills: self.earlier_kills + self.current_kills,
+            healthy: if up { self.checks.healthy(template) } else { None },
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),
             detail,
             crashes: self.crashes,
