@@ -164,6 +164,7 @@ pub fn toggle(digest: [u8; 32], assignment: &Assignment) -> [u8; 32] {
         hash.update(name.as_str());
         hash.update([0]);
     }
+
     let hash: [u8; 32] = hash.finalize().into();
     std::array::from_fn(|i| digest[i] ^ hash[i])
 }
@@ -187,18 +188,19 @@ fn hash_restart(hash: &mut Sha256, policy: &RestartPolicy) {
 /// `stop_after` has passed.
 #[must_use]
 pub fn without_leader(assignments: &Arc<Assignments>, silence: Duration) -> Arc<Assignments> {
-    let over = |assignment: &Assignment| {
+    let must_stop = |assignment: &Assignment| {
         let stop_after = assignment.restart.on_disconnect.stop_after();
         assignment.want == Want::Run && stop_after.is_some_and(|span| span <= silence)
     };
-    if !assignments.values().any(over) {
+    if !assignments.values().any(must_stop) {
         return Arc::clone(assignments);
     }
-    let mut left = Assignments::clone(assignments);
-    for assignment in left.values_mut().filter(|assignment| over(assignment)) {
+
+    let mut fenced = Assignments::clone(assignments);
+    for assignment in fenced.values_mut().filter(|assignment| must_stop(assignment)) {
         assignment.want = Want::Stop;
     }
-    Arc::new(left)
+    Arc::new(fenced)
 }
 
 /// The next duration without a leader, longer than `silence`, after which [`without_leader`] stops a task.

@@ -24,6 +24,12 @@ pub struct Calendar {
     follows_real_time: bool,
 }
 
+/// Offsets from UTC, in seconds.
+struct OffsetRange {
+    min: i64,
+    max: i64,
+}
+
 impl Calendar {
     /// Parses five cron fields, or a shorthand such as `@daily`, in UTC.
     ///
@@ -45,11 +51,14 @@ impl Calendar {
                  or @hourly, @daily, @weekly, @monthly or @yearly"
             ));
         }
+
+        // Parse each field on its own first, so that an error can name it.
         for (i, (name, value)) in FIELDS.into_iter().zip(&fields).enumerate() {
             let mut alone = ["*"; FIELDS.len()];
             alone[i] = value;
             crontab(&alone).map_err(|why| format!("{name} {value:?}: {why}"))?;
         }
+
         let follows_real_time = fields[1].starts_with('*');
         let calendar = Self { cron: crontab(&fields)?, zone: TimeZone::UTC, follows_real_time };
         match calendar.next(PROBE) {
@@ -73,16 +82,22 @@ impl Calendar {
     #[must_use]
     pub fn next(&self, after: WallTime) -> Option<WallTime> {
         let after = i64::try_from(after.0 / 1000).ok()?;
+
         // Around a change of the offset, civil times and instants are in different orders, so look further both ways.
-        let mut civil = after + self.offsets(after)?.0;
-        let mut best = None;
+        let mut civil = after + self.offsets(after)?.min;
+        let mut best: Option<i64> = None;
         loop {
             let found = self.cron.find_next(MakeTimestamp::from_second(civil).ok()?);
             let Ok(found) = found else { break };
             civil = found.timestamp().as_second();
-            if best.is_some_and(|best| self.offsets(best).is_none_or(|it| civil > best + it.1)) {
+
+            // Stop once no later civil time can be an earlier instant.
+            if let Some(best) = best
+                && self.offsets(best).is_none_or(|offsets| civil > best + offsets.max)
+            {
                 break;
             }
+
             let offsets = match self.zone.to_ambiguous_timestamp(found.datetime()).offset() {
                 AmbiguousOffset::Unambiguous { offset } => vec![offset],
                 AmbiguousOffset::Gap { .. } if self.follows_real_time => vec![],
@@ -96,6 +111,7 @@ impl Calendar {
             let instants = offsets.iter().map(|offset| civil - i64::from(offset.seconds()));
             best = instants.filter(|at| *at > after).chain(best).min();
         }
+
         u64::try_from(best?).ok().map(|seconds| WallTime(seconds * 1000))
     }
 
@@ -105,11 +121,12 @@ impl Calendar {
     }
 
     /// The lowest and the highest offset from UTC within a day of a Unix time, in seconds.
-    fn offsets(&self, at: i64) -> Option<(i64, i64)> {
+    fn offsets(&self, at: i64) -> Option<OffsetRange> {
         let offset =
             |at| Some(i64::from(self.zone.to_offset(Timestamp::from_second(at).ok()?).seconds()));
-        let (before, after) = (offset(at - DAY)?, offset(at + DAY)?);
-        Some((before.min(after), before.max(after)))
+        let before = offset(at - DAY)?;
+        let after = offset(at + DAY)?;
+        Some(OffsetRange { min: before.min(after), max: before.max(after) })
     }
 }
 

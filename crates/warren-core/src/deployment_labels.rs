@@ -18,6 +18,7 @@ impl Service {
         let mut newest_first = self.rollout.iter().chain(self.past.iter().rev());
         let last = newest_first.find(|rollout| rollout.to == revision);
         let strategy = last.map_or(self.spec.update.strategy, |last| last.strategy);
+
         let outcome = last.and_then(|last| last.end.as_ref()).map(|end| end.outcome);
         let state = self.state_in_rollout(revision).unwrap_or_else(|| match outcome {
             _ if self.stable == Some(revision) => "active",
@@ -27,6 +28,7 @@ impl Service {
                 "inactive"
             }
         });
+
         let labels = [
             ("version", revision.to_string()),
             ("strategy", strategy.to_string()),
@@ -40,10 +42,15 @@ impl Service {
         let live = self.active_rollout().filter(|live| live.phase != Phase::Queued)?;
         let has_switched =
             !live.phase.is_back() && (live.phase.is_accepted() || live.weight == Weight::FULL);
+
         if live.from == Some(revision) && live.to != revision {
             return Some(if has_switched { "standby" } else { "active" });
         }
-        (live.to == revision).then_some(match live.strategy {
+        if live.to != revision {
+            return None;
+        }
+
+        Some(match live.strategy {
             _ if live.phase.is_back() => "rolled-back",
             _ if has_switched || live.kind == Kind::Deploy => "active",
             Strategy::Canary => "canary",

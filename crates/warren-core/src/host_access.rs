@@ -109,17 +109,21 @@ pub fn uses(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
         network: _,
     } = spec;
     let Placement { constraints, spread: _, max_per_node: _ } = placement;
-    let chosen = constraints.iter().enumerate().filter(|(_, one)| is_for_managers(one));
-    let chosen = chosen.map(|(i, constraint)| HostUse {
-        field: format!("placement.constraints[{i}]"),
-        does: format!("runs only on managers ({constraint})"),
-        instead: "remove the constraint",
-    });
-    let published = publish.iter().enumerate();
-    let published = published.filter_map(|(i, port)| {
-        reserved_port(format!("publish[{i}].port"), port.port..=port.last())
-    });
-    template_uses(template, open).into_iter().chain(chosen).chain(published).collect()
+
+    let mut uses = template_uses(template, open);
+    for (i, constraint) in constraints.iter().enumerate() {
+        if is_for_managers(constraint) {
+            uses.push(HostUse {
+                field: format!("placement.constraints[{i}]"),
+                does: format!("runs only on managers ({constraint})"),
+                instead: "remove the constraint",
+            });
+        }
+    }
+    for (i, port) in publish.iter().enumerate() {
+        uses.extend(reserved_port(format!("publish[{i}].port"), port.port..=port.last()));
+    }
+    uses
 }
 
 /// The same for a service and one of its kept versions, or its queued update. A deployer may roll back, so a version
@@ -151,24 +155,27 @@ fn reserved_port(field: String, mut ports: RangeInclusive<u16>) -> Option<HostUs
 /// that service's cookies and certificate.
 #[must_use]
 pub fn hostnames(state: &State, spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
-    let known = state.service_named(&spec.name).map_or(&[][..], |now| &now.spec.routes);
-    let added = spec.routes.iter().enumerate().filter(|(_, route)| !known.contains(route));
-    let taken = added.filter_map(|(i, IngressRoute { host, .. })| {
-        let overlaps = |held: &IngressRoute| held.host.covers(host) || host.covers(&held.host);
+    let existing = state.service_named(&spec.name).map_or(&[][..], |service| &service.spec.routes);
+    let added = spec.routes.iter().enumerate().filter(|(_, route)| !existing.contains(route));
+    let is_protected = |other: &Service| {
+        other.revisions.keys().any(|kept| !version_uses(other, Some(*kept), open).is_empty())
+    };
+
+    let mut uses = Vec::new();
+    for (i, IngressRoute { host, .. }) in added {
+        let overlaps = |route: &IngressRoute| route.host.covers(host) || host.covers(&route.host);
         let mut others = state.services().filter(|other| other.spec.name != spec.name);
-        let is_protected = |other: &Service| {
-            other.revisions.keys().any(|kept| !version_uses(other, Some(*kept), open).is_empty())
-        };
-        let owner = &others
-            .find(|other| other.spec.routes.iter().any(overlaps) && is_protected(other))?
-            .spec;
-        Some(HostUse {
+        let owner =
+            others.find(|other| other.spec.routes.iter().any(overlaps) && is_protected(other));
+        let Some(owner) = owner else { continue };
+
+        uses.push(HostUse {
             field: format!("routes[{i}].host"),
-            does: format!("shares {host} with {}, which has access to its node", owner.name),
+            does: format!("shares {host} with {}, which has access to its node", owner.spec.name),
             instead: "use another hostname",
-        })
-    });
-    taken.collect()
+        });
+    }
+    uses
 }
 
 /// Finds a service that joins the network of the one with this name, now or after a rollback. Whoever controls the
@@ -213,45 +220,58 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
         stop: _,
         labels: _,
     } = template;
-    let user = user.as_ref().filter(|_| image.may_be_program()).map(|user| HostUse {
-        field: "user".to_owned(),
-        does: format!("runs a process of the node as its user {user}"),
-        instead: "remove the user: each task then gets one of its own",
-    });
-    let bound = mounts.iter().enumerate().filter_map(|(i, mount)| {
-        if !mount.driver_opts.is_empty() {
-            return Some(HostUse {
-                field: format!("mounts[{i}].driver_opts"),
-                does: "makes the node mount a file system".to_owned(),
-                instead: "use a volume without options",
-            });
-        }
 
-        let MountKind::Bind(source) = &mount.kind else { return None };
-        let opens = |one: &OpenPath| one.path == *source && (mount.read_only || !one.read_only);
-        (mount.propagation.is_some() || !open.iter().any(opens)).then(|| HostUse {
-            field: format!("mounts[{i}].bind"),
-            does: format!("mounts {source} from the node"),
-            instead: "use a volume, a config or a secret",
-        })
-    });
-    let ports = ports
-        .iter()
-        .enumerate()
-        .filter_map(|(i, port)| reserved_port(format!("ports[{i}].host"), port.host?..=port.host?));
+    let mut uses = Vec::new();
+    if let Some(user) = user
+        && image.may_be_program()
+    {
+        uses.push(HostUse {
+            field: "user".to_owned(),
+            does: format!("runs a process of the node as its user {user}"),
+            instead: "remove the user: each task then gets one of its own",
+        });
+    }
+    for (i, mount) in mounts.iter().enumerate() {
+        uses.extend(mount_use(i, mount, open));
+    }
+    for (i, port) in ports.iter().enumerate() {
+        if let Some(host) = port.host {
+            uses.extend(reserved_port(format!("ports[{i}].host"), host..=host));
+        }
+    }
+    uses.extend(container_uses(container));
+
     // A step has the template's other settings, which are listed already.
-    let steps = pre_start.iter().enumerate().flat_map(|(i, step)| {
-        let uses = template_uses(&step.template(template), open).into_iter();
-        let field = format!("pre_start[{i}].user");
-        uses.filter(|one| one.field == "user")
-            .map(move |one| HostUse { field: field.clone(), ..one })
-    });
-    user.into_iter()
-        .chain(bound)
-        .chain(ports)
-        .chain(container_uses(container))
-        .chain(steps)
-        .collect()
+    for (i, step) in pre_start.iter().enumerate() {
+        for step_use in template_uses(&step.template(template), open) {
+            if step_use.field == "user" {
+                uses.push(HostUse { field: format!("pre_start[{i}].user"), ..step_use });
+            }
+        }
+    }
+    uses
+}
+
+/// How the mount at `index` gives access to the node, if it does.
+fn mount_use(index: usize, mount: &Mount, open: &[OpenPath]) -> Option<HostUse> {
+    if !mount.driver_opts.is_empty() {
+        return Some(HostUse {
+            field: format!("mounts[{index}].driver_opts"),
+            does: "makes the node mount a file system".to_owned(),
+            instead: "use a volume without options",
+        });
+    }
+
+    let MountKind::Bind(source) = &mount.kind else { return None };
+    let allows = |open: &OpenPath| open.path == *source && (mount.read_only || !open.read_only);
+    if mount.propagation.is_none() && open.iter().any(allows) {
+        return None;
+    }
+    Some(HostUse {
+        field: format!("mounts[{index}].bind"),
+        does: format!("mounts {source} from the node"),
+        instead: "use a volume, a config or a secret",
+    })
 }
 
 fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
@@ -299,7 +319,7 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
             !sysctls.keys().all(|name| is_safe_sysctl(name)),
             "changes how its network routes packets",
         ),
-        ("cap_add", cap_add.iter().any(|one| !one.is_default()), "has additional capabilities"),
+        ("cap_add", cap_add.iter().any(|cap| !cap.is_default()), "has additional capabilities"),
         ("security_opt", is_unconfined, "changes its confinement"),
         ("privileged", *privileged, "is privileged"),
         ("devices", !devices.is_empty(), "uses devices of the node"),
@@ -349,15 +369,18 @@ fn is_for_managers(constraint: &Constraint) -> bool {
 /// run what is in the volume.
 #[must_use]
 pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<HostUse> {
-    let known = now.map(|now| now.spec.template.mounts.as_slice()).unwrap_or_default();
+    let existing = now.map(|now| now.spec.template.mounts.as_slice()).unwrap_or_default();
     let mounts = spec.template.mounts.iter().enumerate();
+
     // Writing to a volume needs more permission than reading it.
-    let allows = |known: &Mount, mount: &Mount| {
-        known.kind == mount.kind && (mount.read_only || !known.read_only)
+    let allows = |existing: &Mount, mount: &Mount| {
+        existing.kind == mount.kind && (mount.read_only || !existing.read_only)
     };
-    let added = mounts.filter(|(_, mount)| !known.iter().any(|known| allows(known, mount)));
-    let added = added.filter_map(|(i, mount)| Some((i, name_of(&mount.kind)?)));
-    let taken = added.filter_map(|(i, name)| {
+    let added =
+        mounts.filter(|(_, mount)| !existing.iter().any(|existing| allows(existing, mount)));
+    let added = added.filter_map(|(i, mount)| Some((i, volume_name(&mount.kind)?)));
+
+    let uses = added.filter_map(|(i, name)| {
         // This includes the service itself: a rollback runs an earlier version with the current content of its volumes.
         let owner = &owner(state, name)?.spec.name;
         Some(HostUse {
@@ -366,7 +389,7 @@ pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<
             instead: "use another volume",
         })
     });
-    taken.collect()
+    uses.collect()
 }
 
 /// A service with access to its node that mounts `volume`, in any kept version.
@@ -380,7 +403,7 @@ pub fn owner<'a>(state: &'a State, volume: &VolumeName) -> Option<&'a Service> {
 /// a rollback, that version may run what is in them.
 #[must_use]
 pub fn shared_versions(service: &Service, template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
-    let shared = named(template).into_iter().filter_map(|volume| {
+    let shared = volume_names(template).into_iter().filter_map(|volume| {
         let version = version_with(service, volume, open)?;
         Some(HostUse {
             field: "mounts".to_owned(),
@@ -405,16 +428,17 @@ fn version_with(
         let may_share = |other: &VolumeName| {
             other == volume || other.is_of_slot(volume) || volume.is_of_slot(other)
         };
-        named(template).into_iter().any(may_share) && !template_uses(template, open).is_empty()
+        volume_names(template).into_iter().any(may_share)
+            && !template_uses(template, open).is_empty()
     });
     found.map(|revision| revision.number)
 }
 
-fn named(template: &Template) -> BTreeSet<&VolumeName> {
-    template.mounts.iter().filter_map(|mount| name_of(&mount.kind)).collect()
+fn volume_names(template: &Template) -> BTreeSet<&VolumeName> {
+    template.mounts.iter().filter_map(|mount| volume_name(&mount.kind)).collect()
 }
 
-fn name_of(kind: &MountKind) -> Option<&VolumeName> {
+fn volume_name(kind: &MountKind) -> Option<&VolumeName> {
     match kind {
         MountKind::Volume(name) | MountKind::VolumePerTask(name) => Some(name),
         MountKind::Bind(_) | MountKind::Tmpfs { .. } => None,

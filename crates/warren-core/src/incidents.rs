@@ -19,12 +19,12 @@ const WAITING_MAX: usize = 100;
 /// The incidents that the leader has noticed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Incidents {
-    tasks: BTreeMap<TaskId, Noted>,
+    tasks: BTreeMap<TaskId, LastEvents>,
     waiting: Vec<(TaskId, Incident)>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Noted {
+struct LastEvents {
     unready: Option<ClusterTime>,
     /// Whether the last event says that the task isn't ready.
     is_open: bool,
@@ -40,24 +40,31 @@ impl Incidents {
         new: &TaskObserved,
         now: ClusterTime,
     ) {
-        let (was_ready, is_ready) = (old.ready_since.is_some(), new.ready_since.is_some());
+        let was_ready = old.ready_since.is_some();
+        let is_ready = new.ready_since.is_some();
         let is_killed = new.oom_kills > old.oom_kills;
-        let is_open = self.tasks.get(&task).is_some_and(|noted| noted.is_open);
-        let has_news = is_killed || (was_ready && !is_ready) || (is_open && is_ready);
-        if !has_news || self.waiting.len() >= WAITING_MAX {
+        let is_open = self.tasks.get(&task).is_some_and(|events| events.is_open);
+        let has_changed = is_killed || (was_ready && !is_ready) || (is_open && is_ready);
+        if !has_changed || self.waiting.len() >= WAITING_MAX {
             return;
         }
-        let noted = self.tasks.entry(task).or_default();
+
+        let events = self.tasks.entry(task).or_default();
         let is_due = |last: Option<ClusterTime>| last.is_none_or(|last| now.since(last) >= QUIET);
-        if is_killed && is_due(noted.out_of_memory) {
-            noted.out_of_memory = Some(now);
+        if is_killed && is_due(events.out_of_memory) {
+            events.out_of_memory = Some(now);
             self.waiting.push((task, Incident::OutOfMemory { kills: new.oom_kills }));
         }
-        if let Some(since) = noted.unready.filter(|_| is_open && is_ready) {
-            noted.is_open = false;
+
+        if is_open
+            && is_ready
+            && let Some(since) = events.unready
+        {
+            events.is_open = false;
             self.waiting.push((task, Incident::Recovered { after: now.since(since) }));
-        } else if was_ready && !is_ready && is_due(noted.unready) {
-            (noted.unready, noted.is_open) = (Some(now), true);
+        } else if was_ready && !is_ready && is_due(events.unready) {
+            events.unready = Some(now);
+            events.is_open = true;
             self.waiting.push((task, Incident::Unready { why: new.detail.clone() }));
         }
     }

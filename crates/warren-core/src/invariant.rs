@@ -35,12 +35,14 @@ fn check_services(state: &State) -> Result<(), Violation> {
     for service in state.services() {
         let named = state.service_named(&service.spec.name).map(|found| found.id);
         ensure(named == Some(service.id), "a service is found by its name", service.id)?;
+
         let current = service.revisions.get(&service.current);
         ensure(current.is_some(), "the current revision is kept", service.id)?;
         let same = current.is_some_and(|revision| revision.template == service.spec.template);
         ensure(same, "the intent's template is the current revision's", service.id)?;
         let stable = service.stable.is_none_or(|number| service.revisions.contains_key(&number));
         ensure(stable, "the stable revision is kept", service.id)?;
+
         let sum: u32 = service.split.weights.iter().map(|(_, w)| u32::from(w.per_mille())).sum();
         let whole = service.split.weights.is_empty() || sum == 1000;
         ensure(whole, "weights sum to 1000 or there are none", service.id)?;
@@ -55,27 +57,35 @@ fn check_rollouts(state: &State) -> Result<(), Violation> {
         ensure(ended, "I18: a kept rollout has its outcome", service.id)?;
         let last = service.accepted.last().copied();
         ensure(last == service.stable, "the last accepted revision is the stable one", service.id)?;
+
         let kept = |number| service.revisions.contains_key(&number);
         let known = service.accepted.iter().all(|number| kept(*number));
         ensure(known, "accepted revisions are kept", service.id)?;
-        let shared = service.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO);
-        let known = shared.map(|(number, _)| *number).all(kept);
+        let weighted = service.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO);
+        let known = weighted.map(|(number, _)| *number).all(kept);
         ensure(known, "a revision with a share is kept", service.id)?;
+
         let Some(live) = &service.rollout else { continue };
         ensure(live.end.is_none(), "I1: the current rollout has not ended", live.id)?;
-        let once = service.past.iter().all(|past| past.id != live.id);
-        ensure(once, "I1: a rollout is either current or ended", live.id)?;
+        let is_only_current = service.past.iter().all(|past| past.id != live.id);
+        ensure(is_only_current, "I1: a rollout is either current or ended", live.id)?;
         let kept_both = live.from.is_none_or(kept) && kept(live.to);
         ensure(kept_both, "I7: both revisions of a rollout are kept", live.id)?;
-        let back = live.phase.is_back();
-        ensure(back == live.abort.is_some(), "I20: a rollback has a reason", live.id)?;
-        ensure(!back || live.pauses.is_empty(), "I20: a rollback is never paused", live.id)?;
-        ensure(!back || live.from.is_some(), "I20: a rollback has somewhere to go", live.id)?;
-        let step = live.steps.is_empty() || (live.step as usize) < live.steps.len();
-        ensure(step, "I12: a rollout is in one of its steps", live.id)?;
-        let aim = if back { live.from } else { Some(live.to) };
-        let aims = live.phase.is_accepted() || aim == Some(service.current);
-        ensure(aims, "tasks run the revision that the rollout targets", live.id)?;
+
+        let is_rollback = live.phase.is_back();
+        ensure(is_rollback == live.abort.is_some(), "I20: a rollback has a reason", live.id)?;
+        ensure(!is_rollback || live.pauses.is_empty(), "I20: a rollback is never paused", live.id)?;
+        ensure(
+            !is_rollback || live.from.is_some(),
+            "I20: a rollback has somewhere to go",
+            live.id,
+        )?;
+
+        let is_in_step = live.steps.is_empty() || (live.step as usize) < live.steps.len();
+        ensure(is_in_step, "I12: a rollout is in one of its steps", live.id)?;
+        let target = if is_rollback { live.from } else { Some(live.to) };
+        let runs_target = live.phase.is_accepted() || target == Some(service.current);
+        ensure(runs_target, "tasks run the revision that the rollout targets", live.id)?;
     }
     Ok(())
 }
@@ -84,7 +94,7 @@ fn check_tasks(state: &State) -> Result<(), Violation> {
     for task in state.tasks() {
         let service = state.service(task.service);
         ensure(service.is_some(), "a task has its service", task.id)?;
-        let known = service.is_some_and(|s| s.revisions.contains_key(&task.revision));
+        let known = service.is_some_and(|service| service.revisions.contains_key(&task.revision));
         ensure(known, "a task's revision is kept", task.id)?;
         ensure(state.node(task.node).is_some(), "a task has its node", task.id)?;
         ensure(
@@ -92,10 +102,12 @@ fn check_tasks(state: &State) -> Result<(), Violation> {
             "ended tasks say how, live ones do not",
             task.id,
         )?;
+
         let mounted = if task.is_live() { state.mounted(task) } else { Vec::new() };
         let is_there = |home| home == task.node;
-        let there = mounted.iter().filter_map(|name| state.volume(name)?.node).all(is_there);
-        ensure(there, "a task is where its volumes are", task.id)?;
+        let is_at_volumes =
+            mounted.iter().filter_map(|name| state.volume(name)?.node).all(is_there);
+        ensure(is_at_volumes, "a task is where its volumes are", task.id)?;
     }
     Ok(())
 }
@@ -105,10 +117,10 @@ fn check_tasks(state: &State) -> Result<(), Violation> {
 fn check_files(state: &State) -> Result<(), Violation> {
     for service in state.services() {
         let kept = service.revisions.values().map(|revision| &revision.template);
-        let waits = service.queued.iter().map(|queued| &queued.spec.template);
-        let mut files = kept.chain(waits).flat_map(|template| &template.files);
-        let there = files.all(|file| state.content(file).is_some());
-        ensure(there, "secrets and configs that a revision uses are kept", service.id)?;
+        let queued = service.queued.iter().map(|queued| &queued.spec.template);
+        let mut files = kept.chain(queued).flat_map(|template| &template.files);
+        let all_exist = files.all(|file| state.content(file).is_some());
+        ensure(all_exist, "secrets and configs that a revision uses are kept", service.id)?;
     }
     Ok(())
 }
@@ -121,11 +133,12 @@ fn check_nodes(state: &State) -> Result<(), Violation> {
             ensure(task.address != node.gateway(), "no task has its node's own address", task.id)?;
             ensure(addresses.insert(task.address), "live tasks share no address", task.id)?;
         }
-        let apart = state
+
+        let is_disjoint = state
             .nodes()
             .filter(|other| other.id != node.id)
             .all(|other| !other.subnet.contains(&node.subnet));
-        ensure(apart, "subnets do not overlap", node.id)?;
+        ensure(is_disjoint, "subnets do not overlap", node.id)?;
     }
     Ok(())
 }

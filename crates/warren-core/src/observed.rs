@@ -61,6 +61,15 @@ pub struct Advice {
     pub is_blind: bool,
 }
 
+/// The part of an [`Advice`] that the plan depends on.
+#[derive(PartialEq, Eq)]
+pub(crate) struct ScalingInput {
+    service: ServiceId,
+    replicas: Option<u32>,
+    is_at_max: bool,
+    is_blind: bool,
+}
+
 /// What the leader has heard from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeObserved {
@@ -279,8 +288,8 @@ impl Observed {
 
         // Of nodes that reach nobody, the oldest counts as the cluster, so that tasks at least stay together.
         let is_better = |peer: &NodeId| {
-            self.paths_of(*peer).is_some_and(|theirs| {
-                theirs.local.is_none() && (theirs.reaches_peers || *peer < node)
+            self.paths_of(*peer).is_some_and(|peer_paths| {
+                peer_paths.local.is_none() && (peer_paths.reaches_peers || *peer < node)
             })
         };
         paths.local.is_some() || (!paths.reaches_peers && paths.broken.keys().any(is_better))
@@ -296,15 +305,16 @@ impl Observed {
     #[must_use]
     pub fn differs_from(&self, before: &Self) -> bool {
         let same_node = |(id, node): (&NodeId, &NodeObserved)| {
-            before.nodes.get(id).is_some_and(|had| {
-                had.connected == node.connected
-                    && had.acks == node.acks
-                    && had.drained == node.drained
-                    && had.problems == node.problems
-                    && had.paths == node.paths
-                    && had.runtime_down == node.runtime_down
+            before.nodes.get(id).is_some_and(|old| {
+                old.connected == node.connected
+                    && old.acks == node.acks
+                    && old.drained == node.drained
+                    && old.problems == node.problems
+                    && old.paths == node.paths
+                    && old.runtime_down == node.runtime_down
             })
         };
+
         !self.tasks.ptr_eq(&before.tasks)
             || !self.runs.ptr_eq(&before.runs)
             || self.alerts != before.alerts
@@ -318,9 +328,13 @@ impl Observed {
     }
 
     /// The part of the autoscaler's advice that changes the plan.
-    pub(crate) fn scaling(&self) -> impl Iterator<Item = (ServiceId, Option<u32>, bool, bool)> {
-        let to = |advice: &Advice| advice.decision.as_ref().map(|decision| decision.to);
-        self.advice.iter().map(move |(id, it)| (*id, to(it), it.is_at_max, it.is_blind))
+    pub(crate) fn scaling(&self) -> impl Iterator<Item = ScalingInput> {
+        self.advice.iter().map(|(service, advice)| ScalingInput {
+            service: *service,
+            replicas: advice.decision.as_ref().map(|decision| decision.to),
+            is_at_max: advice.is_at_max,
+            is_blind: advice.is_blind,
+        })
     }
 
     /// The silent nodes that other nodes can reach.
@@ -339,9 +353,9 @@ impl Observed {
     pub fn total_usage<'t>(&self, tasks: impl Iterator<Item = &'t Arc<Task>>) -> Usage {
         let running = tasks.filter(|task| task.phase == TaskPhase::Running);
         let none = Usage { cpu: Some(MilliCpu(0)), memory: Some(Bytes(0)) };
-        running.map(|task| self.usage(task)).fold(none, |sum, one| Usage {
-            cpu: sum.cpu.zip(one.cpu).map(|(a, b)| MilliCpu(a.0.saturating_add(b.0))),
-            memory: sum.memory.zip(one.memory).map(|(a, b)| Bytes(a.0.saturating_add(b.0))),
+        running.map(|task| self.usage(task)).fold(none, |sum, usage| Usage {
+            cpu: sum.cpu.zip(usage.cpu).map(|(a, b)| MilliCpu(a.0.saturating_add(b.0))),
+            memory: sum.memory.zip(usage.memory).map(|(a, b)| Bytes(a.0.saturating_add(b.0))),
         })
     }
 

@@ -33,20 +33,20 @@ impl Recheck {
         }
 
         let tasks = view.state.tasks_of(service.id).filter(|task| task.serves());
-        let heard = tasks.filter_map(|task| view.observed.tasks.get(&task.id));
-        heard
-            .filter_map(|heard| Self::of_task(service, &pages, heard))
+        let observed = tasks.filter_map(|task| view.observed.tasks.get(&task.id));
+        observed
+            .filter_map(|observed| Self::of_task(service, &pages, observed))
             .min()
             .unwrap_or(Self::Unknown)
     }
 
-    fn of_task(service: &Service, pages: &[Page], heard: &TaskObserved) -> Option<Self> {
+    fn of_task(service: &Service, pages: &[Page], observed: &TaskObserved) -> Option<Self> {
         let baseline = service.baseline.as_ref()?;
         let before = baseline.pages.as_ref()?;
         let report =
-            heard.smoke.report.as_ref().filter(|report| report.asked_at == baseline.recheck)?;
-        let has_check = heard.healthy.is_some() || service.spec.template.readiness.is_some();
-        let is_healthy = has_check && heard.ready_since.is_some();
+            observed.smoke.report.as_ref().filter(|report| report.asked_at == baseline.recheck)?;
+        let has_check = observed.healthy.is_some() || service.spec.template.readiness.is_some();
+        let is_healthy = has_check && observed.ready_since.is_some();
 
         let mut worst = Self::Passed;
         for page in pages {

@@ -34,7 +34,10 @@ pub fn is_hidden(c: char) -> bool {
 /// # Errors
 /// The first invisible character.
 pub fn check(text: &str) -> Result<(), Hidden> {
-    text.chars().find(|c| is_hidden(*c)).map_or(Ok(()), |c| Err(Hidden(c)))
+    match text.chars().find(|c| is_hidden(*c)) {
+        Some(c) => Err(Hidden(c)),
+        None => Ok(()),
+    }
 }
 
 /// Returns `text` in one line, with invisible characters escaped, as in `\n` and `\u{1b}`.
@@ -54,7 +57,8 @@ pub fn lines(text: &str) -> Cow<'_, str> {
 #[must_use]
 pub fn json(json: &str) -> String {
     let mut units = [0; 2];
-    json.chars().fold(String::with_capacity(json.len()), |mut text, c| {
+    let mut text = String::with_capacity(json.len());
+    for c in json.chars() {
         if c != '\n' && is_hidden(c) {
             for unit in c.encode_utf16(&mut units) {
                 text.push_str(&format!("\\u{unit:04x}"));
@@ -62,23 +66,24 @@ pub fn json(json: &str) -> String {
         } else {
             text.push(c);
         }
-        text
-    })
+    }
+    text
 }
 
-fn escape_where(text: &str, wanted: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&wanted) {
+fn escape_where(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&needs_escape) {
         return Cow::Borrowed(text);
     }
-    let shown = text.chars().fold(String::with_capacity(text.len() + 16), |mut shown, c| {
-        if wanted(c) {
-            let _ = write!(shown, "{}", c.escape_default());
+
+    let mut escaped = String::with_capacity(text.len() + 16);
+    for c in text.chars() {
+        if needs_escape(c) {
+            let _ = write!(escaped, "{}", c.escape_default());
         } else {
-            shown.push(c);
+            escaped.push(c);
         }
-        shown
-    });
-    Cow::Owned(shown)
+    }
+    Cow::Owned(escaped)
 }
 
 #[cfg(test)]

@@ -62,9 +62,8 @@ impl Service {
     /// worked.
     pub(crate) fn baseline_pages(&self) -> Vec<Page> {
         let stable = self.stable.and_then(|stable| self.revisions.get(&stable));
-        let Some((baseline, revision)) = self.baseline.as_ref().zip(stable) else {
-            return Vec::new();
-        };
+        let Some(revision) = stable else { return Vec::new() };
+        let Some(baseline) = &self.baseline else { return Vec::new() };
 
         let mut pages = pages(&self.spec, &revision.template);
         pages.retain(|page| match (&baseline.pages, baseline.recheck) {

@@ -186,6 +186,7 @@ impl std::str::FromStr for MilliCpu {
         if let Some(milli) = text.strip_suffix('m') {
             return digits(milli).and_then(|n| n.parse().ok()).map(Self).ok_or_else(refuse);
         }
+
         let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
         let (Some(whole), Some(fraction)) = (digits(whole), digits(fraction)) else {
             return Err(refuse());
@@ -193,13 +194,11 @@ impl std::str::FromStr for MilliCpu {
         if fraction.len() > 3 {
             return Err(refuse());
         }
+
         let thousandths: u32 = format!("{fraction:0<3}").parse().map_err(|_| refuse())?;
         let whole: u32 = whole.parse().map_err(|_| refuse())?;
-        whole
-            .checked_mul(1000)
-            .and_then(|milli| milli.checked_add(thousandths))
-            .map(Self)
-            .ok_or_else(refuse)
+        let total = whole.checked_mul(1000).and_then(|milli| milli.checked_add(thousandths));
+        total.map(Self).ok_or_else(refuse)
     }
 }
 
@@ -229,14 +228,20 @@ impl std::str::FromStr for Span {
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, ms) = (self.0.as_secs(), u64::from(self.0.subsec_millis()));
+        let seconds = self.0.as_secs();
+        let ms = u64::from(self.0.subsec_millis());
         let parts =
             [(seconds / 3600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s"), (ms, "ms")];
         if parts.iter().all(|(count, _)| *count == 0) {
             return f.write_str("0s");
         }
-        let mut parts = parts.iter().filter(|(count, _)| *count > 0);
-        parts.try_for_each(|(count, unit)| write!(f, "{count}{unit}"))
+
+        for (count, unit) in parts {
+            if count > 0 {
+                write!(f, "{count}{unit}")?;
+            }
+        }
+        Ok(())
     }
 }
 
