@@ -29,6 +29,7 @@ impl ServiceSpec {
         fn clear<T: Default + PartialEq>(value: &mut Option<T>) {
             value.take_if(|value| *value == T::default());
         }
+
         let template = &mut self.template;
         clear(&mut template.resources.memory);
         clear(&mut template.resources.cpus);
@@ -44,17 +45,20 @@ impl ServiceSpec {
         self.check_network_mode()?;
         self.template.container.check()?;
         check_resources(&self.template.resources).map_err(|error| error.within("resources"))?;
-        for (key, check) in
-            [("health", &self.template.health), ("readiness", &self.template.readiness)]
-        {
-            check.iter().try_for_each(check_health).map_err(|error| error.within(key))?;
+        if let Some(check) = &self.template.health {
+            check_health(check).map_err(|error| error.within("health"))?;
         }
+        if let Some(check) = &self.template.readiness {
+            check_health(check).map_err(|error| error.within("readiness"))?;
+        }
+
         check_restart(&self.restart).map_err(|error| error.within("restart"))?;
         at_least("update.healthy_deadline", self.update.healthy_deadline, NOT_ZERO)?;
         at_most("placement.constraints", self.placement.constraints.len(), CONSTRAINTS_MAX)?;
         at_most("placement.spread", self.placement.spread.len(), LABELS_MAX)?;
         check_labels("labels", &self.labels)?;
         check_container_labels(&self.template.labels)?;
+
         self.checked()
     }
 
@@ -144,10 +148,12 @@ pub fn check_user(user: &str) -> Checked {
 }
 
 fn check_command(template: &Template) -> Checked {
-    no_nul("command", &template.command)?;
-    no_nul("args", &template.args)?;
+    check_no_nul("command", &template.command)?;
+    check_no_nul("args", &template.args)?;
+
     let mut names: BTreeSet<_> = template.env.keys().collect();
-    for (file, name) in template.files.iter().filter_map(|file| Some((file, file.env.as_ref()?))) {
+    for file in &template.files {
+        let Some(name) = &file.env else { continue };
         let field = format!("{}s", file.kind);
         check_variable(&field, name)?;
         require(&field, names.insert(name), || format!("{name} is set twice: remove one"))?;
@@ -156,12 +162,17 @@ fn check_command(template: &Template) -> Checked {
         check_variable("env", name)?;
         require("env", !value.contains('\0'), || format!("{name}: the value contains a NUL byte"))?;
     }
-    template.user.iter().try_for_each(|user| check_user(user))
+
+    if let Some(user) = &template.user {
+        check_user(user)?;
+    }
+    Ok(())
 }
 
 fn check_variable(field: &str, name: &str) -> Checked {
-    let is_odd = |c: char| c == '=' || c.is_whitespace() || is_hidden(c);
-    require(field, (1..=ENV_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(is_odd), || {
+    let is_illegal = |c: char| c == '=' || c.is_whitespace() || is_hidden(c);
+    let is_valid = (1..=ENV_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(is_illegal);
+    require(field, is_valid, || {
         let name: String = name.chars().take(80).collect();
         format!(
             "{name:?} is not the name of a variable: write 1 to {ENV_NAME_BYTES_MAX} characters without '=', \
@@ -171,22 +182,29 @@ fn check_variable(field: &str, name: &str) -> Checked {
 }
 
 fn check_paths(template: &Template) -> Checked {
-    template.working_dir.iter().try_for_each(|path| absolute("working_dir", path))?;
+    if let Some(path) = &template.working_dir {
+        check_absolute("working_dir", path)?;
+    }
+
     for (i, mount) in template.mounts.iter().enumerate() {
         let target = format!("mounts[{i}].target");
-        absolute(&target, &mount.target)?;
+        check_absolute(&target, &mount.target)?;
         let is_root = mount.target.bytes().all(|byte| byte == b'/');
         require(&target, !is_root, || "'/' is the image itself: mount below it")?;
+
         mount.check_settings().map_err(|error| error.within(&format!("mounts[{i}]")))?;
         if let MountKind::Bind(source) = &mount.kind {
-            absolute(&format!("mounts[{i}].bind"), source)?;
+            check_absolute(&format!("mounts[{i}].bind"), source)?;
         }
     }
+
+    // A manifest lists secrets and configs separately, so each kind has its own indexes.
     for kind in FileKind::iter() {
         for (i, file) in template.files.iter().filter(|file| file.kind == kind).enumerate() {
-            let (field, path) = (format!("{kind}s[{i}].target"), &file.target);
+            let field = format!("{kind}s[{i}].target");
+            let path = &file.target;
             require(&field, !path.is_empty(), || "is missing: write the path of the file")?;
-            absolute(&field, path)?;
+            check_absolute(&field, path)?;
             let is_clean = path.split('/').skip(1).all(|part| !part.is_empty() && part != ".");
             require(&field, is_clean, || {
                 format!(
@@ -207,12 +225,13 @@ fn check_resources(resources: &Resources) -> Checked {
     ) -> Checked {
         let Some(limit) = limit else { return Ok(()) };
         require(key, limit >= min, || format!("{limit} is too low: write {min} or more"))?;
-        reserved.iter().try_for_each(|reserved| {
-            require(&format!("reserve_{key}"), *reserved <= limit, || {
-                format!("{reserved} is more than the limit of {limit}: reserve less")
-            })
+
+        let Some(reserved) = reserved else { return Ok(()) };
+        require(&format!("reserve_{key}"), reserved <= limit, || {
+            format!("{reserved} is more than the limit of {limit}: reserve less")
         })
     }
+
     check("memory", resources.memory, MEMORY_LIMIT_MIN, resources.reserve_memory)?;
     check("cpus", resources.cpus, CPU_LIMIT_MIN, resources.reserve_cpus)
 }
@@ -220,26 +239,30 @@ fn check_resources(resources: &Resources) -> Checked {
 fn check_health(check: &HealthCheck) -> Checked {
     at_least("interval", check.interval, INTERVAL_MIN)?;
     at_least("timeout", check.timeout, NOT_ZERO)?;
+
     // These end up in an HTTP request, where a line break would start another header.
-    let printable = |field: &str, text: &str| {
+    let check_printable = |field: &str, text: &str| {
         let fits = text.len() <= PATH_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
         require(field, fits, || {
             format!("write at most {PATH_BYTES_MAX} printable characters without spaces")
         })
     };
+
     match &check.probe {
         Probe::Http { path, headers, .. } => {
             require("http.path", path.starts_with('/'), || {
                 format!("{path:?} does not begin with '/': write it as in /health")
             })?;
-            printable("http.path", path)?;
+            check_printable("http.path", path)?;
+
             at_most("http.headers", headers.len(), PROBE_HEADERS_MAX)?;
-            headers.iter().try_for_each(|(name, value)| {
+            for (name, value) in headers {
                 let is_printable = value.bytes().all(|byte| matches!(byte, b' '..=b'~'));
                 require("http.headers", is_printable && value.len() <= PATH_BYTES_MAX, || {
                     format!("{name}: write at most {PATH_BYTES_MAX} printable characters")
-                })
-            })
+                })?;
+            }
+            Ok(())
         }
         Probe::Exec { command } => {
             let has_program = command.first().is_some_and(|program| !program.is_empty());
@@ -248,11 +271,12 @@ fn check_health(check: &HealthCheck) -> Checked {
                 has_program,
                 || "is empty: write an executable and its arguments",
             )?;
-            let bytes = command.iter().map(|word| word.len() + 1).sum();
+
+            let bytes = command.iter().map(|arg| arg.len() + 1).sum();
             at_most("exec.command", bytes, COMMAND_BYTES_MAX)?;
-            no_nul("exec.command", command)
+            check_no_nul("exec.command", command)
         }
-        Probe::Grpc { service, .. } => printable("grpc.service", service),
+        Probe::Grpc { service, .. } => check_printable("grpc.service", service),
         Probe::Tcp { .. } | Probe::None => Ok(()),
     }
 }
@@ -261,14 +285,14 @@ fn check_restart(policy: &RestartPolicy) -> Checked {
     at_least("delay", policy.delay, RESTART_DELAY_MIN)?;
     at_least("delay_max", policy.delay_max, policy.delay)?;
     at_least("window", policy.window, NOT_ZERO)?;
-    policy.on_disconnect.stop_after().into_iter().try_for_each(|after| {
-        require("on_disconnect", after <= SPAN_MAX, || "longer than a year")?;
-        at_least("on_disconnect", after, STOP_AFTER_MIN)
-    })
+
+    let Some(after) = policy.on_disconnect.stop_after() else { return Ok(()) };
+    require("on_disconnect", after <= SPAN_MAX, || "longer than a year")?;
+    at_least("on_disconnect", after, STOP_AFTER_MIN)
 }
 
 /// Refuses relative paths, and `..`, which could escape a directory that services are allowed to mount.
-fn absolute(field: &str, path: &str) -> Checked {
+fn check_absolute(field: &str, path: &str) -> Checked {
     safe_text::check(path).map_err(|hidden| FieldError::new(field, hidden))?;
     at_most(field, path.len(), PATH_BYTES_MAX)?;
     require(field, path.starts_with('/'), || {
@@ -278,7 +302,9 @@ fn absolute(field: &str, path: &str) -> Checked {
     require(field, !has_parent, || format!("{path:?} contains '..': write the final path"))
 }
 
-fn no_nul(field: &str, words: &[String]) -> Checked {
-    let at = words.iter().position(|word| word.contains('\0'));
-    at.map_or(Ok(()), |i| Err(FieldError::new(format!("{field}[{i}]"), "contains a NUL byte")))
+fn check_no_nul(field: &str, args: &[String]) -> Checked {
+    match args.iter().position(|arg| arg.contains('\0')) {
+        Some(i) => Err(FieldError::new(format!("{field}[{i}]"), "contains a NUL byte")),
+        None => Ok(()),
+    }
 }

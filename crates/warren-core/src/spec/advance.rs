@@ -36,9 +36,14 @@ impl FromStr for Advance {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let share = text.parse().ok().filter(|_| text.ends_with('%')).map(Self::Share);
-        let mut words = [Self::Preview, Self::Switched, Self::Finished].into_iter();
-        words.find(|word| word.to_string() == text).or(share).ok_or_else(|| {
+        if text.ends_with('%')
+            && let Ok(weight) = text.parse()
+        {
+            return Ok(Self::Share(weight));
+        }
+
+        let mut keywords = [Self::Preview, Self::Switched, Self::Finished].into_iter();
+        keywords.find(|keyword| keyword.to_string() == text).ok_or_else(|| {
             format!("{text:.40?} is not a position: write preview, a weight such as 25%, switched or finished")
         })
     }

@@ -73,9 +73,11 @@ impl FromStr for Amount {
             "m" => Some((Unit::Time, 60_000_000)),
             _ => None,
         };
-        let read =
-            known.and_then(|(unit, one)| Some(Self { millionths: millionths(number, one)?, unit }));
-        read.ok_or_else(|| format!("{text:?} is not a limit: write it as in 0.95, 1% or 500ms"))
+
+        let amount = known.and_then(|(unit, factor)| {
+            Some(Self { millionths: millionths(number, factor)?, unit })
+        });
+        amount.ok_or_else(|| format!("{text:?} is not a limit: write it as in 0.95, 1% or 500ms"))
     }
 }
 
@@ -88,6 +90,7 @@ fn millionths(text: &str, unit: i64) -> Option<i64> {
     if !is_number(whole) || !is_number(decimals) || decimals.len() > DECIMALS_MAX {
         return None;
     }
+
     let scale = 10_i64.pow(u32::try_from(decimals.len()).ok()?);
     let part = decimals.parse::<i64>().ok()?.checked_mul(unit)?;
     let whole = whole.parse::<i64>().ok()?.checked_mul(unit)?;
@@ -110,7 +113,8 @@ impl fmt::Display for Amount {
 
 fn decimal(millionths: i64, unit: u64) -> String {
     let sign = if millionths < 0 { "-" } else { "" };
-    let (whole, rest) = (millionths.unsigned_abs() / unit, millionths.unsigned_abs() % unit);
+    let whole = millionths.unsigned_abs() / unit;
+    let rest = millionths.unsigned_abs() % unit;
     let digits = unit.ilog10() as usize;
     let decimals = format!("{rest:0digits$}");
     match decimals.trim_end_matches('0') {

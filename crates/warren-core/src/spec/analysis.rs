@@ -112,17 +112,18 @@ impl MetricSettings {
     }
 
     /// The longest lookback window of any metric from these sources.
-    pub(crate) fn longest_window(&self, is_meant: impl Fn(&MetricSource) -> bool) -> Duration {
-        let checks = self.checks.iter().filter(|check| is_meant(&check.source));
+    pub(crate) fn longest_window(&self, is_selected: impl Fn(&MetricSource) -> bool) -> Duration {
+        let checks = self.checks.iter().filter(|check| is_selected(&check.source));
         let checks = checks.map(|check| check.measuring.window.unwrap_or(self.defaults.window));
         let triggers = self.triggers.iter().filter(|trigger| {
-            self.named(&trigger.when.metric).is_none_or(|check| is_meant(&check.source))
+            self.named(&trigger.when.metric).is_none_or(|check| is_selected(&check.source))
         });
         checks.chain(triggers.map(|trigger| trigger.window)).max().unwrap_or_default()
     }
 
     pub(super) fn check(&self) -> Result<(), FieldError> {
         self.defaults.check().map_err(|error| error.within("defaults"))?;
+
         let lists = [
             ("metrics", self.checks.len()),
             ("triggers", self.triggers.len()),
@@ -131,16 +132,18 @@ impl MetricSettings {
         if let Some((list, _)) = lists.into_iter().find(|(_, length)| *length > METRICS_MAX) {
             return Err(FieldError::new(list, format!("more than {METRICS_MAX} {list}")));
         }
+
         for (i, check) in self.checks.iter().enumerate() {
-            let within = format!("metrics[{i}]");
-            check.check(&self.defaults).map_err(|error| error.within(&within))?;
+            let field = format!("metrics[{i}]");
+            check.check(&self.defaults).map_err(|error| error.within(&field))?;
             if self.checks[..i].iter().any(|other| other.name == check.name) {
-                return Err(FieldError::new(within, format!("{} is listed twice", check.name)));
+                return Err(FieldError::new(field, format!("{} is listed twice", check.name)));
             }
         }
+
         for (i, trigger) in self.triggers.iter().enumerate() {
-            let within = format!("triggers[{i}]");
-            trigger.check(self).map_err(|error| error.within(&within))?;
+            let field = format!("triggers[{i}]");
+            trigger.check(self).map_err(|error| error.within(&field))?;
         }
         Ok(())
     }
@@ -224,13 +227,17 @@ impl RollbackTrigger {
     fn check(&self, metrics: &MetricSettings) -> Result<(), FieldError> {
         let window = Measuring { window: self.window, ..Measuring::default() };
         window.check()?;
+
         let Condition { metric, bound, limit } = &self.when;
-        let check = match metrics.named(metric).cloned() {
+        let invalid = |problem: String| FieldError::new("when", problem);
+        let check = match metrics.named(metric) {
+            Some(check) => check.clone(),
+            // It may come from a template, and those aren't known here.
             None if !metrics.templates.is_empty() => return Ok(()),
-            known => known.map_or_else(|| MetricCheck::built_in(metric.clone()), Ok),
+            None => MetricCheck::built_in(metric.clone()).map_err(invalid)?,
         };
-        let check = check.and_then(|check| check.check_limit(*bound, *limit).map(|()| check));
-        check.map_err(|problem| FieldError::new("when", problem))?.check_window(self.window)
+        check.check_limit(*bound, *limit).map_err(invalid)?;
+        check.check_window(self.window)
     }
 }
 

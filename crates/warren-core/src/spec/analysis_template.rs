@@ -41,6 +41,7 @@ impl AnalysisTemplate {
             return Err(FieldError::new("args", format!("more than {METRICS_MAX} arguments")));
         }
         check_values(&self.args)?;
+
         let args = self.args.iter().map(|(name, value)| {
             let value = if value.is_empty() { ANY_VALUE } else { value };
             (name.clone(), value.to_owned())
@@ -63,12 +64,14 @@ impl AnalysisTemplate {
             return Err(FieldError::new("args", problem));
         }
         check_values(&used.args)?;
+
         let mut args = self.args.clone();
         args.extend(used.args.clone());
         if let Some((missing, _)) = args.iter().find(|(_, value)| value.is_empty()) {
             let problem = format!("template {} needs a value for {missing}", self.name);
             return Err(FieldError::new("args", problem));
         }
+
         let checks = self.filled_in(&args);
         check_all(&checks)?;
         Ok(checks)
@@ -99,11 +102,13 @@ fn fill_in(query: &str, args: &BTreeMap<MetricName, String>) -> String {
 
 /// Refuses values that are too long.
 fn check_values(args: &BTreeMap<MetricName, String>) -> Result<(), FieldError> {
-    let long = args.iter().find(|(_, value)| value.len() > ARG_BYTES_MAX);
-    long.map_or(Ok(()), |(name, _)| {
-        let problem = format!("the value of {name} is longer than {ARG_BYTES_MAX} bytes");
-        Err(FieldError::new("args", problem))
-    })
+    for (name, value) in args {
+        if value.len() > ARG_BYTES_MAX {
+            let problem = format!("the value of {name} is longer than {ARG_BYTES_MAX} bytes");
+            return Err(FieldError::new("args", problem));
+        }
+    }
+    Ok(())
 }
 
 /// Checks metrics as if a service had them itself.

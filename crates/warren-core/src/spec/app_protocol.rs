@@ -39,7 +39,7 @@ impl AppProtocol {
     /// because some servers speak first.
     pub(crate) fn of(port: &Port) -> Self {
         let name = port.name.as_ref().map_or("", PortName::as_str);
-        let starts = |words: &[&str]| words.iter().any(|word| name.starts_with(word));
+        let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
         match port.protocol {
             Protocol::Udp => Self::Udp,
             Protocol::Tcp if port.speaks_tls() => Self::Tcp,

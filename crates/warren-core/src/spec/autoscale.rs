@@ -86,7 +86,8 @@ impl ServiceSpec {
     }
 
     pub(super) fn check_autoscale(&self) -> Checked {
-        let Some(it) = &self.autoscale else { return Ok(()) };
+        let Some(autoscale) = &self.autoscale else { return Ok(()) };
+
         let is_replicated = matches!(self.mode, Mode::Replicated { .. });
         require("", is_replicated, || "only a replicated service can scale: leave mode out")?;
         let has_volume =
@@ -94,43 +95,69 @@ impl ServiceSpec {
                 matches!(mount.kind, MountKind::Volume(_) | MountKind::VolumePerTask(_))
             });
         require("", !has_volume, || "a volume ties tasks to its node: set replicas instead")?;
-        require("max", it.max >= it.min, || format!("{} is less than min", it.max))?;
-        at_least("down_after", it.down_after, seconds::<10>())?;
-        let resources = self.template.resources;
-        let percent = |target: Option<u8>| target.map(f64::from);
-        let unproxied = "needs requests through Warren: add a route or a published port";
-        let targets = [
-            (
-                "cpu",
-                percent(it.cpu),
-                resources.cpus.or(resources.reserve_cpus).is_some_and(|it| it.0 > 0),
-                "needs resources.cpus or resources.reserve_cpus",
-            ),
-            ("memory", percent(it.memory), resources.memory.is_some(), "needs resources.memory"),
-            ("requests", it.requests.map(Amount::value), self.is_proxied(), unproxied),
-            ("concurrency", it.concurrency.map(Amount::value), self.is_proxied(), unproxied),
-            ("metric.per_task", it.metric.as_ref().map(|it| it.per_task.value()), true, ""),
-        ];
-        let has_target = targets.iter().any(|(_, target, ..)| target.is_some());
+
+        require("max", autoscale.max >= autoscale.min, || {
+            format!("{} is less than min", autoscale.max)
+        })?;
+        at_least("down_after", autoscale.down_after, seconds::<10>())?;
+        self.check_scale_targets(autoscale)?;
+        self.check_scale_metric(autoscale)
+    }
+
+    /// Checks that there's a target, and that each one is positive and can be measured.
+    fn check_scale_targets(&self, autoscale: &Autoscale) -> Checked {
+        let Autoscale { cpu, memory, requests, concurrency, metric, .. } = autoscale;
+        let has_target =
+            cpu.is_some() || memory.is_some() || autoscale.needs_counts() || metric.is_some();
         require(
             "",
             has_target,
             || "has no target: set cpu, memory, requests, concurrency or metric",
         )?;
-        for (key, target, is_measurable, why) in targets {
-            require(key, target.is_none_or(|target| target > 0.0), || "must be above 0")?;
-            require(key, target.is_none() || is_measurable, || why)?;
+
+        let check_positive =
+            |key: &str, target: f64| require(key, target > 0.0, || "must be above 0");
+        let resources = self.template.resources;
+        if let Some(percent) = cpu {
+            check_positive("cpu", f64::from(*percent))?;
+            let has_cpus = resources.cpus.or(resources.reserve_cpus).is_some_and(|cpus| cpus.0 > 0);
+            require("cpu", has_cpus, || "needs resources.cpus or resources.reserve_cpus")?;
         }
+        if let Some(percent) = memory {
+            check_positive("memory", f64::from(*percent))?;
+            require("memory", resources.memory.is_some(), || "needs resources.memory")?;
+        }
+
+        for (key, target) in [("requests", requests), ("concurrency", concurrency)] {
+            let Some(target) = target else { continue };
+            check_positive(key, target.value())?;
+            require(
+                key,
+                self.is_proxied(),
+                || "needs requests through Warren: add a route or a published port",
+            )?;
+        }
+
+        if let Some(metric) = metric {
+            check_positive("metric.per_task", metric.per_task.value())?;
+        }
+        Ok(())
+    }
+
+    /// Checks the source and the query of the custom metric, if there is one.
+    fn check_scale_metric(&self, autoscale: &Autoscale) -> Checked {
         let Some(check) = self.scale_check() else { return Ok(()) };
+
         let is_scraped = matches!(check.source, MetricSource::Scrape(_));
         require(
             "metric.source",
             is_scraped || check.source.is_server(),
             || "write prometheus, webhook or scrape",
         )?;
-        require("metric.source", !is_scraped || it.max as usize <= TASKS_MAX, || {
+        require("metric.source", !is_scraped || autoscale.max as usize <= TASKS_MAX, || {
             format!("scrape reads at most {TASKS_MAX} tasks: lower max, or use prometheus")
         })?;
+
         if let Some(why) = self.obstacle_to(&check.source) {
             return Err(FieldError::new("metric", why));
         }

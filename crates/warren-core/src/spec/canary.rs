@@ -34,6 +34,7 @@ impl UpdateSettings {
         let Some((field, _)) = given.into_iter().find(|(_, is_given)| *is_given) else {
             return Ok(());
         };
+
         if self.strategy != Strategy::Canary {
             let problem = format!(
                 "only canary rollouts have this, and the strategy is {}: set the strategy to canary, or leave it out",
@@ -45,6 +46,7 @@ impl UpdateSettings {
             let problem = "the window is 0: write how long to watch each step, as in 5m";
             return Err(FieldError::new("canary.window", problem));
         }
+
         if !weights.is_empty() {
             let held = self.steps.iter().map(hold_of).find(|hold| !hold.is_zero());
             let hold = held.unwrap_or(Self::CANARY_WINDOW);
@@ -53,25 +55,38 @@ impl UpdateSettings {
             // There are none, or only those that blue-green left behind.
             self.steps = Self::default_steps(Self::CANARY_WINDOW);
         }
-        for step in &mut self.steps {
-            let hold = step.ramp.as_mut().map_or(&mut step.hold, |ramp| &mut ramp.every);
-            *hold = window.unwrap_or(*hold);
+
+        if let Some(window) = window {
+            for step in &mut self.steps {
+                match &mut step.ramp {
+                    Some(ramp) => ramp.every = window,
+                    None => step.hold = window,
+                }
+            }
         }
-        let Some(first) = first else { return Ok(()) };
-        let problem = match weights.first() {
-            _ if first == Weight::ZERO => {
-                "0% gives the new version no traffic: write 1 to 99, as in 10".to_owned()
-            }
-            Some(listed) if *listed != first => format!(
-                "is {first}, but the steps begin with {listed}: use one of them, or the same value"
-            ),
-            Some(_) | None => {
-                start_at(&mut self.steps, first);
-                return Ok(());
-            }
-        };
-        Err(FieldError::new("canary.weight", problem))
+
+        if let Some(first) = first {
+            check_first_weight(first, weights)?;
+            start_at(&mut self.steps, first);
+        }
+        Ok(())
     }
+}
+
+fn check_first_weight(first: Weight, weights: &[Weight]) -> Result<(), FieldError> {
+    if first == Weight::ZERO {
+        let problem = "0% gives the new version no traffic: write 1 to 99, as in 10";
+        return Err(FieldError::new("canary.weight", problem));
+    }
+    if let Some(listed) = weights.first()
+        && *listed != first
+    {
+        let problem = format!(
+            "is {first}, but the steps begin with {listed}: use one of them, or the same value"
+        );
+        return Err(FieldError::new("canary.weight", problem));
+    }
+    Ok(())
 }
 
 fn hold_of(step: &Step) -> Duration {
@@ -81,13 +96,14 @@ fn hold_of(step: &Step) -> Duration {
 /// Sets the weight of the first step, and drops the later steps that don't exceed it.
 fn start_at(steps: &mut Vec<Step>, weight: Weight) {
     let Some(first) = steps.first().cloned() else { return };
-    // A ramp continues from the new weight.
-    let later = steps.drain(..).skip(usize::from(first.ramp.is_none()));
-    let later: Vec<_> = later
-        .filter(|step| {
-            step.weight.or_else(|| step.ramp.map(|ramp| ramp.to)).is_none_or(|to| to > weight)
-        })
-        .collect();
-    steps.push(Step { weight: Some(weight), hold: hold_of(&first), ramp: None, ..first });
-    steps.extend(later);
+
+    // A ramp stays, and continues from the new weight.
+    if first.ramp.is_none() {
+        steps.remove(0);
+    }
+    steps.retain(|step| {
+        let final_weight = step.weight.or_else(|| step.ramp.map(|ramp| ramp.to));
+        final_weight.is_none_or(|to| to > weight)
+    });
+    steps.insert(0, Step { weight: Some(weight), hold: hold_of(&first), ramp: None, ..first });
 }

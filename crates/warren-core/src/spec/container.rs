@@ -134,7 +134,10 @@ impl ContainerOptions {
     /// The key of an option that is set, if there is one.
     #[must_use]
     pub fn first_key(&self) -> Option<String> {
-        let document = (!is_unset(self)).then(|| serde_json::to_value(self).ok())??;
+        if is_unset(self) {
+            return None;
+        }
+        let document = serde_json::to_value(self).ok()?;
         document.as_object()?.keys().next().cloned()
     }
 
@@ -150,7 +153,8 @@ impl ContainerOptions {
     pub(super) fn check(&self) -> Checked {
         let bytes = serde_json::to_string(self).map_or(0, |text| text.len());
         at_most(&self.first_key().unwrap_or_default(), bytes, BYTES_MAX)?;
-        for (field, words) in [
+
+        for (field, values) in [
             ("hostname", self.hostname.as_slice()),
             ("domainname", self.domainname.as_slice()),
             ("dns_search", &self.dns_search),
@@ -159,57 +163,67 @@ impl ContainerOptions {
             ("runtime", self.runtime.as_slice()),
             ("cpuset", self.cpuset.as_slice()),
         ] {
-            for word in words {
-                require(field, is_word(word), || {
+            for value in values {
+                require(field, is_token(value), || {
                     format!(
-                        "{word:.80?} is not valid: write up to 253 printable characters without spaces"
+                        "{value:.80?} is not valid: write up to 253 printable characters without spaces"
                     )
                 })?;
             }
         }
         at_most("hostname", self.hostname.as_ref().map_or(0, String::len), 64)?;
         at_most("domainname", self.domainname.as_ref().map_or(0, String::len), 64)?;
+
         let has_valid_shares = self.cpu_shares.is_none_or(|shares| (2..=262_144).contains(&shares));
         require("cpu_shares", has_valid_shares, || "write 2 to 262144")?;
+
         at_most("dns", self.dns.len(), DNS_SERVERS_MAX)?;
         require(
             "dns_opt",
             !self.dns_opt.iter().any(|option| option.starts_with("ndots")),
             || "with ndots, Docker's resolver drops queries for the short names of services: leave it out",
         )?;
+
+        self.check_kernel_options()
+    }
+
+    fn check_kernel_options(&self) -> Checked {
         for name in self.ulimits.keys() {
-            require("ulimits", has(ULIMITS, name), || {
+            require("ulimits", is_listed(ULIMITS, name), || {
                 format!(
                     "{name:.80?} is not a resource: write one of {}",
                     ULIMITS.replace(' ', ", ")
                 )
             })?;
         }
+
         for (name, value) in &self.sysctls {
             let is_namespaced = SYSCTLS.iter().any(|prefix| name.starts_with(prefix));
-            require("sysctls", is_namespaced && is_word(name), || {
+            require("sysctls", is_namespaced && is_token(name), || {
                 format!("{name:.80?} would affect the whole node: set it there, in /etc/sysctl.d")
             })?;
             require("sysctls", !value.contains(char::is_control), || {
                 format!("{name}: the value contains a control character")
             })?;
         }
-        self.security_opt.iter().try_for_each(|option| {
+
+        for option in &self.security_opt {
             let keys = ["no-new-privileges", "seccomp", "apparmor", "label"];
             let is_known = option.split(['=', ':']).next().is_some_and(|key| keys.contains(&key));
             require("security_opt", is_known && !option.contains(char::is_control), || {
                 format!("{option:.80?} is not a security option: write one of {}", keys.join(", "))
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 }
 
-fn is_word(text: &str) -> bool {
+fn is_token(text: &str) -> bool {
     (1..=253).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-fn has(words: &str, word: &str) -> bool {
-    words.split(' ').any(|known| known == word)
+fn is_listed(list: &str, name: &str) -> bool {
+    list.split(' ').any(|known| known == name)
 }
 
 /// A Linux capability in upper case and without `CAP_`, or `ALL`.
@@ -220,7 +234,7 @@ impl LinuxCapability {
     fn parse(text: &str) -> Result<Self, String> {
         let upper = text.to_ascii_uppercase();
         let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
-        if has(DEFAULT_CAPABILITIES, name) || has(OTHER_CAPABILITIES, name) {
+        if is_listed(DEFAULT_CAPABILITIES, name) || is_listed(OTHER_CAPABILITIES, name) {
             return Ok(Self(name.to_owned()));
         }
         Err(format!("{text:.80?} is not a capability: write it as in NET_ADMIN, or ALL"))
@@ -229,7 +243,7 @@ impl LinuxCapability {
     /// Whether every task has it unless it's dropped.
     #[must_use]
     pub fn is_default(&self) -> bool {
-        has(DEFAULT_CAPABILITIES, &self.0)
+        is_listed(DEFAULT_CAPABILITIES, &self.0)
     }
 }
 
@@ -243,7 +257,7 @@ impl ExtraHost {
     fn parse(text: &str) -> Result<Self, String> {
         let (name, address) = text.split_once(['=', ':']).unwrap_or_default();
         let address = address.trim_matches(['[', ']']);
-        if is_word(name) && (address == "host-gateway" || address.parse::<IpAddr>().is_ok()) {
+        if is_token(name) && (address == "host-gateway" || address.parse::<IpAddr>().is_ok()) {
             return Ok(Self(format!("{name}:{address}")));
         }
         Err(format!("{text:.80?} is not valid: write NAME:ADDRESS, as in db.example:10.0.0.5"))
@@ -299,8 +313,8 @@ impl FromStr for Device {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let is_path = |part: &str| part.starts_with('/') && is_word(part);
-        let is_mode = |part: &str| is_word(part) && part.chars().all(|c| "rwm".contains(c));
+        let is_path = |part: &str| part.starts_with('/') && is_token(part);
+        let is_mode = |part: &str| is_token(part) && part.chars().all(|c| "rwm".contains(c));
         let (source, target, permissions) = match text.split(':').collect::<Vec<_>>()[..] {
             [source] => (source, source, "rwm"),
             [source, mode] if is_mode(mode) => (source, source, mode),
@@ -340,7 +354,7 @@ impl FromStr for Gpus {
     fn from_str(text: &str) -> Result<Self, String> {
         match (text, text.strip_prefix("device="), text.parse()) {
             ("all", ..) => Ok(Self::All),
-            (_, Some(ids), _) if ids.split(',').all(is_word) => {
+            (_, Some(ids), _) if ids.split(',').all(is_token) => {
                 Ok(Self::Devices(ids.split(',').map(str::to_owned).collect()))
             }
             (.., Ok(count @ 1..)) => Ok(Self::Count(count)),

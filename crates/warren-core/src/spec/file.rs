@@ -117,33 +117,26 @@ impl Form for Files {
 /// Checks that the files of a template fit together. `mounts` contains the paths of its mounts.
 pub(super) fn check(files: &[FileRef], mounts: &[&String]) -> Result<(), FieldError> {
     let mut targets: BTreeSet<&String> = mounts.iter().copied().collect();
-    let (mut secrets, mut configs) = (0, 0);
-    for file in files {
-        let (list, i) = match file.kind {
-            FileKind::Secret => ("secrets", &mut secrets),
-            FileKind::Config => ("configs", &mut configs),
-        };
-        let field = |part: &str, i: usize| format!("{list}[{i}].{part}");
+    for (i, file) in files.iter().enumerate() {
         if !targets.insert(&file.target) {
+            // A manifest lists secrets and configs separately.
+            let index = files[..i].iter().filter(|other| other.kind == file.kind).count();
             let problem = format!("{} is already used by another file or mount", file.target);
-            return Err(FieldError::new(field("target", *i), problem));
+            return Err(FieldError::new(format!("{}s[{index}].target", file.kind), problem));
         }
-        *i += 1;
     }
+
     for file in files {
-        let above = |other: &&FileRef| {
+        let is_parent = |other: &&FileRef| {
             let rest = file.target.strip_prefix(other.target.as_str());
             !other.archive && rest.is_some_and(|rest| rest.starts_with('/'))
         };
-        if let Some(other) = files.iter().find(above) {
+        if let Some(other) = files.iter().find(is_parent) {
             let problem = format!("{} lies in {}, which is a file", file.target, other.target);
-            let list = match file.kind {
-                FileKind::Secret => "secrets",
-                FileKind::Config => "configs",
-            };
-            return Err(FieldError::new(list, problem));
+            return Err(FieldError::new(format!("{}s", file.kind), problem));
         }
     }
+
     if files.len() > FILES_MAX {
         let problem = format!("{} with the configs are more than {FILES_MAX}", files.len());
         return Err(FieldError::new("secrets", problem));

@@ -34,15 +34,16 @@ pub(super) const fn count<const N: u32>() -> u32 {
 
 /// The schema of a map. schemars' own doesn't describe the keys.
 pub(super) fn keyed<K: JsonSchema, V: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
-    let (keys, values) = (generator.subschema_for::<K>(), generator.subschema_for::<V>());
+    let keys = generator.subschema_for::<K>();
+    let values = generator.subschema_for::<V>();
     json_schema!({ "type": "object", "propertyNames": keys, "additionalProperties": values })
 }
 
 /// Lets a schema accept `T` as a shorthand.
 pub(super) fn or<T: JsonSchema>(schema: &mut Schema) {
-    let generator = schemars::generate::SchemaSettings::default();
-    let short =
-        T::json_schema(&mut generator.with(|it| it.inline_subschemas = true).into_generator());
+    let settings = schemars::generate::SchemaSettings::default()
+        .with(|settings| settings.inline_subschemas = true);
+    let short = T::json_schema(&mut settings.into_generator());
     *schema = json_schema!({ "anyOf": [schema, short] });
 }
 

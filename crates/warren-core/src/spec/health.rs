@@ -82,8 +82,14 @@ impl HealthCheck {
     /// A health check with `probe` and default settings.
     #[must_use]
     pub const fn new(probe: Probe) -> Self {
-        let (interval, timeout) = (seconds::<10>(), seconds::<2>());
-        Self { probe, interval, timeout, start_period: None, retries: 3, successes: 1 }
+        Self {
+            probe,
+            interval: seconds::<10>(),
+            timeout: seconds::<2>(),
+            start_period: None,
+            retries: 3,
+            successes: 1,
+        }
     }
 
     /// A readiness check with `probe` and default settings. It fails at once, because a task that can't respond should
@@ -103,6 +109,8 @@ fn write_true<S: Serializer>(out: S) -> Result<S::Ok, S::Error> {
 }
 
 fn read_true<'de, D: Deserializer<'de>>(from: D) -> Result<(), D::Error> {
-    let problem = || serde::de::Error::custom("disable can only be true");
-    bool::deserialize(from)?.then_some(()).ok_or_else(problem)
+    if !bool::deserialize(from)? {
+        return Err(serde::de::Error::custom("disable can only be true"));
+    }
+    Ok(())
 }

@@ -80,17 +80,20 @@ impl HookUrl {
         let Some(rest) = rest else {
             return refuse("write http://HOST/PATH or https://HOST/PATH");
         };
-        let host = rest.split(['/', '?']).next().unwrap_or_default();
         if text.len() > HOOK_URL_BYTES_MAX {
-            let most = format!("longer than {HOOK_URL_BYTES_MAX} bytes");
-            return Err(format!("the address of the hook is {most}"));
+            return Err(format!(
+                "the address of the hook is longer than {HOOK_URL_BYTES_MAX} bytes"
+            ));
         }
+
+        let host = rest.split(['/', '?']).next().unwrap_or_default();
         if host.is_empty() {
             return refuse("it names no host");
         }
         if host.contains('@') {
             return refuse("remove the user and password, and give the hook a key instead");
         }
+
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) || text.contains('#') {
             return refuse(
                 "remove the fragment, and percent-encode spaces and non-ASCII characters",
@@ -156,11 +159,14 @@ impl Hook {
             let problem = format!("write more than 0 and at most {}s", HOOK_TIMEOUT_MAX.as_secs());
             return Err(FieldError::new("timeout", problem));
         }
-        let long = self.key.as_ref().is_some_and(|key| key.0.len() > HOOK_KEY_BYTES_MAX);
-        if long || self.key.as_ref().is_some_and(|key| key.0.is_empty()) {
+
+        if let Some(HookKey(key)) = &self.key
+            && !(1..=HOOK_KEY_BYTES_MAX).contains(&key.len())
+        {
             let problem = format!("write 1 to {HOOK_KEY_BYTES_MAX} bytes");
             return Err(FieldError::new("key", problem));
         }
+
         if self.format == HookFormat::Slack && self.on.is_gate() {
             let problem = format!(
                 "{} is a gate, which Slack can't approve: use `on: event` or `on: rollback`",

@@ -13,6 +13,7 @@ const COSTS: RangeInclusive<u32> = 4..=14;
 pub fn parse(content: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = String::from_utf8_lossy(content);
     let lines = text.lines().map(str::trim).zip(1..);
+
     let mut users = BTreeMap::new();
     for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
         let (user, hash) = line.split_once(':').unwrap_or_default();
@@ -23,6 +24,7 @@ pub fn parse(content: &[u8]) -> Result<BTreeMap<String, String>, String> {
         }
         users.insert(user.to_owned(), hash.to_owned());
     }
+
     if users.is_empty() {
         Err("it lists no user: use `htpasswd -nB USER`".to_owned())
     } else {

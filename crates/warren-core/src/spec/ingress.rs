@@ -231,6 +231,7 @@ impl FromStr for RoutePath {
         let path = url_path::normalize(path);
         let trimmed = path.trim_end_matches('/');
         let path = if trimmed.is_empty() { "/" } else { trimmed };
+
         let is_path = path.starts_with('/')
             && path.len() <= ROUTE_PATH_BYTES_MAX
             && path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#,\"<>".contains(&byte));
@@ -337,6 +338,7 @@ impl IngressRoute {
     /// The first invalid field, relative to this route.
     pub(super) fn check(&self, template: &Template) -> Result<(), FieldError> {
         let refuse = |field: &str, problem: &str| Err(FieldError::new(field, problem));
+
         if self.port.app.is_some_and(|app| !app.has_requests()) {
             return refuse(
                 "protocol",
@@ -352,6 +354,7 @@ impl IngressRoute {
                 "all services share the ports of routes: write off or send, and use `warren cluster update --proxy-protocol`",
             );
         }
+
         if self.tls == RouteTls::Auto && self.host.is_wildcard() {
             return refuse(
                 "tls",
@@ -361,6 +364,7 @@ impl IngressRoute {
         if self.rules.redirect.as_ref().is_some_and(RouteHost::is_wildcard) {
             return refuse("redirect", "write one hostname, without a *");
         }
+
         if self.port.count != 1 {
             return refuse("to", "a route has one target port");
         }
@@ -384,6 +388,7 @@ impl FromStr for IngressRoute {
         let place = parts.next().unwrap_or_default();
         let (host, path) = place.find('/').map_or((place, "/"), |slash| place.split_at(slash));
         let mut route = Self::new(RouteHost::parse(host)?, path)?;
+
         for option in parts {
             match option.split_once('=').unwrap_or((option, "")) {
                 ("to", port) => route.port.to = port.parse()?,
@@ -395,12 +400,14 @@ impl FromStr for IngressRoute {
                     route.rules.basic_auth =
                         Some(FileName::parse(name).map_err(|error| error.to_string())?);
                 }
-                _ if route.port.options.set(option)? => {}
                 _ => {
-                    return Err(format!(
-                        "{option:?} is not an option of a route: write to=PORT, tls=auto, tls=SECRET, app=http2, \
-                         redirect=HOST, strip, basic-auth=SECRET, {OPTIONS}"
-                    ));
+                    let is_known = route.port.options.set(option)?;
+                    if !is_known {
+                        return Err(format!(
+                            "{option:?} is not an option of a route: write to=PORT, tls=auto, tls=SECRET, app=http2, \
+                             redirect=HOST, strip, basic-auth=SECRET, {OPTIONS}"
+                        ));
+                    }
                 }
             }
         }
@@ -418,9 +425,17 @@ impl fmt::Display for IngressRoute {
         if let Some(app) = self.port.app {
             write!(f, ",app={app}")?;
         }
+
         let RouteRules { redirect, strip, basic_auth } = &self.rules;
-        redirect.iter().try_for_each(|host| write!(f, ",redirect={host}"))?;
-        basic_auth.iter().try_for_each(|name| write!(f, ",basic-auth={name}"))?;
-        write!(f, "{}{}", if *strip { ",strip" } else { "" }, self.port.options)
+        if let Some(host) = redirect {
+            write!(f, ",redirect={host}")?;
+        }
+        if let Some(name) = basic_auth {
+            write!(f, ",basic-auth={name}")?;
+        }
+        if *strip {
+            f.write_str(",strip")?;
+        }
+        write!(f, "{}", self.port.options)
     }
 }

@@ -17,9 +17,10 @@ pub const RUN_TIMEOUT: Duration = seconds::<3600>();
 const PRE_START_MAX: usize = 8;
 /// The maximum number of retries of a run.
 pub const RETRIES_MAX: u32 = 10;
-/// The bounds of `catch_up`. The lower one outlasts an election, and the upper one limits the search for the latest
-/// time.
-const CATCH_UP: (Duration, Duration) = (seconds::<10>(), seconds::<{ 7 * 24 * 3600 }>());
+/// The minimum `catch_up`, which outlasts an election.
+const CATCH_UP_MIN: Duration = seconds::<10>();
+/// The maximum `catch_up`, which limits the search for the latest missed time.
+const CATCH_UP_MAX: Duration = seconds::<{ 7 * 24 * 3600 }>();
 
 /// The settings of a service with [`Mode::Job`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -83,8 +84,8 @@ impl Schedule {
     }
 
     fn check(&self) -> Checked {
-        at_least("catch_up", self.catch_up, CATCH_UP.0)?;
-        require("catch_up", self.catch_up <= CATCH_UP.1, || "is longer than a week")?;
+        at_least("catch_up", self.catch_up, CATCH_UP_MIN)?;
+        require("catch_up", self.catch_up <= CATCH_UP_MAX, || "is longer than a week")?;
         self.calendar().map(drop)
     }
 }
@@ -102,13 +103,17 @@ impl RunSpec {
             pre_start: Vec::new(),
             ..base.clone()
         };
+
         if self.has_command() {
-            (template.command, template.args) = (self.command.clone(), self.args.clone());
+            template.command.clone_from(&self.command);
+            template.args.clone_from(&self.args);
         }
         if let Some(image) = &self.image {
             template.image = image.clone();
             template.pinned.clone_from(&self.pinned);
         }
+
+        // The run's variables also override those that come from secrets and configs.
         template.env.extend(self.env.clone());
         for file in &mut template.files {
             file.env.take_if(|name| self.env.contains_key(name));
@@ -131,7 +136,9 @@ impl RunSpec {
     /// # Errors
     /// The first invalid field.
     pub fn check(&self, base: &Template) -> Result<(), FieldError> {
-        self.timeout.iter().try_for_each(|span| at_least("timeout", *span, seconds::<1>()))?;
+        if let Some(timeout) = self.timeout {
+            at_least("timeout", timeout, seconds::<1>())?;
+        }
         let template = self.template(base);
         template.check_process()?;
         template.check_sizes()
@@ -151,24 +158,26 @@ impl ServiceSpec {
             )?;
             step.check(&self.template).map_err(|error| error.within(&field))?;
         }
+
         let JobSettings { schedule, timeout, retries } = &self.job;
-        schedule.iter().try_for_each(Schedule::check).map_err(|error| error.within("schedule"))?;
-        timeout.iter().try_for_each(|span| at_least("timeout", *span, seconds::<1>()))?;
-        let (misplaced, problem) = if self.mode == Mode::Job {
-            let keys = [
-                ("publish", !self.publish.is_empty()),
-                ("routes", !self.routes.is_empty()),
-                ("pre_start", !steps.is_empty()),
-            ];
-            (keys, "has no effect on a job, which has neither traffic nor rollouts: leave it out")
+        if let Some(schedule) = schedule {
+            schedule.check().map_err(|error| error.within("schedule"))?;
+        }
+        if let Some(timeout) = timeout {
+            at_least("timeout", *timeout, seconds::<1>())?;
+        }
+
+        if self.mode == Mode::Job {
+            let problem =
+                "has no effect on a job, which has neither traffic nor rollouts: leave it out";
+            require("publish", self.publish.is_empty(), || problem)?;
+            require("routes", self.routes.is_empty(), || problem)?;
+            require("pre_start", steps.is_empty(), || problem)
         } else {
-            let keys = [
-                ("schedule", schedule.is_some()),
-                ("timeout", timeout.is_some()),
-                ("retries", retries.is_some()),
-            ];
-            (keys, "is only for jobs: add `mode: job`, or leave it out")
-        };
-        misplaced.into_iter().try_for_each(|(key, is_set)| require(key, !is_set, || problem))
+            let problem = "is only for jobs: add `mode: job`, or leave it out";
+            require("schedule", schedule.is_none(), || problem)?;
+            require("timeout", timeout.is_none(), || problem)?;
+            require("retries", retries.is_none(), || problem)
+        }
     }
 }

@@ -32,6 +32,7 @@ impl MetricCheck {
             Bound::RatioMax | Bound::RatioMin => true,
             Bound::Max | Bound::Min | Bound::DeltaMax | Bound::DeltaMin => false,
         };
+
         if self.query.parse() == Ok(RequestMetric::RequestRate) && bound.compares() {
             return Err(format!(
                 "{name} depends on the traffic weight of each version, so it cannot be compared: write max or min"
@@ -40,6 +41,8 @@ impl MetricCheck {
         if is_ratio && limit.unit() == Unit::Time {
             return Err(format!("{name} is compared here: write a multiple, as in 1.2"));
         }
+
+        // A ratio has no unit, and 0 is the same in all of them.
         if is_ratio || limit.unit() == unit || limit.value() == 0.0 {
             return Ok(());
         }
@@ -64,6 +67,7 @@ impl MetricCheck {
             ContainerMetric::Cpu | ContainerMetric::Memory => Unit::Percent,
             ContainerMetric::Restarts | ContainerMetric::OomKills => Unit::Number,
         };
+
         match &self.source {
             MetricSource::Proxy => self.query.parse().ok().map(of_requests),
             MetricSource::Container => self.query.parse().ok().map(of_container),

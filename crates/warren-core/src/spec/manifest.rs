@@ -131,6 +131,7 @@ impl From<ServiceSpec> for Manifest {
             Mode::Job => (ModeName::Job, None),
         };
         let RolloutSections { update, canary, analysis } = spec.update.into();
+
         Self {
             name: spec.name,
             mode,
@@ -158,8 +159,10 @@ impl TryFrom<Manifest> for ServiceSpec {
 
     fn try_from(manifest: Manifest) -> Result<Self, FieldError> {
         let Manifest { mut update, canary, .. } = manifest;
-        (update.steps, update.analysis.metrics) = (canary.steps, manifest.analysis);
+        update.steps = canary.steps;
+        update.analysis.metrics = manifest.analysis;
         update.shape_canary(&[], canary.window, canary.weight)?;
+
         let publish = manifest.publish.into_iter().enumerate().map(|(i, port)| {
             port.try_into().map_err(|error: FieldError| error.within(&format!("publish[{i}]")))
         });
@@ -200,6 +203,7 @@ impl Mode {
             }
             Some(ModeName::Replicated) | None => self,
         };
+
         let problem = match (mode, replicas) {
             (_, None) => return Ok(mode),
             (Self::Replicated { .. }, Some(replicas)) => return Ok(Self::Replicated { replicas }),

@@ -32,12 +32,14 @@ impl ServiceSpec {
         if target.port_of(&self.template.ports).is_some() {
             return target.clone();
         }
+
         let routes = self.routes.iter().map(|route| &route.port);
-        let mut leading = self.publish.iter().chain(routes);
-        let port = leading.find_map(|port| {
-            let is_tcp = port.app_in(&self.template).transport() == Protocol::Tcp;
-            port.target_in(&self.template).filter(|_| is_tcp)
-        });
+        let port = self
+            .publish
+            .iter()
+            .chain(routes)
+            .filter(|port| port.app_in(&self.template).transport() == Protocol::Tcp)
+            .find_map(|port| port.target_in(&self.template));
         ScrapeTarget { port, ..target.clone() }
     }
 
@@ -46,10 +48,12 @@ impl ServiceSpec {
     /// count.
     pub(super) fn check_measured(&self) -> Result<(), FieldError> {
         let metrics = &self.update.analysis.metrics;
-        let usual = self.update.profile.map(profile).unwrap_or_default().analysis.metrics;
+        let from_profile = self.update.profile.map(profile).unwrap_or_default().analysis.metrics;
+
         for (i, check) in metrics.checks.iter().enumerate() {
-            let why = self.obstacle_to(&check.source);
-            if let Some(why) = why.filter(|_| usual.named(&check.name).is_none()) {
+            if let Some(why) = self.obstacle_to(&check.source)
+                && from_profile.named(&check.name).is_none()
+            {
                 let field = format!("analysis.metrics[{i}]");
                 let problem = format!("{} {why}, or remove the metric", check.name);
                 return Err(FieldError::new(field, problem));

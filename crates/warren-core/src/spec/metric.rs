@@ -225,20 +225,21 @@ impl Default for Measuring {
 impl Measuring {
     pub(super) fn check(&self) -> Result<(), FieldError> {
         let refuse = |field: &str, problem: String| Err(FieldError::new(field, problem));
-        let least = METRIC_SPAN_MIN.as_secs();
+        let min = METRIC_SPAN_MIN.as_secs();
         if self.interval < METRIC_SPAN_MIN || self.interval > SPAN_MAX {
-            return refuse("interval", format!("write {least}s or more"));
+            return refuse("interval", format!("write {min}s or more"));
         }
         if self.window < METRIC_SPAN_MIN || self.window > METRIC_WINDOW_MAX {
-            let most = METRIC_WINDOW_MAX.as_secs() / 60;
-            return refuse("window", format!("write {least}s to {most}m"));
+            let max = METRIC_WINDOW_MAX.as_secs() / 60;
+            return refuse("window", format!("write {min}s to {max}m"));
         }
+
         if self.failures == 0 {
             return refuse("failures", "0 would fail every version: write 1 or more".to_owned());
         }
         if self.blind_limit < BLIND_LIMIT_MIN || self.blind_limit > SPAN_MAX {
-            let least = BLIND_LIMIT_MIN.as_secs() / 60;
-            return refuse("blind_limit", format!("write {least}m or more"));
+            let min = BLIND_LIMIT_MIN.as_secs() / 60;
+            return refuse("blind_limit", format!("write {min}m or more"));
         }
         Ok(())
     }
@@ -321,14 +322,14 @@ impl FromStr for MetricSource {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (kind, place) =
-            text.split_once('=').map_or((text, None), |(kind, place)| (kind, Some(place)));
-        match (kind, place) {
+        let (kind, location) =
+            text.split_once('=').map_or((text, None), |(kind, location)| (kind, Some(location)));
+        match (kind, location) {
             ("proxy", None) => Ok(Self::Proxy),
             ("container", None) => Ok(Self::Container),
             ("gpu", None) => Ok(Self::Gpu),
             ("scrape", None) => Ok(Self::Scrape(ScrapeTarget::default())),
-            ("scrape", Some(place)) => place.parse().map(Self::Scrape),
+            ("scrape", Some(location)) => location.parse().map(Self::Scrape),
             ("prometheus", None) => Ok(Self::Prometheus(None)),
             ("prometheus", Some(url)) => HookUrl::parse(url).map(|url| Self::Prometheus(Some(url))),
             ("webhook", Some(url)) => HookUrl::parse(url).map(Self::Webhook),

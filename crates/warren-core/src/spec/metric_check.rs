@@ -74,9 +74,10 @@ impl MetricCheck {
     pub fn of(name: MetricName, source: Option<MetricSource>) -> Result<Self, String> {
         let Some(source) = source else { return Self::built_in(name) };
         // Tasks may expose their metrics on another port.
-        let is_alike = |usual: &MetricSource| discriminant(usual) == discriminant(&source);
-        let usual = built_in_metric(&name).filter(|(usual, _)| is_alike(usual));
-        let query = usual.map(|(_, query)| query).unwrap_or_default();
+        let is_same_kind =
+            |built_in: &MetricSource| discriminant(built_in) == discriminant(&source);
+        let built_in = built_in_metric(&name).filter(|(built_in, _)| is_same_kind(built_in));
+        let query = built_in.map(|(_, query)| query).unwrap_or_default();
         Ok(Self::new(name, source, query))
     }
 
@@ -94,7 +95,8 @@ impl MetricCheck {
         if self.query.len() > METRIC_QUERY_BYTES_MAX {
             return refuse(format!("longer than {METRIC_QUERY_BYTES_MAX} bytes"));
         }
-        match &self.source {
+
+        let parsed = match &self.source {
             MetricSource::Proxy => self.query.parse::<RequestMetric>().map(drop),
             MetricSource::Container => self.query.parse::<ContainerMetric>().map(drop),
             MetricSource::Gpu => self.query.parse::<GpuMetric>().map(drop),
@@ -103,8 +105,9 @@ impl MetricCheck {
             }
             MetricSource::Scrape(_) => Expression::parse(&self.query).map(drop),
             MetricSource::Prometheus(_) | MetricSource::Webhook(_) => Ok(()),
-        }
-        .map_err(|problem| FieldError::new("query", problem))?;
+        };
+        parsed.map_err(|problem| FieldError::new("query", problem))?;
+
         self.check_window(self.measuring.over(defaults).window)
     }
 
@@ -113,9 +116,10 @@ impl MetricCheck {
         let MetricSource::Scrape(_) = &self.source else { return Ok(()) };
         let needs_two = Expression::parse(&self.query).is_ok_and(|query| query.reads_counters());
         if needs_two && window < 2 * READ_EVERY {
-            let (least, every) = (2 * READ_EVERY.as_secs(), READ_EVERY.as_secs());
+            let every = READ_EVERY.as_secs();
+            let min = 2 * every;
             let problem = format!(
-                "{} needs {least}s or more, because nodes read the tasks every {every}s",
+                "{} needs {min}s or more, because nodes read the tasks every {every}s",
                 self.name
             );
             return Err(FieldError::new("window", problem));

@@ -268,16 +268,21 @@ impl ServiceSpec {
     /// # Errors
     /// The first field that conflicts with the others, by its path.
     pub fn checked(mut self) -> Result<Self, FieldError> {
-        self.routes.iter_mut().for_each(|route| route.complete(&self.template));
+        for route in &mut self.routes {
+            route.complete(&self.template);
+        }
+
         self.check_mode()?;
         self.check_ports()?;
         self.check_published()?;
         self.check_routes()?;
+
         self.check_mounts()?;
         self.check_writers()?;
         let mounts: Vec<_> = self.template.mounts.iter().map(|mount| &mount.target).collect();
         file::check(&self.template.files, &mounts)?;
         self.template.check_sizes()?;
+
         self.update.check()?;
         self.check_advance()?;
         self.check_measured()?;
@@ -303,6 +308,7 @@ impl ServiceSpec {
         let mut containers = BTreeSet::new();
         let mut hosts = BTreeSet::new();
         let mut names = BTreeSet::new();
+
         for (i, port) in self.template.ports.iter().enumerate() {
             let field = |part: &str| format!("ports[{i}].{part}");
             if !containers.insert((port.container, port.protocol)) {
@@ -332,12 +338,14 @@ impl ServiceSpec {
             );
             return Err(FieldError::new("publish", problem));
         }
+
         let opened: Vec<_> = NodePorts::of(self, &self.template).collect();
         let (published, others) = opened.split_at(self.publish.len());
         for (i, port) in self.publish.iter().enumerate() {
-            let within = format!("publish[{i}]");
-            port.check(&self.template).map_err(|error| error.within(&within))?;
-            let conflict = |one: &NodePorts| Some((published[i].conflict(one)?, *one));
+            let field = format!("publish[{i}]");
+            port.check(&self.template).map_err(|error| error.within(&field))?;
+
+            let conflict = |other: &NodePorts| Some((published[i].conflict(other)?, *other));
             let mut others = published[..i].iter().chain(others);
             if let Some(((number, protocol), other)) = others.find_map(conflict) {
                 let problem = if other.is_for_routes() {
@@ -345,7 +353,7 @@ impl ServiceSpec {
                 } else {
                     format!("port {number}/{protocol} is published twice")
                 };
-                return Err(FieldError::new(within + ".port", problem));
+                return Err(FieldError::new(field + ".port", problem));
             }
         }
         Ok(())
@@ -355,16 +363,21 @@ impl ServiceSpec {
         if self.routes.len() > ROUTES_MAX {
             return Err(FieldError::new("routes", format!("more than {ROUTES_MAX} routes")));
         }
+
         for (i, route) in self.routes.iter().enumerate() {
-            let within = format!("routes[{i}]");
-            route.check(&self.template).map_err(|error| error.within(&within))?;
+            let field = format!("routes[{i}]");
+            route.check(&self.template).map_err(|error| error.within(&field))?;
+
             if self.routes[..i].iter().any(|other| other.is_at(&route.host, &route.path)) {
-                return Err(FieldError::new(within, format!("{} is listed twice", route.place())));
+                return Err(FieldError::new(field, format!("{} is listed twice", route.place())));
             }
             if let Some(other) = self.routes[..i].iter().find(|other| other.conflicts_with(route)) {
-                let (place, tls) = (other.place(), &other.tls);
-                let problem = format!("{place} has tls={tls}: write the same, or tls=inherit");
-                return Err(FieldError::new(within + ".tls", problem));
+                let problem = format!(
+                    "{} has tls={}: write the same, or tls=inherit",
+                    other.place(),
+                    other.tls
+                );
+                return Err(FieldError::new(field + ".tls", problem));
             }
         }
         Ok(())

@@ -262,7 +262,8 @@ fn is_executable_path(text: &str) -> bool {
 /// Checks for `[REGISTRY/]NAME[/NAME…][:TAG][@DIGEST]` by the rules of OCI registries. Container engines put references
 /// into URLs, so anything else must be rejected.
 fn is_reference(text: &str) -> bool {
-    let (name, digest) = text.split_once('@').map_or((text, None), |(name, d)| (name, Some(d)));
+    let (name, digest) =
+        text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
     let (name, tag) = match name.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
         Some(_) | None => (name, None),
@@ -273,6 +274,7 @@ fn is_reference(text: &str) -> bool {
         }
         Some(_) | None => (None, name),
     };
+
     name.len() <= REPOSITORY_BYTES_MAX
         && registry.is_none_or(is_registry)
         && repository.split('/').all(is_repository_part)

@@ -29,6 +29,7 @@ impl NodePorts {
     /// ports of its routes.
     pub(crate) fn of(spec: &ServiceSpec, template: &Template) -> impl Iterator<Item = Self> {
         let published = spec.publish.iter().map(move |port| Self::published(port, template));
+
         let everywhere = |port, transport, kind| Self {
             address: None,
             first: port,
@@ -39,10 +40,12 @@ impl NodePorts {
         let hosts = template.ports.iter().filter_map(move |port| {
             Some(everywhere(port.host?, port.protocol, NodePortKind::Host))
         });
+
         let http = (!spec.routes.is_empty()).then_some(HTTP_PORT);
         let is_secure = spec.routes.iter().any(|route| route.tls.is_on());
         let routes = http.into_iter().chain(is_secure.then_some(HTTPS_PORT));
         let routes = routes.map(move |port| everywhere(port, Protocol::Tcp, NodePortKind::Routes));
+
         published.chain(hosts).chain(routes)
     }
 
@@ -59,11 +62,12 @@ impl NodePorts {
 
     /// The first port that both would open at the same address of a node, and could not share.
     pub(crate) fn conflict(&self, other: &Self) -> Option<(u16, Protocol)> {
-        let apart = matches!((self.address, other.address), (Some(a), Some(b)) if a != b);
+        let addresses_differ =
+            matches!((self.address, other.address), (Some(a), Some(b)) if a != b);
         let first = self.first.max(other.first);
-        let meet = self.transport == other.transport && first <= self.last.min(other.last);
-        let shared = self.kind == other.kind && self.kind != NodePortKind::Published;
-        (meet && !apart && !shared).then_some((first, self.transport))
+        let overlap = self.transport == other.transport && first <= self.last.min(other.last);
+        let can_share = self.kind == other.kind && self.kind != NodePortKind::Published;
+        (overlap && !addresses_differ && !can_share).then_some((first, self.transport))
     }
 
     /// Whether the routes of the service use them.

@@ -83,6 +83,7 @@ impl std::str::FromStr for Constraint {
     fn from_str(text: &str) -> Result<Self, InvalidConstraint> {
         let refuse = |why| InvalidConstraint { text: text.chars().take(120).collect(), why };
         let (subject, operator) = split(text).ok_or_else(|| refuse("no operator"))?;
+
         let subject = match subject.trim() {
             "node.id" => Subject::Id,
             "node.hostname" => Subject::HostName,
@@ -99,6 +100,7 @@ impl std::str::FromStr for Constraint {
                 }
             }
         };
+
         let operator = operator.map_err(refuse)?;
         if subject == Subject::Role && !names_roles(&operator) {
             return Err(refuse("a role is manager or worker"));

@@ -56,7 +56,8 @@ impl FromStr for PortRange {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let (first, last) = (number(first)?, number(last)?);
+        let first = number(first)?;
+        let last = number(last)?;
         let steps =
             last.checked_sub(first).ok_or_else(|| format!("{text:?} ends before it begins"))?;
         Ok(Self { first, count: steps + 1 })

@@ -17,6 +17,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 pub fn profile(name: ProfileName) -> UpdateSettings {
     let analysis = AnalysisSettings { metrics: metrics(name), ..AnalysisSettings::default() };
     let base = UpdateSettings { profile: Some(name), analysis, ..UpdateSettings::default() };
+
     match name {
         // B10, B13: the built-in defaults, with the default steps of a canary.
         ProfileName::Default => UpdateSettings {
@@ -61,19 +62,7 @@ pub fn profile(name: ProfileName) -> UpdateSettings {
         // D7 to D13.
         ProfileName::Enterprise => UpdateSettings {
             strategy: Strategy::Canary,
-            steps: vec![
-                Step {
-                    analyze: gate(&[
-                        (INTERNAL_ERRORS, "max 0%"),
-                        ("latency_p95", "max 200ms, ratio_max 1.1"),
-                    ]),
-                    ..stage(0, 15 * MINUTE)
-                },
-                Step { analyze: proof(), ..stage(5, 30 * MINUTE) },
-                Step { analyze: proof(), ..stage(25, 30 * MINUTE) },
-                Step { analyze: proof(), approve: Some(captain()), ..stage(50, 30 * MINUTE) },
-                stage(100, 10 * MINUTE),
-            ],
+            steps: enterprise_steps(),
             healthy_deadline: 2 * MINUTE,
             ..base
         },
@@ -106,6 +95,22 @@ impl UpdateSettings {
     }
 }
 
+fn enterprise_steps() -> Vec<Step> {
+    vec![
+        Step {
+            analyze: gate(&[
+                (INTERNAL_ERRORS, "max 0%"),
+                ("latency_p95", "max 200ms, ratio_max 1.1"),
+            ]),
+            ..stage(0, 15 * MINUTE)
+        },
+        Step { analyze: proof(), ..stage(5, 30 * MINUTE) },
+        Step { analyze: proof(), ..stage(25, 30 * MINUTE) },
+        Step { analyze: proof(), approve: Some(release_approval()), ..stage(50, 30 * MINUTE) },
+        stage(100, 10 * MINUTE),
+    ]
+}
+
 fn percent(percent: u16) -> Weight {
     Weight::from_per_mille(percent * 10).unwrap_or_default()
 }
@@ -114,7 +119,7 @@ fn stage(weight: u16, hold: Duration) -> Step {
     Step::weight(percent(weight), hold)
 }
 
-fn captain() -> ApprovalRule {
+fn release_approval() -> ApprovalRule {
     let roles = ["release-captain", "sre-lead"];
     let roles = roles.iter().filter_map(|role| RoleName::parse(role).ok()).collect();
     ApprovalRule { roles, min: 1 }
@@ -175,8 +180,8 @@ fn progressive_metrics() -> MetricSettings {
             metric("error_rate", "max 0.5%, delta_max 0.1%", "max 1%"),
             metric("latency_p95", "max 200ms, ratio_max 1.2", "max 500ms"),
             metric("latency_p99", "ratio_max 1.2", "max 500ms"),
-            needed(metric("cpu", "ratio_max 1.5", "max 80%")),
-            needed(metric("memory", "ratio_max 1.5", "max 85%")),
+            required(metric("cpu", "ratio_max 1.5", "max 80%")),
+            required(metric("memory", "ratio_max 1.5", "max 85%")),
             optional(metric("task_success_rate", "min 99%", "")),
             optional(metric("cache_hit_rate", "min 90%", "")),
             optional(metric("agent_health_score", "min 95%", "")),
@@ -195,43 +200,45 @@ fn progressive_metrics() -> MetricSettings {
 
 /// D18 to D24.
 fn enterprise_metrics() -> MetricSettings {
-    let counted = |name: &str, query: &str, warning: &str, critical: &str| {
-        let check = MetricCheck::new(read(name), read("scrape"), query.to_owned());
+    let scraped = |name: &str, query: &str, warning: &str, critical: &str| {
+        let check = MetricCheck::new(parse(name), parse("scrape"), query.to_owned());
         let measuring = MeasuringChanges { window: Some(5 * MINUTE), ..check.measuring };
         optional(MetricCheck { limits: limits(warning, critical), measuring, ..check })
     };
+
     let proven = MeasuringChanges {
         window: Some(15 * MINUTE),
         confidence: Some(Confidence::Proven),
         ..MeasuringChanges::default()
     };
-    let any = MeasuringChanges {
+    let on_first_error = MeasuringChanges {
         min_requests: Some(1),
         failures: Some(1),
         ..MeasuringChanges::default()
     };
-    let errors = |name| MetricCheck::new(read(name), MetricSource::Proxy, "error_rate".to_owned());
+    let errors = |name| MetricCheck::new(parse(name), MetricSource::Proxy, "error_rate".to_owned());
+
     MetricSettings {
         checks: vec![
             metric("error_rate", "", "max 0.5%"),
             metric("latency_p95", "", "max 200ms"),
             metric("success_rate", "", "min 99.5%"),
             MetricCheck { measuring: proven, ..errors(STAGE_ERRORS) },
-            optional(MetricCheck { measuring: any, ..errors(INTERNAL_ERRORS) }),
-            counted(
+            optional(MetricCheck { measuring: on_first_error, ..errors(INTERNAL_ERRORS) }),
+            scraped(
                 "policy_success_rate",
                 "sum(rate(policy_evaluations_total{decision!=\"ERROR\"})) / sum(rate(policy_evaluations_total))",
                 "",
                 "min 99%",
             ),
             // An evaluation may be counted a moment before its event.
-            counted(
+            scraped(
                 "audit_coverage",
                 "sum(rate(audit_events_total)) / sum(rate(policy_evaluations_total))",
                 "min 100%",
                 "min 99%",
             ),
-            counted(
+            scraped(
                 "session_success_rate",
                 "1 - sum(rate(user_sessions_failed_total)) / sum(rate(user_sessions_created_total))",
                 "",
@@ -258,27 +265,27 @@ fn proof() -> StepAnalysis {
 
 /// A gate with critical thresholds of its own, each with the name of its metric.
 fn gate(changed: &[(&str, &str)]) -> StepAnalysis {
-    let changed = changed.iter().map(|(name, critical)| (read(name), limits("", critical)));
+    let changed = changed.iter().map(|(name, critical)| (parse(name), limits("", critical)));
     StepAnalysis::With(changed.collect())
 }
 
 /// A built-in metric.
 fn metric(name: &str, warning: &str, critical: &str) -> MetricCheck {
-    let known = MetricCheck::built_in(read(name)).expect(READABLE);
+    let known = MetricCheck::built_in(parse(name)).expect(PARSES);
     MetricCheck { limits: limits(warning, critical), ..known }
 }
 
 /// Parses thresholds such as `max 0.5%, delta_max 0.1%`.
 fn limits(warning: &str, critical: &str) -> MetricLimits {
-    let parse = |text: &str| -> Limits {
+    let parse_limits = |text: &str| -> Limits {
         let limits = text.split(", ").filter_map(|limit| limit.split_once(' '));
-        limits.map(|(bound, limit)| (read(bound), read(limit))).collect()
+        limits.map(|(bound, limit)| (parse(bound), parse(limit))).collect()
     };
-    MetricLimits { warning: parse(warning), critical: parse(critical) }
+    MetricLimits { warning: parse_limits(warning), critical: parse_limits(critical) }
 }
 
 fn trigger(when: &str, window: Duration, action: TriggerAction) -> RollbackTrigger {
-    RollbackTrigger { when: read(when), window, action }
+    RollbackTrigger { when: parse(when), window, action }
 }
 
 /// A metric that not every application exposes. Without it, the rollout continues.
@@ -292,7 +299,7 @@ fn optional(check: MetricCheck) -> MetricCheck {
 }
 
 /// A metric that every task has. Without it, an operator decides.
-fn needed(check: MetricCheck) -> MetricCheck {
+fn required(check: MetricCheck) -> MetricCheck {
     let on_no_data = Some(FailureAction::Pause);
     MetricCheck { measuring: MeasuringChanges { on_no_data, ..check.measuring }, ..check }
 }
@@ -314,10 +321,10 @@ fn lenient() -> Measuring {
 }
 
 /// Why the texts in this file can be parsed.
-const READABLE: &str = "a test reads the metrics of all profiles";
+const PARSES: &str = "a test reads the metrics of all profiles";
 
-fn read<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
-    text.parse().expect(READABLE)
+fn parse<T: FromStr<Err: fmt::Debug>>(text: &str) -> T {
+    text.parse().expect(PARSES)
 }
 
 #[cfg(test)]

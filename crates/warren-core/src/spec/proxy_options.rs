@@ -13,8 +13,10 @@ use std::time::Duration;
 
 /// The maximum number of a cluster's trusted networks. Cloudflare has 22, and Amazon's CDN about 200.
 const CLUSTER_PROXIES_MAX: usize = 256;
-/// The maximum number of fixed response headers, and the maximum size of each in bytes.
-const HEADERS_MAX: (usize, usize) = (32, 4096);
+/// The maximum number of fixed response headers.
+const HEADERS_MAX: usize = 32;
+/// The maximum size of each of them, name and value together.
+const HEADER_BYTES_MAX: usize = 4096;
 /// Headers that describe one connection or one body, and so can't have a fixed value.
 const RESERVED_HEADERS: &str =
     "connection content-encoding content-length keep-alive te trailer transfer-encoding upgrade";
@@ -83,12 +85,16 @@ impl ProxyOptions {
             };
             require(field, !is_set || app.has_requests(), problem)?;
         }
-        self.timeout.iter().try_for_each(|span| at_least("timeout", *span, seconds::<1>()))?;
-        require(
-            "timeout",
-            self.timeout <= Some(seconds::<3600>()),
-            || "is longer than an hour, after which idle connections close",
-        )?;
+
+        if let Some(timeout) = self.timeout {
+            at_least("timeout", timeout, seconds::<1>())?;
+            require(
+                "timeout",
+                timeout <= seconds::<3600>(),
+                || "is longer than an hour, after which idle connections close",
+            )?;
+        }
+
         for (field, networks) in
             [("trusted_proxies", &self.trusted_proxies), ("allow", &self.allow)]
         {
@@ -96,16 +102,20 @@ impl ProxyOptions {
                 format!("more than {TRUSTED_PROXIES_MAX} networks")
             })?;
         }
-        at_most("headers", self.headers.len(), HEADERS_MAX.0)?;
-        self.headers.iter().try_for_each(|(name, value)| check_header(name, value))?;
+
+        at_most("headers", self.headers.len(), HEADERS_MAX)?;
+        for (name, value) in &self.headers {
+            check_header(name, value)?;
+        }
+
         let accepts = matches!(self.proxy_protocol, ProxyProtocol::Accept | ProxyProtocol::Both);
         require(
             "trusted_proxies",
             !accepts || !self.trusted_proxies.is_empty(),
             || "name the load balancers that speak the PROXY protocol, as in trusted-proxy=10.0.0.5",
         )?;
-        let is_fine = app != AppProtocol::Udp || self.proxy_protocol == ProxyProtocol::Off;
-        require("proxy_protocol", is_fine, || "the PROXY protocol needs TCP")
+        let is_supported = app != AppProtocol::Udp || self.proxy_protocol == ProxyProtocol::Off;
+        require("proxy_protocol", is_supported, || "the PROXY protocol needs TCP")
     }
 
     /// Parses `OPTION[=VALUE]`. Returns whether there is such an option.
@@ -117,6 +127,7 @@ impl ProxyOptions {
                 .map(|span| Some(span.0))
                 .map_err(|error| format!("{key}: {error}"))
         };
+
         match key {
             "retry" => self.retry = value.parse()?,
             "max-body" => {
@@ -147,23 +158,40 @@ impl fmt::Display for ProxyOptions {
         if self.retry != RetryPolicy::default() {
             write!(f, ",retry={}", self.retry)?;
         }
-        self.max_body.iter().try_for_each(|most| write!(f, ",max-body={most}"))?;
-        self.trusted_proxies
-            .iter()
-            .try_for_each(|network| write!(f, ",trusted-proxy={network}"))?;
+        if let Some(size) = self.max_body {
+            write!(f, ",max-body={size}")?;
+        }
+        for network in &self.trusted_proxies {
+            write!(f, ",trusted-proxy={network}")?;
+        }
         if self.proxy_protocol != ProxyProtocol::default() {
             write!(f, ",proxy-protocol={}", self.proxy_protocol)?;
         }
-        self.timeout.iter().try_for_each(|span| write!(f, ",timeout={}", Span(*span)))?;
-        self.allow.iter().try_for_each(|network| write!(f, ",allow={network}"))?;
-        self.hsts.iter().try_for_each(|span| write!(f, ",hsts={}", Span(*span)))?;
-        self.headers.iter().try_for_each(|(name, value)| write!(f, ",header={name}:{value}"))?;
+        if let Some(timeout) = self.timeout {
+            write!(f, ",timeout={}", Span(timeout))?;
+        }
+        for network in &self.allow {
+            write!(f, ",allow={network}")?;
+        }
+
+        if let Some(max_age) = self.hsts {
+            write!(f, ",hsts={}", Span(max_age))?;
+        }
+        for (name, value) in &self.headers {
+            write!(f, ",header={name}:{value}")?;
+        }
+
         let switches = [
             ("affinity", self.affinity),
             ("compress", self.compress),
             ("upstream-tls", self.upstream_tls),
         ];
-        switches.iter().filter(|(_, is_on)| *is_on).try_for_each(|(key, _)| write!(f, ",{key}"))
+        for (key, is_on) in switches {
+            if is_on {
+                write!(f, ",{key}")?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -184,12 +212,14 @@ fn check_header(name: &str, value: &str) -> Checked {
         !name.is_empty() && name.bytes().all(is_token),
         || "is not the name of a header",
     )?;
+
     let is_reserved =
         RESERVED_HEADERS.split(' ').any(|reserved| name.eq_ignore_ascii_case(reserved));
     require(field, !is_reserved, || "is managed by the proxy: leave it out")?;
+
     let is_text = value.trim() == value && value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
     require(field, is_text, || "write printable ASCII on one line, without spaces at the ends")?;
-    require(field, name.len() + value.len() <= HEADERS_MAX.1, || "is longer than 4 KiB")
+    require(field, name.len() + value.len() <= HEADER_BYTES_MAX, || "is longer than 4 KiB")
 }
 
 /// The load balancers and CDNs in front of the whole cluster.

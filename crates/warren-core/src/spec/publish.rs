@@ -103,6 +103,7 @@ impl PublishedPort {
     /// The same for a port on which clients speak `app`.
     pub(super) fn check_as(&self, app: AppProtocol, template: &Template) -> Result<(), FieldError> {
         let refuse = |field: &str, problem: String| Err(FieldError::new(field, problem));
+
         if self.address.is_some_and(|address| address.is_unspecified()) {
             return refuse(
                 "address",
@@ -113,10 +114,12 @@ impl PublishedPort {
             let problem = "is for the virtual addresses of services: leave the address out";
             return refuse("address", format!("{VIRTUAL_POOL} {problem}"));
         }
+
         let last = u32::from(self.port) + u32::from(self.count) - 1;
         if last > u32::from(u16::MAX) {
             return refuse("port", format!("the range ends at {last}, above 65535"));
         }
+
         match &self.to {
             TargetPort::Name(name) if self.target(template).is_none() => {
                 let kind = self.app.map(|app| format!("{} ", app.transport())).unwrap_or_default();
@@ -132,6 +135,7 @@ impl PublishedPort {
             }
             TargetPort::Name(_) | TargetPort::Number(_) => {}
         }
+
         self.options.check(app)
     }
 }
@@ -180,20 +184,24 @@ impl FromStr for PublishedPort {
     fn from_str(text: &str) -> Result<Self, String> {
         let refuse = || format!("{text:?} is not a published port: write {FORM}");
         let mut parts = text.split(',');
-        let place = parts.next().unwrap_or_default();
-        let (place, app) = match place.split_once('/') {
-            Some((place, app)) => (place, Some(app.parse::<AppProtocol>()?)),
-            None => (place, None),
+        let mapping = parts.next().unwrap_or_default();
+
+        let (mapping, app) = match mapping.split_once('/') {
+            Some((mapping, app)) => (mapping, Some(app.parse::<AppProtocol>()?)),
+            None => (mapping, None),
         };
-        let (nodes, target) = place.rsplit_once(':').ok_or_else(refuse)?;
-        let (address, ports) = match nodes.rsplit_once(':') {
+
+        // Split from the right, because an IPv6 address has colons of its own.
+        let (listen, target) = mapping.rsplit_once(':').ok_or_else(refuse)?;
+        let (address, ports) = match listen.rsplit_once(':') {
             Some((address, ports)) => {
                 let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
                 let address = bare.unwrap_or(address).parse::<IpAddr>();
                 (Some(address.map_err(|_| refuse())?.to_canonical()), ports)
             }
-            None => (None, nodes),
+            None => (None, listen),
         };
+
         let ports = Self::between(ports.parse()?, target.parse()?)?;
         let mut published = Self { address, app, ..ports };
         for option in parts {

@@ -49,12 +49,10 @@ impl FromStr for Quantity {
         let refuse =
             || format!("{text:?} is neither a number of tasks nor a percentage: write 2 or 25%");
         match text.strip_suffix('%') {
-            Some(share) => share
-                .parse()
-                .ok()
-                .filter(|share| *share <= 100)
-                .map(Self::Percent)
-                .ok_or_else(refuse),
+            Some(percent) => match percent.parse::<u8>() {
+                Ok(percent @ 0..=100) => Ok(Self::Percent(percent)),
+                Ok(_) | Err(_) => Err(refuse()),
+            },
             None => text.parse().map(Self::Count).map_err(|_| refuse()),
         }
     }

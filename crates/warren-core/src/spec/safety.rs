@@ -30,29 +30,38 @@ impl UpdateSettings {
     /// Puts back each of the `usual` checks that these settings weaken. Returns the flags that had weakened them.
     pub fn restore_weakened(&mut self, usual: SafetyChecks) -> Vec<String> {
         let mut flags = Vec::new();
-        let strictness = |mode| {
-            [Analysis::Off, Analysis::Observe, Analysis::On].iter().position(|one| *one == mode)
+
+        let strictness = |mode: Analysis| match mode {
+            Analysis::Off => 0,
+            Analysis::Observe => 1,
+            Analysis::On => 2,
         };
         if strictness(self.analysis.mode) < strictness(usual.analysis) {
             flags.push(format!("--analysis {}", self.analysis.mode));
             self.analysis.mode = usual.analysis;
         }
-        let default =
+
+        let default_monitor =
             Duration::from_secs(if self.strategy == Strategy::BlueGreen { 300 } else { 60 });
-        if let Some(monitor) = self.monitor.filter(|one| *one < usual.monitor.unwrap_or(default)) {
+        if let Some(monitor) = self.monitor
+            && monitor < usual.monitor.unwrap_or(default_monitor)
+        {
             flags.push(format!("--monitor {}", span(monitor)));
             self.monitor = usual.monitor;
         }
+
         if self.min_ready < usual.min_ready {
             flags.push(format!("--min-ready {}", span(self.min_ready)));
             self.min_ready = usual.min_ready;
         }
+
         if self.failure_action == FailureAction::Continue
             && usual.failure_action != self.failure_action
         {
             flags.push(format!("--failure-action {}", self.failure_action));
             self.failure_action = usual.failure_action;
         }
+
         if self.max_failure_percent > usual.max_failure_percent {
             flags.push(format!("--max-failure-ratio {}%", self.max_failure_percent));
             self.max_failure_percent = usual.max_failure_percent;

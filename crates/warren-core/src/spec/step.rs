@@ -151,35 +151,35 @@ impl Step {
 /// held as long as the one before. An empty list stays empty.
 #[must_use]
 pub fn expand(steps: &[Step]) -> Vec<Step> {
-    let mut written: Vec<Step> = Vec::new();
+    let mut expanded: Vec<Step> = Vec::new();
     let mut reached = Weight::ZERO;
     for step in steps {
         let Some(ramp) = step.ramp else {
             reached = step.weight.unwrap_or(reached);
-            written.push(step.clone());
+            expanded.push(step.clone());
             continue;
         };
-        while reached < ramp.to && written.len() <= STEPS_MAX {
+
+        while reached < ramp.to && expanded.len() <= STEPS_MAX {
             reached = reached.plus(ramp.by).min(ramp.to);
-            let like = Step { weight: Some(reached), hold: ramp.every, ..step.clone() };
+            let mut next =
+                Step { weight: Some(reached), hold: ramp.every, ramp: None, ..step.clone() };
             // The ramp's approval and hook are needed only once, at its end.
-            let last = reached == ramp.to;
-            let (approve, run) = (step.approve.clone(), step.run.clone());
-            written.push(Step {
-                ramp: None,
-                approve: approve.filter(|_| last),
-                run: run.filter(|_| last),
-                ..like
-            });
+            if reached != ramp.to {
+                next.approve = None;
+                next.run = None;
+            }
+            expanded.push(next);
         }
     }
-    if let Some(last) = written.last()
+
+    if let Some(last) = expanded.last()
         && reached < Weight::FULL
     {
         let hold = last.hold;
-        written.push(Step::weight(Weight::FULL, hold));
+        expanded.push(Step::weight(Weight::FULL, hold));
     }
-    written
+    expanded
 }
 
 /// Checks a list of steps.
@@ -194,23 +194,28 @@ pub(super) fn check(steps: &[Step], metrics: &MetricSettings) -> Result<(), Fiel
         if step.hold > SPAN_MAX {
             return Err(FieldError::new(field("hold"), "longer than a year"));
         }
+
         if let Some(weight) = step.weight {
             if step.ramp.is_some() {
                 let problem = "a step has either a weight or a ramp: write two steps";
                 return Err(FieldError::new(field("ramp"), problem));
             }
-            rise(reached, weight).map_err(|problem| FieldError::new(field("weight"), problem))?;
+            check_rises(reached, weight)
+                .map_err(|problem| FieldError::new(field("weight"), problem))?;
             reached = Some(weight);
         }
+
         if let Some(ramp) = step.ramp {
             if ramp.by == Weight::ZERO {
                 let problem =
                     "0 never reaches the final weight: write how much each step adds, as in 20";
                 return Err(FieldError::new(field("ramp.by"), problem));
             }
-            rise(reached, ramp.to).map_err(|problem| FieldError::new(field("ramp.to"), problem))?;
+            check_rises(reached, ramp.to)
+                .map_err(|problem| FieldError::new(field("ramp.to"), problem))?;
             reached = Some(ramp.to);
         }
+
         if let Some(rule) = &step.approve {
             rule.check().map_err(|error| error.within(&field("approve")))?;
         }
@@ -220,6 +225,7 @@ pub(super) fn check(steps: &[Step], metrics: &MetricSettings) -> Result<(), Fiel
             check_limits(name, limits, metrics).map_err(|error| error.within(&field("analyze")))?;
         }
     }
+
     if expand(steps).len() > STEPS_MAX {
         let problem = format!("more than {STEPS_MAX} steps with all ramps expanded");
         return Err(FieldError::new("steps", problem));
@@ -244,7 +250,7 @@ fn check_limits(
     }
 }
 
-fn rise(reached: Option<Weight>, next: Weight) -> Result<(), String> {
+fn check_rises(reached: Option<Weight>, next: Weight) -> Result<(), String> {
     match reached {
         Some(before) if next <= before => Err(format!(
             "{next} is not more than {before}, the step before: steps rise, as in 10, 50, 100"

@@ -210,10 +210,10 @@ impl Template {
     /// starts. `None` if there is no such volume. Tasks that share a volume are assumed to support concurrent writers.
     #[must_use]
     pub fn exclusive_volume(&self, replicas: u32) -> Option<&VolumeName> {
-        let mut written = self.mounts.iter().filter(|mount| !mount.read_only);
-        written.find_map(|mount| match &mount.kind {
+        let mut writable = self.mounts.iter().filter(|mount| !mount.read_only);
+        writable.find_map(|mount| match &mount.kind {
             MountKind::VolumePerTask(name) => Some(name),
-            MountKind::Volume(name) => Some(name).filter(|_| replicas <= 1),
+            MountKind::Volume(name) => (replicas <= 1).then_some(name),
             MountKind::Bind(_) | MountKind::Tmpfs { .. } => None,
         })
     }
@@ -250,8 +250,11 @@ impl Template {
 
     /// Whether the tasks of both write to the same volume or path.
     pub(crate) fn shares_data_with(&self, other: &Self) -> bool {
-        let is_shared = |ours: &Mount| {
-            other.mounts.iter().any(|theirs| theirs.holds_data() && theirs.kind == ours.kind)
+        let is_shared = |mount: &Mount| {
+            other
+                .mounts
+                .iter()
+                .any(|other_mount| other_mount.holds_data() && other_mount.kind == mount.kind)
         };
         self.mounts.iter().filter(|mount| mount.holds_data()).any(is_shared)
     }
@@ -284,6 +287,7 @@ impl Template {
             reserve_memory: _,
             reserve_cpus: _,
         } = self.resources;
+
         for (key, is_set) in
             [("pids", pids.is_some()), ("shm_size", shm_size.is_some()), ("swap", swap.is_some())]
         {
@@ -295,21 +299,22 @@ impl Template {
     }
 
     pub(super) fn check_sizes(&self) -> Result<(), FieldError> {
-        for (field, count, most) in
+        for (field, count, max) in
             [("ports", self.ports.len(), PORTS_MAX), ("mounts", self.mounts.len(), MOUNTS_MAX)]
         {
-            if count > most {
-                let problem = format!("{count} is above the limit of {most}");
+            if count > max {
+                let problem = format!("{count} is above the limit of {max}");
                 return Err(FieldError::new(field, problem));
             }
         }
+
         let env = self.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
-        let command = self.command.iter().chain(&self.args).map(|word| word.len() + 1).sum();
-        for (field, size, most) in
+        let command = self.command.iter().chain(&self.args).map(|arg| arg.len() + 1).sum();
+        for (field, size, max) in
             [("env", env, ENV_BYTES_MAX), ("command", command, COMMAND_BYTES_MAX)]
         {
-            if size > most {
-                let problem = format!("{size} bytes in all, {most} at most");
+            if size > max {
+                let problem = format!("{size} bytes in all, {max} at most");
                 return Err(FieldError::new(field, problem));
             }
         }

@@ -117,13 +117,17 @@ impl Form for Matches {
     }
 
     fn value(self) -> Vec<TrafficRule> {
-        let rules = self.0.into_iter().flat_map(|Match { header, cookie }| {
-            let headers = header.into_iter();
-            let headers =
-                headers.map(|(name, value)| (RuleSource::Header(name.to_ascii_lowercase()), value));
-            headers.chain(cookie.into_iter().map(|(name, value)| (RuleSource::Cookie(name), value)))
-        });
-        rules.map(|(source, value)| TrafficRule { source, value }).collect()
+        let mut rules = Vec::new();
+        for Match { header, cookie } in self.0 {
+            for (name, value) in header {
+                let source = RuleSource::Header(name.to_ascii_lowercase());
+                rules.push(TrafficRule { source, value });
+            }
+            for (name, value) in cookie {
+                rules.push(TrafficRule { source: RuleSource::Cookie(name), value });
+            }
+        }
+        rules
     }
 }
 

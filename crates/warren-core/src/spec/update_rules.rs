@@ -30,16 +30,19 @@ impl UpdateSettings {
             );
             return Err(FieldError::new("update.rollback_window", problem));
         }
+
         self.analysis.metrics.check().map_err(|error| error.within("analysis"))?;
         // The steps of a profile have thresholds for its metrics. The service may have replaced those.
-        let usual = self.profile.map(profile).filter(|usual| usual.steps == self.steps);
-        let analysis = usual.as_ref().map_or(&self.analysis, |usual| &usual.analysis);
+        let preset = self.profile.map(profile).filter(|preset| preset.steps == self.steps);
+        let analysis = preset.as_ref().map_or(&self.analysis, |preset| &preset.analysis);
         step::check(&self.steps, &analysis.metrics).map_err(|error| error.within("canary"))?;
+
         traffic_rule::check(&self.match_rules, self.mirror)
             .map_err(|error| error.within("update"))?;
         if let Some(rule) = &self.approve {
             rule.check().map_err(|error| error.within("update.approve"))?;
         }
+
         if self.hooks.len() > HOOKS_MAX {
             return Err(FieldError::new("update.hooks", format!("more than {HOOKS_MAX} hooks")));
         }
@@ -51,11 +54,12 @@ impl UpdateSettings {
 
     /// Checks that a rollout cannot exceed its progress deadline while a task still has time to become ready.
     fn check_deadlines(&self) -> Result<(), FieldError> {
-        let (healthy, progress) = (self.healthy_deadline, self.progress_deadline);
-        if progress >= healthy {
+        if self.progress_deadline >= self.healthy_deadline {
             return Ok(());
         }
-        let (healthy, progress) = (healthy.as_secs_f64(), progress.as_secs_f64());
+
+        let healthy = self.healthy_deadline.as_secs_f64();
+        let progress = self.progress_deadline.as_secs_f64();
         let problem = format!(
             "a rollout fails after {progress}s without progress, and a task has {healthy}s to become ready: make the \
              first at least as long (the progress deadline), or the second shorter (the healthy deadline)"

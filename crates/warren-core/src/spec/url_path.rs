@@ -10,7 +10,9 @@ pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     if path.is_ascii() && !path.contains('%') {
         return Cow::Borrowed(path);
     }
-    let (mut normal, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
+
+    let mut normal = String::with_capacity(path.len());
+    let mut rest = path.as_bytes();
     while let [first, others @ ..] = rest {
         let escaped = unescape(rest);
         let (byte, is_plain) = match escaped {
@@ -89,36 +91,60 @@ fn fold(path: &str) -> String {
 /// What some servers read as a separator, and others don't.
 const SEPARATORS: [(&str, &str); 4] = [("%2F", "/"), ("%5C", "/"), ("\\", "/"), ("%3B", ";")];
 
+// A server's quirks are a bit set: these three, followed by a bit for each of the separators that it decodes.
+const TAKES_HOST: u8 = 1;
+const MERGES_SLASHES: u8 = 1 << 1;
+const DROPS_PARAMETERS: u8 = 1 << 2;
+const FIRST_SEPARATOR: u8 = 1 << 3;
+const QUIRK_COMBINATIONS: u8 = FIRST_SEPARATOR << SEPARATORS.len();
+
 /// The ways in which servers resolve `path`, or none if it's plain. All of them remove dot segments (RFC 3986, section
 /// 5.2.4). Some first turn one or more of [`SEPARATORS`] into what they stand for, some merge repeated slashes, servlet
 /// containers drop `;parameters`, and URL parsers take the first segment of `//a/b` for a host.
 pub(crate) fn readings(path: &str) -> impl Iterator<Item = String> {
     let path = normalize(path).into_owned();
     let found = SEPARATORS.map(|(separator, _)| path.contains(separator));
-    let is_odd =
+    let is_ambiguous =
         found.contains(&true) || path.contains(';') || path.contains("//") || path.contains("/.");
-    // A bit for each separator, but only those that occur make a difference.
-    let is_needed =
-        move |way: &u8| (0..found.len()).all(|bit| found[bit] || way >> (bit + 3) & 1 == 0);
-    (0..if is_odd { 128 } else { 0 }).filter(is_needed).map(move |way: u8| {
-        let [has_host, merges, drops_parameters] = [1, 2, 4].map(|bit| way & bit != 0);
-        let decoded = SEPARATORS.iter().enumerate().filter(|(bit, _)| way >> (bit + 3) & 1 == 1);
-        let path = decoded.fold(path.clone(), |path, (_, (from, to))| path.replace(from, to));
-        let path = match path.strip_prefix("//").filter(|_| has_host) {
-            Some(rest) => rest.trim_start_matches('/').trim_start_matches(|c| c != '/'),
-            None => &path,
-        };
-        let mut segments = Vec::new();
-        for segment in path.split('/').skip(1) {
-            match segment.split(|c| drops_parameters && c == ';').next().unwrap_or_default() {
-                "." => {}
-                "" if merges => {}
-                ".." => drop(segments.pop()),
-                name => segments.push(name),
-            }
+    let combinations = if is_ambiguous { QUIRK_COMBINATIONS } else { 0 };
+
+    // Decoding a separator only makes a difference if the path contains it.
+    let is_needed = move |quirks: &u8| (0..found.len()).all(|i| found[i] || !decodes(*quirks, i));
+    (0..combinations).filter(is_needed).map(move |quirks| resolve(&path, quirks))
+}
+
+/// Whether a server with these quirks decodes the separator at this index of [`SEPARATORS`].
+const fn decodes(quirks: u8, separator: usize) -> bool {
+    quirks & (FIRST_SEPARATOR << separator) != 0
+}
+
+/// Resolves `path` like a server with these quirks.
+fn resolve(path: &str, quirks: u8) -> String {
+    let mut decoded = path.to_owned();
+    for (i, (from, to)) in SEPARATORS.into_iter().enumerate() {
+        if decodes(quirks, i) {
+            decoded = decoded.replace(from, to);
         }
-        format!("/{}", segments.join("/"))
-    })
+    }
+
+    let mut path = decoded.as_str();
+    if quirks & TAKES_HOST != 0 && path.starts_with("//") {
+        path = path.trim_start_matches('/').trim_start_matches(|c| c != '/');
+    }
+
+    let mut segments = Vec::new();
+    for segment in path.split('/').skip(1) {
+        let name = if quirks & DROPS_PARAMETERS != 0 { name_of(segment) } else { segment };
+        match name {
+            "." => {}
+            "" if quirks & MERGES_SLASHES != 0 => {}
+            ".." => {
+                segments.pop();
+            }
+            name => segments.push(name),
+        }
+    }
+    format!("/{}", segments.join("/"))
 }
 
 /// Decodes the percent-escape at the start of `text`, such as `%2F`, if there is one.
