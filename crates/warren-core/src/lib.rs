@@ -7,6 +7,62 @@
 //! # What core must not know
 //! Clocks, randomness, async, sockets, files, logs, the environment, and the order of hash maps. Time, IDs and random
 //! values are arguments. A function here never waits. It returns what it is waiting for as data ([`report::Report`]).
+//!
+//! # Modules
+//! Start with [`spec::ServiceSpec`], which is what a user asks for, and follow it: a [`command::Command`] puts it into
+//! the [`State`], [`plan`] turns it into tasks, [`converge`] runs those on a node, and [`traffic`] sends them requests.
+//! Modules without a link are private.
+//!
+//! ## What users declare
+//! - [`spec`]: the specification of a service, its validation, and its form in a manifest.
+//! - [`host_access`]: the settings in a spec that amount to root on a node.
+//!
+//! ## The replicated state
+//! - `state`: [`State`], and how each command changes it.
+//! - [`command`]: the entries of the Raft log.
+//! - [`objects`]: what the state consists of, such as services, tasks and nodes.
+//! - [`audit`]: the log of who did what.
+//! - [`timings`]: the cluster's timeouts and delays.
+//! - [`feature_level`]: what all nodes understand during an upgrade.
+//! - [`invariant`]: what must hold after every entry, for tests and the simulator.
+//! - [`codec`]: the encoding of everything that's stored or replicated.
+//!
+//! ## The leader
+//! - [`leader`]: what it keeps in memory, and does in each round.
+//! - [`observed`]: what agents report, which isn't replicated.
+//! - `leader_view`: the state, those reports and the time, as one argument.
+//! - [`plan`]: the next commands for all services.
+//! - [`report`]: what each service is waiting for.
+//! - [`scheduler`]: the choice of a node for each task.
+//! - [`autoscale`]: the number of tasks that the load needs.
+//! - [`lease`]: which nodes are up or down.
+//! - [`cluster`]: Raft membership, and recovery from lost data.
+//! - `incidents`: which changes in a task's health become events.
+//!
+//! ## Rollouts
+//! - [`rollout`]: the state machine that moves a service from one revision to another.
+//! - [`analysis`]: whether a new revision is worse, going by its requests and metrics.
+//! - [`smoke`]: the ports and pages that a new task must serve.
+//! - `task_checks`: which smoke test a task gets.
+//! - `recheck`: the repeat of a service's smoke test after its app has changed.
+//! - `deployment_labels`: the labels that show each revision's part in a rollout.
+//!
+//! ## Each node
+//! - [`assignment`]: the tasks that it must run.
+//! - [`converge`]: the containers to start, stop and probe for that.
+//! - [`traffic`]: the traffic view, and the DNS answers and proxy routes that follow from it.
+//! - [`paths`]: the results of probing the container network.
+//! - [`closed_ports`]: the published ports that it can't open.
+//!
+//! ## Basic types
+//! - [`id`]: typed IDs.
+//! - [`time`]: cluster time, monotonic ticks and wall time.
+//! - [`calendar`]: cron expressions in a time zone.
+//! - [`units`]: weights, sizes, CPU and durations.
+//! - [`safe_text`]: the escaping of untrusted text for terminals and logs.
+//! - [`split_mix`]: a seeded pseudorandom number generator.
+//! - [`metrics`](mod@metrics): how the other crates declare their Prometheus metrics.
+//! - `variants`: the parse error of enums.
 
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
