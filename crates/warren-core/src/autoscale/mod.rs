@@ -8,14 +8,16 @@ use crate::analysis::checks::{MetricQuery, Sample, TaskMetrics, Track};
 use crate::analysis::request_counts::ServiceCounts;
 use crate::id::{NodeId, RolloutId, ServiceId};
 use crate::leader_view::LeaderView;
+use crate::objects::node::Node;
 use crate::objects::service::Service;
 use crate::observed::Advice;
-use crate::spec::{Measuring, READ_EVERY};
+use crate::spec::{Autoscale, Measuring, READ_EVERY};
 use crate::time::ClusterTime;
 use crate::units::Weight;
 use imbl::OrdMap;
-use load::{Meter, STALE};
+use load::{Meter, MetricResponse, STALE};
 use rule::Rule;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 /// Stands for the rollout in queries that belong to none.
@@ -24,44 +26,69 @@ pub const NO_ROLLOUT: RolloutId = RolloutId(0);
 /// The autoscalers of all services.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Autoscalers {
-    services: BTreeMap<ServiceId, (Meter, Rule)>,
+    services: BTreeMap<ServiceId, Autoscaler>,
     /// When each node's proxy last reported. It sends an empty report if it has had no requests.
     reported: BTreeMap<NodeId, ClusterTime>,
 }
 
+/// The autoscaler of one service.
+#[derive(Clone, Debug, Default)]
+struct Autoscaler {
+    meter: Meter,
+    rule: Rule,
+}
+
 impl Autoscalers {
     /// Adds a proxy's report, which may be about no service.
-    pub(crate) fn count(&mut self, view: LeaderView<'_>, node: NodeId, counts: &ServiceCounts) {
+    pub(crate) fn add_requests(
+        &mut self,
+        view: LeaderView<'_>,
+        node: NodeId,
+        counts: &ServiceCounts,
+    ) {
         self.reported.insert(node, view.now);
         let service = view.state.service_named(&counts.service);
-        if let Some((meter, _)) = service.and_then(|service| self.services.get_mut(&service.id)) {
-            meter.count(node, counts, view.now);
+        if let Some(autoscaler) = service.and_then(|service| self.services.get_mut(&service.id)) {
+            autoscaler.meter.add_requests(node, counts, view.now);
         }
     }
 
     /// Adds what a node has read from a task.
-    pub(crate) fn read(&mut self, view: LeaderView<'_>, service: &Service, read: &TaskMetrics) {
-        if let Some((meter, _)) = self.services.get_mut(&service.id) {
-            meter.read(view, service, read);
+    pub(crate) fn add_task_metrics(
+        &mut self,
+        view: LeaderView<'_>,
+        service: &Service,
+        read: &TaskMetrics,
+    ) {
+        if let Some(autoscaler) = self.services.get_mut(&service.id) {
+            autoscaler.meter.add_task_metrics(view, service, read);
         }
     }
 
     /// Adds a metrics server's response.
-    pub(crate) fn record(&mut self, view: LeaderView<'_>, query: &MetricQuery, response: Sample) {
+    pub(crate) fn add_response(
+        &mut self,
+        view: LeaderView<'_>,
+        query: &MetricQuery,
+        response: Sample,
+    ) {
         let service = view.state.service_named(&query.service);
-        if let Some((meter, _)) = service.and_then(|service| self.services.get_mut(&service.id)) {
-            meter.response = Some((view.now, response));
+        if let Some(autoscaler) = service.and_then(|service| self.services.get_mut(&service.id)) {
+            autoscaler.meter.response = Some(MetricResponse { at: view.now, sample: response });
         }
     }
 
     /// The queries to metrics servers that are due.
     pub(crate) fn queries(&self, view: LeaderView<'_>) -> impl Iterator<Item = MetricQuery> {
-        self.services.iter().filter_map(move |(id, (meter, _))| {
+        self.services.iter().filter_map(move |(id, autoscaler)| {
             let service = view.state.service(*id)?;
             let check = service.spec.scale_check().filter(|check| check.source.is_server())?;
-            let is_due =
-                meter.response.as_ref().is_none_or(|(at, _)| view.now.since(*at) >= READ_EVERY);
-            is_due.then(|| MetricQuery {
+            let last_response = autoscaler.meter.response.as_ref();
+            if last_response.is_some_and(|response| view.now.since(response.at) < READ_EVERY) {
+                return None;
+            }
+
+            Some(MetricQuery {
                 rollout: NO_ROLLOUT,
                 service: service.spec.name.clone(),
                 revision: service.revision_for_runs(),
@@ -78,28 +105,43 @@ impl Autoscalers {
     /// Decides for every service. Call this every [`CELL`](crate::analysis::judge::CELL).
     pub(crate) fn advise(&mut self, view: LeaderView<'_>) -> OrdMap<ServiceId, Advice> {
         let LeaderView { state, now, .. } = view;
-        let (mut before, mut advice) = (std::mem::take(&mut self.services), OrdMap::new());
         let is_silent = |node| self.reported.get(&node).is_none_or(|at| now.since(*at) > STALE);
-        let mut silent = None;
+        let silent = LazyCell::new(|| state.nodes().find(|node| node.up && is_silent(node.id)));
+
+        // Rebuilding the map drops the history of services that are no longer autoscaled.
+        let mut previous = std::mem::take(&mut self.services);
+        let mut advice = OrdMap::new();
         for service in state.services().filter(|service| !service.deleting) {
             let Some(targets) = &service.spec.autoscale else { continue };
-            let silent = *silent
-                .get_or_insert_with(|| state.nodes().find(|node| node.up && is_silent(node.id)));
-            let (mut meter, mut rule) = before.remove(&service.id).unwrap_or_default();
-            let load = meter.load(view, service, targets, silent.map(AsRef::as_ref));
-            let window = state.timings().autoscale;
-            let decision = rule.decide(service, targets, &load, (now, window));
-            let (need, reason) = (load.need(), load.reason());
-            let summary = match &load.missing {
-                Some(why) => format!("won't scale down: {why}"),
-                None => format!("needs {need:.1} tasks ({reason})"),
-            };
-            let is_at_max = service.spec.mode.replicas() == Some(targets.max)
-                && rule.is_short(targets.max, &load);
-            let is_blind = load.missing.is_some() && rule.is_blind(now);
-            advice.insert(service.id, Advice { decision, summary, is_at_max, is_blind });
-            self.services.insert(service.id, (meter, rule));
+            let mut autoscaler = previous.remove(&service.id).unwrap_or_default();
+            let silent = (*silent).map(AsRef::as_ref);
+            advice.insert(service.id, autoscaler.advise(view, service, targets, silent));
+            self.services.insert(service.id, autoscaler);
         }
         advice
+    }
+}
+
+impl Autoscaler {
+    /// `silent` is a node whose proxy doesn't report.
+    fn advise(
+        &mut self,
+        view: LeaderView<'_>,
+        service: &Service,
+        targets: &Autoscale,
+        silent: Option<&Node>,
+    ) -> Advice {
+        let load = self.meter.load(view, service, targets, silent);
+        let window = view.state.timings().autoscale;
+        let decision = self.rule.decide(service, targets, &load, view.now, window);
+
+        let summary = match &load.missing {
+            Some(why) => format!("won't scale down: {why}"),
+            None => format!("needs {:.1} tasks ({})", load.need(), load.reason()),
+        };
+        let is_at_max = service.spec.mode.replicas() == Some(targets.max)
+            && self.rule.needs_more_than(targets.max, &load);
+        let is_blind = load.missing.is_some() && self.rule.lacks_data(view.now);
+        Advice { decision, summary, is_at_max, is_blind }
     }
 }

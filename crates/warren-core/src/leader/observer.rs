@@ -163,7 +163,7 @@ impl Observer {
     ) {
         self.judges.heard(node, now);
         let view = LeaderView { state, observed: &self.observed, now };
-        self.autoscalers.count(view, node, &counts);
+        self.autoscalers.add_requests(view, node, &counts);
         let Some(service) = state.service_named(&counts.service) else { return };
         self.measurer.count(view, service, &counts);
         if service.analysed().or_else(|| service.released(now)).is_some()
@@ -178,7 +178,7 @@ impl Observer {
         let task = state.task(read.task).filter(|task| task.node == node);
         if let Some(service) = task.and_then(|task| state.service(task.service)) {
             let view = LeaderView { state, observed: &self.observed, now };
-            self.autoscalers.read(view, service, &read);
+            self.autoscalers.add_task_metrics(view, service, &read);
             self.measurer.read(view, service, read);
         }
     }
@@ -201,7 +201,7 @@ impl Observer {
     ) {
         let view = LeaderView { state, observed: &self.observed, now };
         match question.rollout {
-            NO_ROLLOUT => self.autoscalers.record(view, question, response),
+            NO_ROLLOUT => self.autoscalers.add_response(view, question, response),
             _ => self.measurer.record(view, question, response),
         }
     }
