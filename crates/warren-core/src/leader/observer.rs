@@ -49,13 +49,12 @@ impl Observer {
     #[must_use]
     pub fn new(since: ClusterTime, told_from: ClusterTime) -> Self {
         let observed = Observed { since, told_from, ..Observed::default() };
-        let (judges, measurer) = (Judges::default(), Measurer::default());
         Self {
             observed,
             changed: false,
             touched: BTreeSet::new(),
-            judges,
-            measurer,
+            judges: Judges::default(),
+            measurer: Measurer::default(),
             autoscalers: Autoscalers::default(),
             incidents: Incidents::default(),
             past_requests: PastRequests::default(),
@@ -136,6 +135,7 @@ impl Observer {
         if tasks.is_empty() {
             return;
         }
+
         let drains = |task: &TaskId| {
             let task = state.task(*task).filter(|task| task.is_live());
             match task.map(|task| task.desired) {
@@ -143,6 +143,7 @@ impl Observer {
                 Some(Desired::Run | Desired::Stop { .. }) | None => false,
             }
         };
+
         let known = &mut self.observed.nodes.entry(node).or_default().drained;
         let next = known.iter().chain(tasks).copied().filter(drains).take(DRAINED_KEPT);
         let next: OrdSet<TaskId> = next.collect();
@@ -161,12 +162,14 @@ impl Observer {
         counts: ServiceCounts,
         now: ClusterTime,
     ) {
-        self.judges.heard(node, now);
+        self.judges.record_heartbeat(node, now);
         let view = LeaderView { state, observed: &self.observed, now };
         self.autoscalers.add_requests(view, node, &counts);
+
         let Some(service) = state.service_named(&counts.service) else { return };
-        self.measurer.count(view, service, &counts);
-        if service.analysed().or_else(|| service.released(now)).is_some()
+        self.measurer.add_requests(view, service, &counts);
+        if service.analysed().is_some()
+            || service.released(now).is_some()
             || service.baseline.is_some()
         {
             self.judges.add(node, counts);
@@ -179,7 +182,7 @@ impl Observer {
         if let Some(service) = task.and_then(|task| state.service(task.service)) {
             let view = LeaderView { state, observed: &self.observed, now };
             self.autoscalers.add_task_metrics(view, service, &read);
-            self.measurer.read(view, service, read);
+            self.measurer.add_task_metrics(view, service, read);
         }
     }
 
@@ -188,21 +191,21 @@ impl Observer {
     #[must_use]
     pub fn questions(&self, state: &State, now: ClusterTime) -> Vec<MetricQuery> {
         let view = LeaderView { state, observed: &self.observed, now };
-        self.measurer.questions(view).into_iter().chain(self.autoscalers.queries(view)).collect()
+        self.measurer.queries(view).into_iter().chain(self.autoscalers.queries(view)).collect()
     }
 
     /// Records a metrics server's response, or its failure to respond.
     pub fn answered(
         &mut self,
         state: &State,
-        question: &MetricQuery,
+        query: &MetricQuery,
         response: Sample,
         now: ClusterTime,
     ) {
         let view = LeaderView { state, observed: &self.observed, now };
-        match question.rollout {
-            NO_ROLLOUT => self.autoscalers.add_response(view, question, response),
-            _ => self.measurer.record(view, question, response),
+        match query.rollout {
+            NO_ROLLOUT => self.autoscalers.add_response(view, query, response),
+            _ => self.measurer.add_response(view, query, response),
         }
     }
 
@@ -215,15 +218,15 @@ impl Observer {
         (service, history): (&ServiceName, &History),
         now: ClusterTime,
     ) {
-        if let Some(service) = state.service_named(service) {
-            let view = LeaderView { state, observed: &self.observed, now };
-            self.past_requests.add(state, service, node, history);
-            self.judges.remember(view, service, (node, history));
-            if let Some(live) =
-                service.analysed().filter(|live| self.judges.is_quiet(view, live.id))
-            {
-                self.changed |= self.observed.quiet.insert(live.id).is_none();
-            }
+        let Some(service) = state.service_named(service) else { return };
+        let view = LeaderView { state, observed: &self.observed, now };
+        self.past_requests.add(state, service, node, history);
+        self.judges.add_history(view, service, node, history);
+
+        if let Some(live) = service.analysed()
+            && self.judges.is_quiet(view, live.id)
+        {
+            self.changed |= self.observed.quiet.insert(live.id).is_none();
         }
     }
 
@@ -240,6 +243,7 @@ impl Observer {
         let alerts = self.judges.alerts(LeaderView { state, observed: &self.observed, now });
         self.changed |= alerts != self.observed.alerts;
         self.observed.alerts = alerts;
+
         let judgements = self.judges.end_cell(LeaderView { state, observed: &self.observed, now });
         // The evidence itself is stored on a timer, so a change in it doesn't count as news.
         self.changed |= judgements.iter().any(|(id, judgement)| {
@@ -264,6 +268,7 @@ impl Observer {
         let measurements = self.measurer.measure(view);
         self.changed |= !measurements.is_empty();
         self.observed.measurements = measurements;
+
         let before: Vec<_> = self.observed.scaling().collect();
         self.observed.advice =
             self.autoscalers.advise(LeaderView { state, observed: &self.observed, now });
@@ -280,19 +285,21 @@ impl Observer {
     /// Records the problems that a node reports. The messages are only for display, so long ones are truncated.
     pub fn reported_problems(&mut self, node: NodeId, problems: Vec<String>, runtime_down: bool) {
         let problems = problems.into_iter().take(PROBLEMS_MAX);
-        let problems: Vec<String> = problems.map(cut).collect();
+        let problems: Vec<String> = problems.map(truncate).collect();
         let node = self.observed.nodes.entry(node).or_default();
         self.changed |= node.problems != problems || node.runtime_down != runtime_down;
         if node.runtime_down != runtime_down {
             node.runtime_since = node.heard;
         }
-        (node.problems, node.runtime_down) = (problems, runtime_down);
+        node.problems = problems;
+        node.runtime_down = runtime_down;
     }
 
     /// Records what a node and its tasks use. No decision depends on it, so it doesn't count as news.
     pub fn used(&mut self, node: NodeId, usage: Usage, tasks: BTreeMap<TaskId, Usage>) {
         let node = self.observed.nodes.entry(node).or_default();
-        (node.usage, node.task_usage) = (usage, tasks.into());
+        node.usage = usage;
+        node.task_usage = tasks.into();
     }
 
     /// Records which CA signed the node's certificate, by the identifier of the CA's key.
@@ -323,6 +330,7 @@ impl Observer {
         let Some(task) = state.task(*id).filter(|task| task.node == node) else {
             return false;
         };
+
         let before = self.observed.tasks.get(id);
         let was_ready = before.and_then(|before| before.ready_since);
         // Time during which the task's state was unknown does not count as unready.
@@ -354,28 +362,34 @@ impl Observer {
             unseen: status.unseen,
             detail: status.detail.clone(),
         };
-        let again = before.is_some_and(|before| heard.restarts > before.restarts);
+
+        let has_restarted = before.is_some_and(|before| heard.restarts > before.restarts);
         if before != Some(&heard) {
             let was_suspect = before.is_some_and(|before| before.is_suspect);
             if was_ready.is_some() != is_ready || was_suspect != heard.is_suspect {
                 self.touched.insert(task.service);
             }
-            if let Some(before) = before.filter(|_| task.serves() && !status.phase.is_final()) {
+            if task.serves()
+                && !status.phase.is_final()
+                && let Some(before) = before
+            {
                 self.incidents.compare(*id, before, &heard, now);
             }
             self.observed.tasks.insert(*id, heard);
             self.changed = true;
         }
-        self.note_run(*id, status.waiting, again, now);
+
+        self.note_run(*id, status.waiting, has_restarted, now);
         true
     }
 
     /// Records whether a task that exited in place is waiting or running, and since when.
-    fn note_run(&mut self, task: TaskId, waiting: bool, again: bool, now: ClusterTime) {
+    fn note_run(&mut self, task: TaskId, waiting: bool, has_restarted: bool, now: ClusterTime) {
         let before = self.observed.runs.get(&task).copied();
-        let (was_waiting, restarts) = before.map_or((false, 0), |run| (run.waiting, run.restarts));
-        if again || waiting != was_waiting {
-            let has_ended = again || waiting;
+        let was_waiting = before.is_some_and(|run| run.waiting);
+        let restarts = before.map_or(0, |run| run.restarts);
+        if has_restarted || waiting != was_waiting {
+            let has_ended = has_restarted || waiting;
             let restarts = restarts.saturating_add(has_ended.into());
             self.observed.runs.insert(task, Run { waiting, since: now, restarts });
             self.changed = true;
@@ -403,7 +417,7 @@ impl Observer {
     }
 }
 
-fn cut(mut problem: String) -> String {
+fn truncate(mut problem: String) -> String {
     problem.truncate(problem.floor_char_boundary(PROBLEM_BYTES_MAX));
     problem
 }

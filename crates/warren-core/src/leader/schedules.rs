@@ -19,17 +19,21 @@ pub fn due(state: &State, now: WallTime) -> Vec<Command> {
 }
 
 fn due_of(service: &Service, now: WallTime) -> Option<RunChange> {
-    let (schedule, after) = (service.spec.job.schedule.as_ref()?, service.runs.scheduled);
+    let schedule = service.spec.job.schedule.as_ref()?;
+    let after = service.runs.scheduled;
     let is_off = service.deleting || service.stopped || service.runs.paused_by.is_some();
     // Times are whole minutes.
     if is_off || now.0 / 60_000 <= after.0 / 60_000 {
         return None;
     }
+
     let calendar = schedule.calendar().ok()?;
     let passed = |since| calendar.after(since).take_while(|at| *at <= now);
     let first = passed(after).next()?;
-    let recent =
-        passed(after.max(WallTime(now.0.saturating_sub(millis(schedule.catch_up))))).last();
+
+    // Only the latest time runs, and only within `catch_up`. All others count as missed.
+    let catch_up_from = WallTime(now.0.saturating_sub(millis(schedule.catch_up)));
+    let recent = passed(after.max(catch_up_from)).last();
     let missed = passed(after).take(MISSED_MAX).filter(|at| Some(*at) != recent).count();
     let missed = u32::try_from(missed).ok().filter(|count| *count > 0).map(|count| (first, count));
     Some(RunChange::Due { after, missed, latest: recent.unwrap_or(now), starts: recent.is_some() })
@@ -43,6 +47,8 @@ pub fn upcoming(service: &Service, now: WallTime, count: usize) -> Vec<WallTime>
     }
 
     let schedule = service.spec.job.schedule.as_ref();
-    let calendar = schedule.and_then(|schedule| schedule.calendar().ok());
-    calendar.iter().flat_map(|it| it.after(service.runs.scheduled.max(now)).take(count)).collect()
+    let Some(calendar) = schedule.and_then(|schedule| schedule.calendar().ok()) else {
+        return Vec::new();
+    };
+    calendar.after(service.runs.scheduled.max(now)).take(count).collect()
 }

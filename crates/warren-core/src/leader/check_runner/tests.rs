@@ -182,7 +182,7 @@ fn failing_server_does_not_starve_other_metrics() {
     }
     stage.measure();
     assert_eq!(stage.asks(), ["other v2", "other v1"]);
-    stage.advance(RETRY.0);
+    stage.advance(RETRY_INTERVAL);
     assert_eq!(stage.asks(), ["other v2", "other v1", "broken v2", "broken v1"]);
 }
 
@@ -233,14 +233,18 @@ fn only_ready_tasks_are_read_and_none_too_often() {
     let mut read = |observed: &Observed, now| {
         let (values, problems) = (Vec::new(), SourceProblems::default());
         let view = LeaderView { state, observed, now };
-        measurer.read(view, service, TaskMetrics { task, values, problems });
-        let memory = measurer.memories.get(&live.id);
+        measurer.add_task_metrics(view, service, TaskMetrics { task, values, problems });
+        let memory = measurer.samples.get(&live.id);
         memory.and_then(|memory| memory.tasks.last_read(Track::Canary, task))
     };
     assert_eq!(read(&Observed::default(), now), None, "it is not ready");
     assert_eq!(read(observed, now), Some(now));
-    assert_eq!(read(observed, now.after(APART_MIN / 2)), Some(now), "a node floods the leader");
-    let next = now.after(APART_MIN);
+    assert_eq!(
+        read(observed, now.after(READ_INTERVAL_MIN / 2)),
+        Some(now),
+        "a node floods the leader"
+    );
+    let next = now.after(READ_INTERVAL_MIN);
     assert_eq!(read(observed, next), Some(next));
 }
 
@@ -251,10 +255,10 @@ fn a_task_beyond_the_limit_of_all_rollouts_gets_no_values_later_either() {
     let (service, live) = (state.service(stage.web).unwrap(), stage.live());
     let task = state.tasks_of(stage.web).find(|task| task.revision == live.to).unwrap().id;
     let mut measurer = Measurer { series: SERIES_ALL_MAX, ..Measurer::default() };
-    for now in [stage.now(), stage.now().after(APART_MIN)] {
+    for now in [stage.now(), stage.now().after(READ_INTERVAL_MIN)] {
         let (values, problems) = (vec![(Series::default(), 1.0)], SourceProblems::default());
         let view = LeaderView { state, observed, now };
-        measurer.read(view, service, TaskMetrics { task, values, problems });
-        assert_eq!(measurer.memories[&live.id].tasks.series(), 0);
+        measurer.add_task_metrics(view, service, TaskMetrics { task, values, problems });
+        assert_eq!(measurer.samples[&live.id].tasks.series(), 0);
     }
 }

@@ -5,7 +5,8 @@ use super::error_series::{ErrorSeries, exceeds, tolerated_rate};
 use super::outage::Outage;
 use super::shared_fault::SharedFault;
 use super::successes::Successes;
-use super::warm_up::{Ruling, WarmUp};
+use super::warm_up::{LatencyVerdict, WarmUp};
+use crate::analysis::checks::Track;
 use crate::analysis::judge::{
     CELL, Finding, History, Judge, JudgedTask, Metric, Requests, Sides, Signs, Traffic, WAYS,
 };
@@ -26,33 +27,34 @@ use std::time::Duration;
 use strum::EnumCount as _;
 use strum::IntoEnumIterator as _;
 
-/// The lower bound on [`Scene::cold`], even with a short `min_ready`.
+/// The lower bound on [`Context::cold_start`], even with a short `min_ready`.
 const COLD_MIN: Duration = Duration::from_secs(10);
 /// How many requests to the new version are enough to accept it. If 2% of them fail, 99.9% of rollouts have seen three
 /// errors by then, and go on until the judge is sure.
-const ENOUGH: u64 = 600;
+const REQUESTS_TO_ACCEPT: u64 = 600;
 /// A version looks worse if its bad requests exceed twice what the stable version's rate explains by at least this
 /// count, and by at least this fraction of all requests.
-const SUSPICIOUS: (f64, f64) = (2.5, 0.004);
+const SUSPICIOUS_COUNT: f64 = 2.5;
+const SUSPICIOUS_FRACTION: f64 = 0.004;
 /// How many times [`Timings::compare`] a rollout waits while the new version looks worse, and for a silent node.
-const PATIENCE_IF_WORSE: u32 = 9;
-const PATIENCE_IF_SILENT: u32 = 15;
+const WAIT_FACTOR_IF_WORSE: u32 = 9;
+const WAIT_FACTOR_IF_SILENT: u32 = 15;
 /// How long a version has had traffic before a lack of successful responses counts. Its first ones may fail.
 const SUCCEEDS_AFTER: Duration = Duration::from_secs(10);
 /// How many requests the control group must have had, so that the new version has passed a fair comparison.
 const CONTROL_MIN: u64 = 100;
 /// A version that serves this much more of the requests successfully is the fix for an outage.
-const FIX: f64 = 0.25;
+const FIX_GAIN_MIN: f64 = 0.25;
 
 /// The end of a reason to roll back that no control group backs up.
 const WITHOUT_CONTROL: &str =
     ". No old task had traffic to compare with, so the cause may be elsewhere";
 
-/// Where [`Case::count`] keeps the unsuccessful requests.
+/// The index of the unsuccessful requests in what [`tally`] returns.
 const UNSUCCESSFUL: usize = 1;
 
-/// A rollout at the end of a cell.
-pub(super) struct Scene<'a> {
+/// What the analysis needs to know about a rollout at the end of a cell.
+pub(super) struct Context<'a> {
     pub(super) service: &'a Service,
     pub(super) live: &'a Rollout,
     /// The tasks of both revisions that get requests.
@@ -67,11 +69,11 @@ pub(super) struct Scene<'a> {
 
 /// The judges of one rollout, and what they have found.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Case {
+pub(super) struct RolloutAnalysis {
     pub(super) attempt: u32,
     judges: BTreeMap<Metric, Judge>,
     /// When each new task started getting requests, and when the first one did.
-    since: BTreeMap<TaskId, ClusterTime>,
+    in_traffic_since: BTreeMap<TaskId, ClusterTime>,
     began: Option<ClusterTime>,
     /// How long all nodes have reported since then.
     watched: Duration,
@@ -82,7 +84,7 @@ pub(super) struct Case {
     /// The same as each judge has seen them, without the endpoints that say nothing about its metric.
     compared: [Pair; Metric::COUNT],
     /// The stable version's figures as the previous leader saw them.
-    earlier: Figures,
+    stored_stable: Figures,
     endpoints: Endpoints,
     successes: Successes,
     shared_fault: SharedFault,
@@ -95,14 +97,14 @@ pub(super) struct Case {
     finding: Option<(Trigger, String)>,
     culprit: Option<(String, Comparison)>,
     /// The judges while certain users get the new revision. They only warn, and each leader starts them again.
-    advisers: BTreeMap<Metric, Judge>,
-    /// The advisers' first finding.
+    advisory_judges: BTreeMap<Metric, Judge>,
+    /// The advisory judges' first finding.
     warning: Option<String>,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> Context<'a> {
     /// How long the latency of a new task is ignored altogether.
-    fn cold(&self) -> Duration {
+    fn cold_start(&self) -> Duration {
         self.live.settings.min_ready.max(COLD_MIN)
     }
 
@@ -112,10 +114,11 @@ impl<'a> Scene<'a> {
 
     /// Whether certain users get the new revision. They may fail more often than others for reasons of their own, so
     /// the requests to both revisions cannot be compared.
-    fn chooses_users(&self) -> bool {
+    fn has_selection_bias(&self) -> bool {
         let update = &self.service.spec.update;
         let has_rules = self.live.current_step().is_some_and(|step| !step.match_rules.is_empty());
         let chooses = has_rules || !update.match_rules.is_empty() || update.sticky != Sticky::Off;
+
         // If the new version is the only one left, all users get it.
         chooses && self.has_control()
     }
@@ -134,27 +137,34 @@ impl<'a> Scene<'a> {
     }
 }
 
-impl Case {
+impl RolloutAnalysis {
     /// Starts from the state that an earlier leader stored.
-    pub(super) fn new(scene: &Scene<'_>) -> Self {
-        let stored = scene.live.evidence.as_ref();
+    pub(super) fn new(context: &Context<'_>) -> Self {
+        let stored = context.live.evidence.as_ref();
         let judge = |metric| {
             let memory = stored.and_then(|stored| stored.judges.get(&metric)).cloned();
-            (metric, Judge::new(metric, memory, &scene.traffic()))
+            (metric, Judge::new(metric, memory, &context.traffic()))
         };
         let was_slow = stored.is_some_and(|stored| stored.pending == Some(Pending::WarmUp));
+
         // The tasks may have had requests for long. All that's certain is that they aren't in their first seconds.
-        let since = ClusterTime::from_ms(scene.now.as_ms().saturating_sub(millis(scene.cold())));
-        let resumed = scene.tasks.iter().filter(|(_, judged)| judged.is_new && stored.is_some());
-        let since: BTreeMap<_, _> = resumed.map(|(task, _)| (*task, since)).collect();
+        let cold_ago =
+            ClusterTime::from_ms(context.now.as_ms().saturating_sub(millis(context.cold_start())));
+        let mut in_traffic_since = BTreeMap::new();
+        if stored.is_some() {
+            for (task, _) in context.tasks.iter().filter(|(_, judged)| judged.is_new) {
+                in_traffic_since.insert(*task, cold_ago);
+            }
+        }
+
         Self {
-            began: since.values().next().copied(),
-            since,
-            earlier: stored.map(|stored| stored.comparison.stable).unwrap_or_default(),
-            attempt: scene.live.attempt,
+            began: in_traffic_since.values().next().copied(),
+            in_traffic_since,
+            stored_stable: stored.map(|stored| stored.comparison.stable).unwrap_or_default(),
+            attempt: context.live.attempt,
             judges: Metric::iter().map(judge).collect(),
             requests: stored.map(|stored| stored.requests).unwrap_or_default(),
-            warm_up: if was_slow { WarmUp::resume(scene.now) } else { WarmUp::default() },
+            warm_up: if was_slow { WarmUp::resume(context.now) } else { WarmUp::default() },
             ..Self::default()
         }
     }
@@ -166,7 +176,7 @@ impl Case {
 
     /// Tells the judges what was normal before the rollout. Unless the tasks were warm all the time, their latency
     /// wasn't. The history has no endpoints, so with a broken one, any error rate would seem normal.
-    pub(super) fn remember(&mut self, history: &History, is_warm: bool) {
+    pub(super) fn add_history(&mut self, history: &History, is_warm: bool) {
         for (metric, judge) in &mut self.judges {
             if !self.endpoints.distorts(*metric) && (is_warm || *metric != Metric::Latency) {
                 judge.remember(history);
@@ -175,67 +185,87 @@ impl Case {
     }
 
     /// Judges the reports of a cell.
-    pub(super) fn end_cell(&mut self, scene: &Scene<'_>, reports: &[Report]) {
-        let Scene { tasks, now, .. } = *scene;
-        self.since.retain(|task, _| tasks.contains_key(task));
+    pub(super) fn end_cell(&mut self, context: &Context<'_>, reports: &[Report]) {
+        self.track_new_tasks(context);
+        let success_gain = self.success_gain();
+        self.add_requests(context.tasks, reports);
+
+        // While the versions have different users, copies of the judges get the requests, and can only warn.
+        if !context.has_selection_bias() {
+            self.advisory_judges.clear();
+            self.warning = None;
+        } else if self.in_traffic_since.is_empty() {
+            return;
+        } else if self.advisory_judges.is_empty() {
+            self.advisory_judges = self.judges.clone();
+        }
+
+        self.run_judges(context, success_gain, reports);
+
+        // The remaining rules cover the judges' blind spots, and never replace a finding.
+        if self.finding.is_none()
+            && self.watched >= SUCCEEDS_AFTER
+            && let Some(finding) = self.successes.finding(&self.all)
+        {
+            self.record_finding(context, &finding);
+        }
+        self.compare_with_baseline(context, reports);
+        if self.finding.is_none() {
+            self.finding = self.lasting_errors(context).map(|reason| (Trigger::ErrorRate, reason));
+        }
+    }
+
+    /// Records which new tasks get requests, and for how long they've been watched.
+    fn track_new_tasks(&mut self, context: &Context<'_>) {
+        let Context { tasks, now, .. } = *context;
+        self.in_traffic_since.retain(|task, _| tasks.contains_key(task));
         for (task, _) in tasks.iter().filter(|(_, judged)| judged.is_new) {
-            self.since.entry(*task).or_insert(now);
+            self.in_traffic_since.entry(*task).or_insert(now);
             self.began.get_or_insert(now);
         }
-        if !self.since.is_empty() && scene.silent.is_none() {
+
+        if !self.in_traffic_since.is_empty() && context.silent.is_none() {
             self.watched += CELL;
         }
-        let repaired = self.repaired();
-        self.count(tasks, reports);
-        if !scene.chooses_users() {
-            self.advisers.clear();
-            self.warning = None;
-        } else if self.since.is_empty() {
-            return;
-        } else if self.advisers.is_empty() {
-            self.advisers = self.judges.clone();
-        }
-        let warm = self.warm_tasks(scene);
-        let has_lost_control = self.requests.stable.all >= REQUESTS_MIN && !scene.has_control();
+    }
+
+    /// Gives each metric's judge the requests that are comparable in it.
+    fn run_judges(&mut self, context: &Context<'_>, success_gain: f64, reports: &[Report]) {
+        let warm = self.warm_tasks(context);
+        let has_lost_control = self.requests.stable.all >= REQUESTS_MIN && !context.has_control();
         let Sides { new, stable } = self.requests;
         let odds =
-            if scene.has_control() { stable.all as f64 / new.all.max(1) as f64 } else { 0.0 };
+            if context.has_control() { stable.all as f64 / new.all.max(1) as f64 } else { 0.0 };
+
         // The first metrics are the more specific ones, so their findings replace the others.
         for metric in Metric::iter().rev() {
             let (tasks, excused) = match metric {
                 // A scanner's 404s only cancel out while both revisions get them.
                 Metric::Unsuccessful if has_lost_control => continue,
-                Metric::Errors | Metric::Unsuccessful => (tasks, 0.0),
-                Metric::Stalls => (tasks, repaired),
-                Metric::Latency => (&warm, repaired),
+                Metric::Errors | Metric::Unsuccessful => (context.tasks, 0.0),
+                Metric::Stalls => (context.tasks, success_gain),
+                Metric::Latency => (&warm, success_gain),
             };
-            let traffic = Traffic { tasks, ..scene.traffic() };
+
+            let traffic = Traffic { tasks, ..context.traffic() };
             let reports = self.endpoints.comparable(metric, odds, reports);
-            if let Some(finding) = self.compare(scene, metric, excused, &traffic, &reports) {
-                self.convict(scene, &finding);
+            if let Some(finding) = self.compare(context, metric, excused, &traffic, &reports) {
+                self.record_finding(context, &finding);
             }
-        }
-        let is_due = self.finding.is_none() && self.watched >= SUCCEEDS_AFTER;
-        if let Some(finding) = self.successes.finding(&self.all).filter(|_| is_due) {
-            self.convict(scene, &finding);
-        }
-        self.compare_with_baseline(scene, reports);
-        if self.finding.is_none() {
-            self.finding = self.lasting_errors(scene).map(|reason| (Trigger::ErrorRate, reason));
         }
     }
 
     /// Applies the probation's rule for errors to a version that had all traffic from the start. With a short history
     /// and no control group, no number of requests would make the judges sure.
-    fn lasting_errors(&self, scene: &Scene<'_>) -> Option<String> {
-        if scene.has_control() || self.has_passed(scene) || !self.looks_worse(Metric::Errors) {
+    fn lasting_errors(&self, context: &Context<'_>) -> Option<String> {
+        if context.has_control() || self.has_passed(context) || !self.looks_worse(Metric::Errors) {
             return None;
         }
 
         let stable = &self.all.stable;
-        let mut before = scene.service.baseline.as_ref()?.requests.unwrap_or_default();
+        let mut before = context.service.baseline.as_ref()?.requests.unwrap_or_default();
         before += ErrorCount { requests: stable.total(), errors: stable.errors() };
-        if !exceeds(self.errors.excluding_worst(scene.timings.outage()), tolerated_rate(before)) {
+        if !exceeds(self.errors.excluding_worst(context.timings.outage()), tolerated_rate(before)) {
             return None;
         }
 
@@ -248,16 +278,17 @@ impl Case {
         Some(reason + WITHOUT_CONTROL)
     }
 
-    fn compare_with_baseline(&mut self, scene: &Scene<'_>, reports: &[Report]) {
-        let before = scene.service.baseline.as_ref().and_then(|baseline| baseline.requests);
+    /// Looks for a fault that both versions share, by comparing them with the time before the rollout.
+    fn compare_with_baseline(&mut self, context: &Context<'_>, reports: &[Report]) {
+        let before = context.service.baseline.as_ref().and_then(|baseline| baseline.requests);
         let Some(before) = before.filter(|before| before.requests >= REQUESTS_MIN) else { return };
-        if !self.has_begun() || !scene.has_control() {
+        if !self.has_begun() || !context.has_control() {
             self.shared_fault = SharedFault::default();
             return;
         }
 
-        let cell = sum(scene.tasks, reports);
-        if let Some(reason) = self.shared_fault.add(&cell, before, scene.timings.outage()) {
+        let cell = sum(context.tasks, reports);
+        if let Some(reason) = self.shared_fault.add(&cell, before, context.timings.outage()) {
             self.finding.get_or_insert((Trigger::ErrorRate, reason));
         }
     }
@@ -265,7 +296,7 @@ impl Case {
     /// Compares the versions in one metric. Returns a finding if it's a reason to roll back.
     fn compare(
         &mut self,
-        scene: &Scene<'_>,
+        context: &Context<'_>,
         metric: Metric,
         excused: f64,
         traffic: &Traffic<'_>,
@@ -273,41 +304,60 @@ impl Case {
     ) -> Option<Finding> {
         let cell = sum(traffic.tasks, reports);
         let compared = &mut self.compared[metric as usize];
-        compared.add(true, &cell.new);
-        compared.add(false, &cell.stable);
-        if metric != Metric::Latency && self.has_passed(scene) {
+        compared.add(Track::Canary, &cell.new);
+        compared.add(Track::Stable, &cell.stable);
+
+        if metric != Metric::Latency && self.has_passed(context) {
             let slow = self.judge(metric)?.slow();
             let proven = sum(traffic.tasks, &self.endpoints.proven(reports));
-            let sides = [&proven.new, &self.compared[metric as usize].stable];
-            return self.outages.entry(metric).or_default().add(metric, sides, slow, scene.now);
+            let stable = &self.compared[metric as usize].stable;
+            let outage = self.outages.entry(metric).or_default();
+            return outage.add(metric, &proven.new, stable, slow, context.now);
         }
+
         let judge = self.judge(metric)?;
         judge.excuse(excused);
         let finding = judge.add(traffic, reports);
         if metric != Metric::Latency {
             return finding;
         }
-        self.warm_up.add(&cell.new.latency, scene.now);
+
+        // A slow version may only be warming up.
+        self.warm_up.add(&cell.new.latency, context.now);
         let finding = finding?;
-        match self.warm_up.rule(&finding, scene.has_control(), scene.timings.warm_up, scene.now) {
-            Ruling::RollBack => return Some(finding),
-            Ruling::Continue => self.judge(metric)?.restart(),
+        match self.warm_up.assess(
+            &finding,
+            context.has_control(),
+            context.timings.warm_up,
+            context.now,
+        ) {
+            LatencyVerdict::RollBack => Some(finding),
+            LatencyVerdict::Continue => {
+                self.judge(metric)?.restart();
+                None
+            }
         }
-        None
     }
 
+    /// The judge that currently gets the requests for `metric`.
     fn judge(&mut self, metric: Metric) -> Option<&mut Judge> {
-        self.advisers.get_mut(&metric).or_else(|| self.judges.get_mut(&metric))
+        self.advisory_judges.get_mut(&metric).or_else(|| self.judges.get_mut(&metric))
     }
 
     /// Adds up the requests of both revisions.
-    fn count(&mut self, tasks: &BTreeMap<TaskId, JudgedTask>, reports: &[Report]) {
-        for (is_new, counted) in by_version(tasks, reports) {
-            self.all.add(is_new, &counted.counts);
-            counted.endpoints.iter().for_each(|one| self.all.note_status(is_new, one.status));
-            self.endpoints.add(is_new, &counted.endpoints);
+    fn add_requests(&mut self, tasks: &BTreeMap<TaskId, JudgedTask>, reports: &[Report]) {
+        for (track, counted) in by_version(tasks, reports) {
+            self.all.add(track, &counted.counts);
+            for endpoint in &counted.endpoints {
+                self.all.note_status(track, endpoint.status);
+            }
+            self.endpoints.add(track, &counted.endpoints);
+
             if self.has_begun() {
-                let side = if is_new { &mut self.requests.new } else { &mut self.requests.stable };
+                let side = match track {
+                    Track::Canary => &mut self.requests.new,
+                    Track::Stable => &mut self.requests.stable,
+                };
                 side.add(&tally(&counted.counts));
             }
         }
@@ -320,41 +370,48 @@ impl Case {
 
     /// The tasks whose latency is judged: the stable ones, and the new ones that have warmed up. Until one has, it's
     /// all those that are past their first seconds.
-    fn warm_tasks(&mut self, scene: &Scene<'_>) -> BTreeMap<TaskId, JudgedTask> {
-        let cold = scene.cold();
-        let warm_up = scene.timings.warm_up.max(cold);
-        let has_warm = self.since.values().any(|since| since.after(warm_up) <= scene.now);
-        if self.warm_up.tick(has_warm, scene.now) {
-            self.judge(Metric::Latency).into_iter().for_each(Judge::restart);
+    fn warm_tasks(&mut self, context: &Context<'_>) -> BTreeMap<TaskId, JudgedTask> {
+        let cold = context.cold_start();
+        let warm_up = context.timings.warm_up.max(cold);
+        let has_warm =
+            self.in_traffic_since.values().any(|since| since.after(warm_up) <= context.now);
+
+        let must_restart = self.warm_up.tick(has_warm, context.now);
+        if must_restart && let Some(judge) = self.judge(Metric::Latency) {
+            judge.restart();
         }
-        let age = |since: ClusterTime| match self.began {
-            _ if !has_warm => cold,
-            Some(began) if since > began.after(cold) => self.warm_up.of_later_tasks(warm_up),
-            Some(_) | None => warm_up,
+
+        let is_young = |task: &TaskId| {
+            let Some(&since) = self.in_traffic_since.get(task) else { return false };
+            let min_age = if !has_warm {
+                cold
+            } else if self.began.is_some_and(|began| since > began.after(cold)) {
+                self.warm_up.of_later_tasks(warm_up)
+            } else {
+                warm_up
+            };
+            since.after(min_age) > context.now
         };
-        let is_young =
-            |task: &TaskId| self.since.get(task).is_some_and(|at| at.after(age(*at)) > scene.now);
-        let warm = scene.tasks.iter().filter(|(task, _)| !is_young(task));
+        let warm = context.tasks.iter().filter(|(task, _)| !is_young(task));
         warm.map(|(task, judged)| (*task, *judged)).collect()
     }
 
     /// Whether the new version has passed a comparison with a control group, and now has all traffic.
-    fn has_passed(&self, scene: &Scene<'_>) -> bool {
-        let had_control = !scene.live.steps.is_empty() && self.requests.stable.all >= CONTROL_MIN;
-        had_control && !scene.has_control()
+    fn has_passed(&self, context: &Context<'_>) -> bool {
+        let had_control = !context.live.steps.is_empty() && self.requests.stable.all >= CONTROL_MIN;
+        had_control && !context.has_control()
     }
 
     /// How much higher the new revision's success rate is. Errors and 404s are fast, so the new revision may take any
     /// time for these, or it would be rolled back for fixing them.
-    fn repaired(&self) -> f64 {
+    fn success_gain(&self) -> f64 {
         let Sides { new, stable } = self.requests;
         let stable = if stable.all < REQUESTS_MIN { tally(&self.all.stable) } else { stable };
         (stable.share(UNSUCCESSFUL) - new.share(UNSUCCESSFUL)).max(0.0)
     }
 
     /// Records the reason to roll back, or the warning if the versions have different users.
-    fn convict(&mut self, scene: &Scene<'_>, finding: &Finding) {
-        let Scene { service, live, now, .. } = *scene;
+    fn record_finding(&mut self, context: &Context<'_>, finding: &Finding) {
         // An endpoint that stalls also raises the 99th percentile, which may be found first.
         let metric =
             if finding.metric == Metric::Latency { Metric::Stalls } else { finding.metric };
@@ -364,8 +421,10 @@ impl Case {
             Metric::Errors | Metric::Unsuccessful => (Trigger::ErrorRate, "failing"),
             Metric::Stalls | Metric::Latency => (Trigger::Latency, "slow"),
         };
+
+        let Context { service, live, now, .. } = *context;
         let seconds = now.since(self.began.unwrap_or(now).max(service.split.since)).as_secs();
-        let mut reason = format!("after {seconds}s at {}, ", scene.traffic().new_share);
+        let mut reason = format!("after {seconds}s at {}, ", context.traffic().new_share);
         if let Some((endpoint, _)) = culprit {
             reason += &format!("{endpoint} is {problem}. In all, ");
         }
@@ -377,61 +436,68 @@ impl Case {
             // The new version of a rollback is an old one.
             reason = reason.replace("the new version", &live.to.to_string());
         }
-        if scene.chooses_users() {
+
+        if context.has_selection_bias() {
             let why = "the versions have different users, so this is only a warning";
             self.warning.get_or_insert_with(|| format!("{reason}; {why}"));
             return;
         }
-        let is_general = finding.metric == Metric::Latency && culprit.is_none();
-        let bad = metric.read(&compared.new, &finding.slow).new.bad[0];
-        let hanging = u64::try_from(compared.new.hanging).unwrap_or_default();
-        let bad = if metric == Metric::Errors { bad + hanging } else { bad };
-        let affected = if is_general { self.requests.new.all } else { bad };
+
+        let is_general_slowdown = finding.metric == Metric::Latency && culprit.is_none();
+        let affected = if is_general_slowdown {
+            self.requests.new.all
+        } else {
+            bad_requests(metric, &compared.new, finding)
+        };
         let affected = affected.max(finding.requests.new.bad[finding.way]);
         reason += &format!("; at least {} affected", counted(affected, "request"));
+
         if self.shared_fault.affects_stable {
             reason += "; requests to both versions failed, so the rollback may not repair it";
         }
-        if !scene.has_control() {
+        if !context.has_control() {
             reason += WITHOUT_CONTROL;
         }
         if self.all.stable.are_connections() {
             reason = reason.replace("request", "connection");
         }
+
         self.culprit = culprit.map(|(endpoint, pair)| (endpoint.to_string(), comparison(pair)));
         self.finding = Some((trigger, reason));
     }
 
     /// What is known about the new revision.
-    pub(super) fn judgement(&self, scene: &Scene<'_>) -> Judgement {
+    pub(super) fn judgement(&self, context: &Context<'_>) -> Judgement {
         let judges = self.judges.iter().map(|(metric, judge)| (*metric, judge.memory().clone()));
         let mut overall = comparison(&self.all);
-        if overall.stable.requests < self.earlier.requests {
-            overall.stable = self.earlier;
+        if overall.stable.requests < self.stored_stable.requests {
+            overall.stable = self.stored_stable;
         }
+
         let evidence = Evidence {
-            at: scene.now,
+            at: context.now,
             requests: self.requests,
             judges: judges.collect(),
-            pending: self.pending(scene),
+            pending: self.pending(context),
             comparison: overall,
             culprit: self.culprit.clone(),
-            flags: self.flags(scene),
+            flags: self.flags(context),
         };
+
         let busiest = self.endpoints.busiest();
         Judgement {
             evidence,
             finding: self.finding.clone(),
             warning: self.warning.clone(),
-            is_quiet: self.is_quiet(scene),
+            is_quiet: self.is_quiet(context),
             endpoints: busiest.map(|(name, pair)| (name.to_string(), comparison(pair))).collect(),
         }
     }
 
     /// Whether the verdict is left to the probation. That has to wait for the report with the last requests before the
     /// rollout, which the history lacks.
-    fn is_quiet(&self, scene: &Scene<'_>) -> bool {
-        scene.is_quiet && self.watched >= CELL && scene.now > scene.live.started.after(CELL)
+    fn is_quiet(&self, context: &Context<'_>) -> bool {
+        context.is_quiet && self.watched >= CELL && context.now > context.live.started.after(CELL)
     }
 
     /// Whether the new version has clearly more bad requests than the stable one, which may still be chance.
@@ -439,22 +505,29 @@ impl Case {
         let compared = &self.compared[metric as usize];
         let new = metric.read(&compared.new, &[0; WAYS]).new;
         let beyond_twice = 2.0 * compared.excess(metric) - new.bad[0] as f64;
-        beyond_twice >= SUSPICIOUS.0.max(SUSPICIOUS.1 * new.all as f64)
+        beyond_twice >= SUSPICIOUS_COUNT.max(SUSPICIOUS_FRACTION * new.all as f64)
     }
 
     /// Why it's too early to accept the new version.
-    fn pending(&self, scene: &Scene<'_>) -> Option<Pending> {
-        let (now, limit) = (scene.now, scene.timings.compare);
+    fn pending(&self, context: &Context<'_>) -> Option<Pending> {
+        let now = context.now;
+        let limit = context.timings.compare;
+
         // A flood of failing requests mustn't make up the number.
         let new = self.requests.new;
-        let have = new.all.min(2 * (new.all - new.bad[UNSUCCESSFUL]));
-        let waited = now.since(self.began.unwrap_or(now));
+        let requests = new.all.min(2 * (new.all - new.bad[UNSUCCESSFUL]));
+
         // `watched` stands still while a node is silent or no new task has traffic.
-        let may_wait = waited < limit * PATIENCE_IF_SILENT && scene.service.spec.is_analysed();
-        if let Some(node) = scene.silent.filter(|_| may_wait && have < ENOUGH) {
+        let waited = now.since(self.began.unwrap_or(now));
+        let may_wait = waited < limit * WAIT_FACTOR_IF_SILENT && context.service.spec.is_analysed();
+        if may_wait
+            && requests < REQUESTS_TO_ACCEPT
+            && let Some(node) = context.silent
+        {
             return Some(Pending::Counts { node: node.to_owned() });
         }
-        if scene.chooses_users() || self.finding.is_some() {
+
+        if context.has_selection_bias() || self.finding.is_some() {
             return None;
         }
         if self.warm_up.holds() {
@@ -465,55 +538,78 @@ impl Case {
         {
             return Some(Pending::Outage);
         }
-        if self.has_passed(scene) || !may_wait {
+        if self.has_passed(context) || !may_wait {
             return None;
         }
+
         let has_signs = |judge: &Judge| Signs::of(judge.memory().evidence()) == Signs::Fault;
-        let is_worse = [Metric::Errors, Metric::Stalls].into_iter().any(|it| self.looks_worse(it))
+        let is_worse = self.looks_worse(Metric::Errors)
+            || self.looks_worse(Metric::Stalls)
             || self.judges.values().any(has_signs);
-        if is_worse && self.watched < limit * PATIENCE_IF_WORSE {
+        if is_worse && self.watched < limit * WAIT_FACTOR_IF_WORSE {
             return Some(Pending::Worse);
         }
+
         // Don't keep users waiting for the fix of an outage.
-        let is_fix = have >= REQUESTS_MIN && self.repaired() >= FIX;
-        let needs_more =
-            have < ENOUGH && self.watched < scene.timings.compare_at(scene.live.weight) && !is_fix;
-        (needs_more && !self.is_quiet(scene)).then_some(Pending::Requests { need: ENOUGH })
+        let is_fix = requests >= REQUESTS_MIN && self.success_gain() >= FIX_GAIN_MIN;
+        let needs_more = requests < REQUESTS_TO_ACCEPT
+            && self.watched < context.timings.compare_at(context.live.weight)
+            && !is_fix;
+        (needs_more && !self.is_quiet(context))
+            .then_some(Pending::Requests { need: REQUESTS_TO_ACCEPT })
     }
 
     /// What got worse or wasn't checked, without being a reason to roll back.
-    fn flags(&self, scene: &Scene<'_>) -> Vec<String> {
+    fn flags(&self, context: &Context<'_>) -> Vec<String> {
         let mut flags: Vec<String> = self.endpoints.removed().chain(self.warm_up.flag()).collect();
+
         for (metric, what) in [(Metric::Errors, "failed"), (Metric::Stalls, "stalled")] {
-            if self.looks_worse(metric) {
-                let compared = &self.compared[metric as usize];
-                let [new, stable] = [&compared.new, &compared.stable]
-                    .map(|counts| percent(metric.read(counts, &[0; WAYS]).new.share(0)));
-                let culprit = self.endpoints.culprit(metric, compared);
-                let at = culprit.map(|(endpoint, _)| format!(", mostly {endpoint}"));
-                flags.push(format!(
-                    "{new} of requests {what}, up from {stable}{}",
-                    at.unwrap_or_default()
-                ));
+            if !self.looks_worse(metric) {
+                continue;
             }
+
+            let compared = &self.compared[metric as usize];
+            let rate = |counts: &Counts| percent(metric.read(counts, &[0; WAYS]).new.share(0));
+            let new = rate(&compared.new);
+            let stable = rate(&compared.stable);
+            let mut flag = format!("{new} of requests {what}, up from {stable}");
+            if let Some((endpoint, _)) = self.endpoints.culprit(metric, compared) {
+                flag += &format!(", mostly {endpoint}");
+            }
+            flags.push(flag);
         }
-        flags.extend(scene.silent.map(|node| format!("{node} didn't report its requests")));
+
+        if let Some(node) = context.silent {
+            flags.push(format!("{node} didn't report its requests"));
+        }
         flags
     }
 }
 
-/// The counts of the tasks that are judged, and whether each is new.
+/// How many of the new version's requests were bad in `metric`. Errors include those that still hang.
+fn bad_requests(metric: Metric, new: &Counts, finding: &Finding) -> u64 {
+    let bad = metric.read(new, &finding.slow).new.bad[0];
+    let hanging = u64::try_from(new.hanging).unwrap_or_default();
+    if metric == Metric::Errors { bad + hanging } else { bad }
+}
+
+/// The counts of the tasks that are judged, each with its side of the rollout.
 fn by_version<'r>(
     tasks: &'r BTreeMap<TaskId, JudgedTask>,
     reports: &'r [Report],
-) -> impl Iterator<Item = (bool, &'r TaskCounts)> {
+) -> impl Iterator<Item = (Track, &'r TaskCounts)> {
     let counted = reports.iter().flat_map(|(_, report)| &report.tasks);
-    counted.filter_map(|counted| Some((tasks.get(&counted.task)?.is_new, counted)))
+    counted.filter_map(|counted| {
+        let track = if tasks.get(&counted.task)?.is_new { Track::Canary } else { Track::Stable };
+        Some((track, counted))
+    })
 }
 
 fn sum(tasks: &BTreeMap<TaskId, JudgedTask>, reports: &[Report]) -> Pair {
     let mut sum = Pair::default();
-    by_version(tasks, reports).for_each(|(is_new, task)| sum.add(is_new, &task.counts));
+    for (track, task) in by_version(tasks, reports) {
+        sum.add(track, &task.counts);
+    }
     sum
 }
 
@@ -522,6 +618,9 @@ fn tally(counts: &Counts) -> Requests {
 }
 
 fn comparison(pair: &Pair) -> Comparison {
-    let (new, stable) = (Figures::of(&pair.new), Figures::of(&pair.stable));
-    Comparison { new, stable, status: pair.status() }
+    Comparison {
+        new: Figures::of(&pair.new),
+        stable: Figures::of(&pair.stable),
+        status: pair.status(),
+    }
 }

@@ -1,5 +1,6 @@
 //! Both versions' requests, by HTTP endpoint.
 
+use crate::analysis::checks::Track;
 use crate::analysis::judge::{Metric, WAYS};
 use crate::analysis::request_counts::{
     Counts, ENDPOINTS_MAX, EndpointCounts, HttpEndpoint, RequestOutcome, STALL, ServiceCounts,
@@ -16,10 +17,10 @@ const MOSTLY: f64 = 0.8;
 const REQUESTS_MIN: u64 = 3;
 /// An endpoint is blamed if its share of the new version's additional bad requests is at least half, and this much more
 /// than its share of all requests.
-const BLAMED: f64 = 0.35;
+const BLAME_MARGIN: f64 = 0.35;
 /// An endpoint was aimed at the new version if the stable one got less than this fraction of the requests it should
 /// have.
-const AIMED: f64 = 0.2;
+const TARGETED_BELOW: f64 = 0.2;
 /// How many removed endpoints are reported.
 const FLAGS_MAX: usize = 3;
 /// How many endpoints are shown during a rollout, whose page should fit on one screen.
@@ -34,30 +35,42 @@ type Reports<'r> = &'r [Report];
 pub(super) struct Pair {
     pub(super) new: Counts,
     pub(super) stable: Counts,
-    /// The new version's latest 3xx or 4xx status, and its latest 5xx status. 0 if there was none.
-    statuses: [u16; 2],
+    /// The new version's latest 3xx or 4xx status, or 0.
+    rejection_status: u16,
+    /// The new version's latest 5xx status, or 0.
+    error_status: u16,
 }
 
 impl Pair {
-    pub(super) fn add(&mut self, is_new: bool, counts: &Counts) {
-        if is_new { &mut self.new } else { &mut self.stable }.merge(counts);
+    pub(super) fn add(&mut self, track: Track, counts: &Counts) {
+        match track {
+            Track::Canary => self.new.merge(counts),
+            Track::Stable => self.stable.merge(counts),
+        }
     }
 
-    pub(super) fn note_status(&mut self, is_new: bool, status: u16) {
-        if is_new && status != 0 {
-            self.statuses[usize::from(status >= 500)] = status;
+    pub(super) fn note_status(&mut self, track: Track, status: u16) {
+        if track == Track::Stable || status == 0 {
+            return;
+        }
+        if status >= 500 {
+            self.error_status = status;
+        } else {
+            self.rejection_status = status;
         }
     }
 
     /// The status of most of the new version's unsuccessful responses, or 0.
     pub(super) fn status(&self) -> u16 {
-        self.statuses[usize::from(2 * self.new.errors() > self.new.unsuccessful())]
+        let mostly_errors = 2 * self.new.errors() > self.new.unsuccessful();
+        if mostly_errors { self.error_status } else { self.rejection_status }
     }
 
     /// How many more bad requests the new version has than the stable version's rate explains.
     pub(super) fn excess(&self, metric: Metric) -> f64 {
         let read = |counts| metric.read(counts, &[0; WAYS]);
-        let (new, stable) = (read(&self.new).new, read(&self.stable).stable);
+        let new = read(&self.new).new;
+        let stable = read(&self.stable).stable;
         new.bad[0] as f64 - stable.share(0) * new.all as f64
     }
 }
@@ -77,25 +90,28 @@ pub(super) struct Endpoints(BTreeMap<HttpEndpoint, Pair>);
 
 impl Endpoints {
     /// Adds the requests to a task.
-    pub(super) fn add(&mut self, is_new: bool, endpoints: &[EndpointCounts]) {
+    pub(super) fn add(&mut self, track: Track, endpoints: &[EndpointCounts]) {
         for EndpointCounts { endpoint, counts, status } in endpoints {
             let pair = self.0.entry(endpoint.clone()).or_default();
-            pair.add(is_new, counts);
-            pair.note_status(is_new, *status);
+            pair.add(track, counts);
+            pair.note_status(track, *status);
         }
     }
 
     /// Evicts the least busy endpoints if there are too many. Those that only ever got 4xx go first.
     pub(super) fn trim(&mut self) {
-        if self.0.len() > KEPT_MAX {
-            let mut all: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
-            all.sort_by_cached_key(|(_, Pair { new, stable, .. })| {
-                let all = new.total() + stable.total();
-                let rejected = [new, stable].map(|side| side.of(RequestOutcome::ClientError));
-                std::cmp::Reverse((all > rejected.iter().sum(), all))
-            });
-            self.0.extend(all.into_iter().take(KEPT_MAX));
+        if self.0.len() <= KEPT_MAX {
+            return;
         }
+
+        let mut all: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
+        all.sort_by_cached_key(|(_, Pair { new, stable, .. })| {
+            let total = new.total() + stable.total();
+            let rejected =
+                new.of(RequestOutcome::ClientError) + stable.of(RequestOutcome::ClientError);
+            std::cmp::Reverse((total > rejected, total))
+        });
+        self.0.extend(all.into_iter().take(KEPT_MAX));
     }
 
     /// The endpoints with the most requests to the new version, busiest first.
@@ -105,13 +121,10 @@ impl Endpoints {
         used.into_iter().take(SHOWN_MAX)
     }
 
-    /// The endpoints at which the new version has returned a 4xx several times, each with how often.
-    pub(super) fn rejected(&self) -> Vec<(&HttpEndpoint, u64)> {
-        let counts = self
-            .0
-            .iter()
-            .map(|(endpoint, pair)| (endpoint, pair.new.of(RequestOutcome::ClientError)));
-        counts.filter(|(_, count)| *count >= REQUESTS_MIN).collect()
+    /// The endpoints at which the new version has returned a 4xx several times.
+    pub(super) fn rejected(&self) -> Vec<&HttpEndpoint> {
+        let is_rejected = |pair: &Pair| pair.new.of(RequestOutcome::ClientError) >= REQUESTS_MIN;
+        self.0.iter().filter(|(_, pair)| is_rejected(pair)).map(|(endpoint, _)| endpoint).collect()
     }
 
     /// Whether an endpoint of the stable version distorts the whole service's figures for `metric`.
@@ -135,20 +148,26 @@ impl Endpoints {
         reports: Reports<'r>,
     ) -> Cow<'r, [Report]> {
         self.without(reports, |Pair { new, stable, .. }, counts| {
-            let is_aimed = new.total() > REQUESTS_MIN
-                && (stable.total() as f64) < AIMED * odds * new.total() as f64;
-            if is_aimed
+            let is_targeted = new.total() > REQUESTS_MIN
+                && (stable.total() as f64) < TARGETED_BELOW * odds * new.total() as f64;
+            if is_targeted
                 || mostly(stable, stable.errors())
                 || (metric == Metric::Stalls && is_long_poll(stable))
             {
                 return Some(counts.clone());
             }
+
             if !mostly(stable, stable.errors() + stable.of(RequestOutcome::ClientError)) {
                 return None;
             }
+            if metric != Metric::Errors {
+                return Some(counts.clone());
+            }
+
+            // Errors still count on a page that used to be a 4xx, except for timeouts.
             let mut timeouts = Counts::default();
             timeouts.add(RequestOutcome::Timeout, counts.of(RequestOutcome::Timeout));
-            Some(if metric == Metric::Errors { timeouts } else { counts.clone() })
+            Some(timeouts)
         })
     }
 
@@ -166,13 +185,17 @@ impl Endpoints {
         all: Reports<'r>,
         part: impl Fn(&Pair, &Counts) -> Option<Counts>,
     ) -> Cow<'r, [Report]> {
-        let (mut rest, unknown) = (Cow::Borrowed(all), Pair::default());
+        let mut rest = Cow::Borrowed(all);
+        let unknown = Pair::default();
+
         for (report, (_, ServiceCounts { tasks, .. })) in all.iter().enumerate() {
             for (task, counted) in tasks.iter().enumerate() {
-                let pair = |one: &EndpointCounts| self.0.get(&one.endpoint).unwrap_or(&unknown);
-                for part in counted.endpoints.iter().filter_map(|one| part(pair(one), &one.counts))
-                {
-                    rest.to_mut()[report].1.tasks[task].counts.subtract(&part);
+                for endpoint in &counted.endpoints {
+                    let pair = self.0.get(&endpoint.endpoint).unwrap_or(&unknown);
+                    if let Some(excluded) = part(pair, &endpoint.counts) {
+                        let (_, service) = &mut rest.to_mut()[report];
+                        service.tasks[task].counts.subtract(&excluded);
+                    }
                 }
             }
         }
@@ -182,10 +205,13 @@ impl Endpoints {
     /// The endpoint that explains why `all` requests are worse in `metric`. `None` if the fault is general.
     pub(super) fn culprit(&self, metric: Metric, all: &Pair) -> Option<(&HttpEndpoint, &Pair)> {
         let excess = |pair: &Pair| pair.excess(metric);
-        let worst = self.0.iter().max_by(|(_, a), (_, b)| excess(a).total_cmp(&excess(b)))?;
-        let of_bad = excess(worst.1) / excess(all).max(REQUESTS_MIN as f64);
-        let of_all = worst.1.new.total() as f64 / all.new.total().max(1) as f64;
-        (of_bad >= 0.5 && of_bad >= of_all + BLAMED).then_some(worst)
+        let (endpoint, worst) =
+            self.0.iter().max_by(|(_, a), (_, b)| excess(a).total_cmp(&excess(b)))?;
+
+        let share_of_bad = excess(worst) / excess(all).max(REQUESTS_MIN as f64);
+        let share_of_all = worst.new.total() as f64 / all.new.total().max(1) as f64;
+        (share_of_bad >= 0.5 && share_of_bad >= share_of_all + BLAME_MARGIN)
+            .then_some((endpoint, worst))
     }
 
     /// Describes the endpoints that worked on the stable version and now return a 4xx or a redirect. That's often
@@ -197,6 +223,7 @@ impl Endpoints {
                 || (was(RequestOutcome::Redirect)
                     && mostly(new, new.of(RequestOutcome::ClientError)))
         });
+
         removed.take(FLAGS_MAX).map(|(endpoint, pair)| match pair.status() {
             0 => format!("{endpoint} is now rejected"),
             status => format!("{endpoint} now returns {status}"),
@@ -217,14 +244,16 @@ mod tests {
     #[test]
     fn a_scanner_grows_nothing_and_evicts_no_real_endpoint() {
         let mut endpoints = Endpoints::default();
-        endpoints.add(false, &requests("GET /rare", RequestOutcome::Ok, 3));
+        endpoints.add(Track::Stable, &requests("GET /rare", RequestOutcome::Ok, 3));
         for path in 0..10_000 {
-            endpoints
-                .add(false, &requests(&format!("GET /{path}"), RequestOutcome::ClientError, 9));
+            endpoints.add(
+                Track::Stable,
+                &requests(&format!("GET /{path}"), RequestOutcome::ClientError, 9),
+            );
             endpoints.trim();
             assert!(endpoints.0.len() <= KEPT_MAX);
         }
-        endpoints.add(true, &requests("GET /rare", RequestOutcome::ClientError, 3));
+        endpoints.add(Track::Canary, &requests("GET /rare", RequestOutcome::ClientError, 3));
         assert!(endpoints.removed().eq(["GET /rare now returns 404"]));
     }
 }

@@ -28,8 +28,9 @@ use crate::rollout::{Rollout, Standing};
 use crate::spec::ServiceName;
 use crate::time::ClusterTime;
 use crate::units::Weight;
-use aftercare::Aftercare;
-use case::{Case, Scene};
+use aftercare::ReleaseMonitor;
+use case::{Context, RolloutAnalysis};
+use endpoints::Report;
 use imbl::OrdMap;
 use probation::Probation;
 use rate::RequestRate;
@@ -55,23 +56,23 @@ const REPORT_MISSED: Duration = Duration::from_secs(7);
 /// The judges of all rollouts, and the reports that they have not read yet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Judges {
-    cases: BTreeMap<RolloutId, Case>,
+    analyses: BTreeMap<RolloutId, RolloutAnalysis>,
     rates: BTreeMap<RolloutId, RequestRate>,
-    releases: BTreeMap<RolloutId, Aftercare>,
+    releases: BTreeMap<RolloutId, ReleaseMonitor>,
     probations: BTreeMap<RolloutId, Probation>,
     /// The reports of proxies in the open cell.
-    reports: BTreeMap<ServiceName, Vec<(NodeId, ServiceCounts)>>,
+    reports: BTreeMap<ServiceName, Vec<Report>>,
     /// The number of tasks and endpoints in these reports.
     counts: usize,
     /// The history of services whose new revision has not had requests yet.
-    histories: BTreeMap<RolloutId, Collected>,
+    histories: BTreeMap<RolloutId, MergedHistory>,
     /// When each node last reported on any service.
     reported: BTreeMap<NodeId, ClusterTime>,
 }
 
 /// The merged history of a service from the proxies of these nodes.
 #[derive(Clone, Debug, Default)]
-struct Collected {
+struct MergedHistory {
     nodes: BTreeSet<NodeId>,
     history: History,
 }
@@ -83,7 +84,7 @@ impl Judges {
     }
 
     /// Notes that a node's proxy has sent a report, which may be empty.
-    pub(crate) fn heard(&mut self, node: NodeId, now: ClusterTime) {
+    pub(crate) fn record_heartbeat(&mut self, node: NodeId, now: ClusterTime) {
         self.reported.insert(node, now);
     }
 
@@ -92,9 +93,13 @@ impl Judges {
         for task in &mut counts.tasks {
             task.counts.subtract(&task.repeats);
         }
+
         if self.counts > COUNTS_MAX / 2 {
-            counts.tasks.iter_mut().for_each(|task| task.endpoints = Vec::new());
+            for task in &mut counts.tasks {
+                task.endpoints = Vec::new();
+            }
         }
+
         let total =
             self.counts + counts.tasks.iter().map(|task| 1 + task.endpoints.len()).sum::<usize>();
         if total <= COUNTS_MAX {
@@ -105,21 +110,23 @@ impl Judges {
 
     /// Adds a proxy's history of a service. It only counts until the new revision gets requests. A node that reconnects
     /// sends its history again, and counts once.
-    pub(crate) fn remember(
+    pub(crate) fn add_history(
         &mut self,
         view: LeaderView<'_>,
         service: &Service,
-        (node, history): (NodeId, &History),
+        node: NodeId,
+        history: &History,
     ) {
         let Some(live) = service.analysed() else { return };
-        let case = self.cases.get(&live.id);
-        let is_late = live.evidence.is_some() || case.is_some_and(Case::has_begun);
+        let analysis = self.analyses.get(&live.id);
+        let is_late = live.evidence.is_some() || analysis.is_some_and(RolloutAnalysis::has_begun);
         let is_known = self.histories.contains_key(&live.id);
         let tasks = stable_tasks(view, service, live);
         if is_late || tasks.is_empty() || (!is_known && self.histories.len() >= HISTORIES_MAX) {
             return;
         }
-        self.rates.entry(live.id).or_default().remember(node, history);
+
+        self.rates.entry(live.id).or_default().add_history(node, history);
         let collected = self.histories.entry(live.id).or_default();
         if collected.nodes.insert(node) {
             collected.history.merge(history, &tasks);
@@ -128,14 +135,18 @@ impl Judges {
 
     /// Returns how the revisions on probation are doing. Call this before each [`Self::end_cell`].
     pub(crate) fn standings(&mut self, view: LeaderView<'_>) -> OrdMap<RolloutId, Standing> {
-        let mut before = std::mem::take(&mut self.probations);
+        let mut previous = std::mem::take(&mut self.probations);
         let mut standings = OrdMap::new();
         for service in view.state.services() {
             let Some(live) = service.on_probation() else { continue };
-            let earlier =
-                || self.cases.get(&live.id).map(|case| case.errors.clone()).unwrap_or_default();
+            let earlier = || {
+                self.analyses
+                    .get(&live.id)
+                    .map(|analysis| analysis.errors.clone())
+                    .unwrap_or_default()
+            };
             let mut probation =
-                before.remove(&live.id).unwrap_or_else(|| Probation::new(earlier()));
+                previous.remove(&live.id).unwrap_or_else(|| Probation::new(earlier()));
             standings.insert(live.id, probation.end_cell(view, service, live, &self.reports));
             self.probations.insert(live.id, probation);
         }
@@ -144,16 +155,18 @@ impl Judges {
 
     /// Returns the alerts about recent releases that aren't stored yet. Call this before each [`Self::end_cell`].
     pub(crate) fn alerts(&mut self, view: LeaderView<'_>) -> OrdMap<RolloutId, String> {
-        let (mut before, mut alerts) = (std::mem::take(&mut self.releases), OrdMap::new());
+        let mut previous = std::mem::take(&mut self.releases);
+        let mut alerts = OrdMap::new();
         for service in view.state.services() {
             let Some(release) = service.released(view.now) else { continue };
-            let mut care = before.remove(&release.id).unwrap_or_default();
+            let mut monitor = previous.remove(&release.id).unwrap_or_default();
+
             let reports = self.reports.get(&service.spec.name).into_iter().flatten();
             let counted = reports.flat_map(|(_, report)| &report.tasks);
-            alerts.extend(
-                care.end_cell(view, (service, release), counted).map(|text| (release.id, text)),
-            );
-            self.releases.insert(release.id, care);
+            if let Some(alert) = monitor.end_cell(view, service, release, counted) {
+                alerts.insert(release.id, alert);
+            }
+            self.releases.insert(release.id, monitor);
         }
         alerts
     }
@@ -162,60 +175,86 @@ impl Judges {
     pub(crate) fn end_cell(&mut self, view: LeaderView<'_>) -> OrdMap<RolloutId, Judgement> {
         let mut reports = std::mem::take(&mut self.reports);
         self.counts = 0;
-        let mut before = std::mem::take(&mut self.cases);
+
+        // Only the rollouts that are still analysed get their entries back.
+        let mut previous = std::mem::take(&mut self.analyses);
         let mut histories = std::mem::take(&mut self.histories);
         let mut rates = std::mem::take(&mut self.rates);
-        let mut left = HISTORIES_AT_ONCE;
+
+        let silent = self.silent_node(view);
+        let mut history_budget = HISTORIES_AT_ONCE;
         let mut judgements = OrdMap::new();
-        self.reported.retain(|_, at| at.after(REPORT_MISSED) > view.now);
-        let silent =
-            view.state.nodes().find(|node| node.up && !self.reported.contains_key(&node.id));
-        let silent = silent.map(|node| view.state.host(node.id));
         for service in view.state.services() {
             let Some(live) = service.analysed() else { continue };
-            self.histories.extend(histories.remove_entry(&live.id));
+            if let Some(collected) = histories.remove(&live.id) {
+                self.histories.insert(live.id, collected);
+            }
             let tasks = tasks_in_traffic(view, service, live);
             let mut reports = reports.remove(&service.spec.name).unwrap_or_default();
 
             // Without a ready task, requests are rejected rather than counted.
+            let is_complete = silent.is_none() && !tasks.is_empty();
             let mut rate = rates.remove(&live.id).unwrap_or_default();
-            let counted = reports.iter().flat_map(|(_, report)| &report.tasks);
-            rate.add(
-                counted.map(|task| task.counts.total()).sum(),
-                silent.is_none() && !tasks.is_empty(),
-            );
+            rate.add(total_requests(&reports), is_complete);
             let is_quiet = rate.is_quiet(view.state);
             self.rates.insert(live.id, rate);
 
-            let known = before.remove(&live.id).filter(|case| case.attempt == live.attempt);
-            // A new leader does not know yet which tasks are ready. It would seem that no stable one is left.
-            let knows_all = || view.state.tasks_of(service.id).all(|task| is_heard(view, task));
-            let (now, timings, silent) = (view.now, view.state.timings(), silent.as_deref());
-            let scene = Scene { service, live, tasks: &tasks, now, timings, silent, is_quiet };
-            let begin = || knows_all().then(|| Case::new(&scene));
-            let Some(mut case) = known.or_else(begin) else { continue };
-            if left > 0
+            let context = Context {
+                service,
+                live,
+                tasks: &tasks,
+                now: view.now,
+                timings: view.state.timings(),
+                silent: silent.as_deref(),
+                is_quiet,
+            };
+            let mut analysis = match previous.remove(&live.id) {
+                Some(analysis) if analysis.attempt == live.attempt => analysis,
+                _ if knows_readiness(view, service) => RolloutAnalysis::new(&context),
+                // A new leader does not know yet which tasks are ready. It would seem that no stable one is left.
+                _ => continue,
+            };
+
+            if history_budget > 0
                 && tasks.values().any(|judged| judged.is_new)
                 && let Some(collected) = self.histories.remove(&live.id)
             {
-                left -= 1;
-                let is_old = |task: &Arc<Task>| task.created.after(HISTORY_SPAN) <= now;
-                let sample = stable_tasks(view, service, live).into_iter();
-                let is_warm = sample.filter_map(|task| view.state.task(task)).all(is_old);
-                case.remember(&collected.history, is_warm);
+                history_budget -= 1;
+                analysis.add_history(&collected.history, is_history_warm(view, service, live));
             }
 
             if redirects_on_purpose(service, live) {
                 accept_redirects(&mut reports);
             }
-            case.end_cell(&scene, &reports);
-            if live.evidence.is_some() || case.has_begun() {
-                judgements.insert(live.id, case.judgement(&scene));
+            analysis.end_cell(&context, &reports);
+            if live.evidence.is_some() || analysis.has_begun() {
+                judgements.insert(live.id, analysis.judgement(&context));
             }
-            self.cases.insert(live.id, case);
+            self.analyses.insert(live.id, analysis);
         }
         judgements
     }
+
+    /// The name of a node that's up, but whose proxy hasn't reported lately.
+    fn silent_node(&mut self, view: LeaderView<'_>) -> Option<String> {
+        self.reported.retain(|_, at| at.after(REPORT_MISSED) > view.now);
+        let silent =
+            view.state.nodes().find(|node| node.up && !self.reported.contains_key(&node.id));
+        silent.map(|node| view.state.host(node.id))
+    }
+}
+
+fn total_requests(reports: &[Report]) -> u64 {
+    let tasks = reports.iter().flat_map(|(_, report)| &report.tasks);
+    tasks.map(|task| task.counts.total()).sum()
+}
+
+/// Whether the stable tasks are older than their history, so that it doesn't include their start.
+fn is_history_warm(view: LeaderView<'_>, service: &Service, live: &Rollout) -> bool {
+    stable_tasks(view, service, live)
+        .into_iter()
+        .filter_map(|id| view.state.task(id))
+        .all(|task| task.created.after(HISTORY_SPAN) <= view.now)
 }
 
 /// The tasks of both revisions that get requests now. While a node is silent, the requests to its tasks may fail, which
@@ -229,11 +268,12 @@ fn tasks_in_traffic(
         let is_compared = task.revision == live.to || Some(task.revision) == live.from;
         let has_share = service.split.weight_of(task.revision) != Some(Weight::ZERO);
         let is_up = view.state.node(task.node).is_some_and(|node| node.up);
-        let is_heard_of = is_up && !is_suspect(view, task.node);
-        is_compared && has_share && is_heard_of && task.serves() && view.observed.is_ready(task.id)
+        let is_reachable = is_up && !is_suspect(view, task.node);
+        is_compared && has_share && is_reachable && task.serves() && view.observed.is_ready(task.id)
     };
     let judged =
         |task: &Arc<Task>| JudgedTask { node: task.node, is_new: task.revision == live.to };
+
     let tasks = view.state.tasks_of(service.id).filter(gets_requests);
     tasks.map(|task| (task.id, judged(task))).collect()
 }
@@ -245,27 +285,29 @@ fn stable_tasks(view: LeaderView<'_>, service: &Service, live: &Rollout) -> BTre
     let tasks = view.state.tasks_of(service.id).filter(is_stable);
     let (old, young): (Vec<_>, Vec<_>) =
         tasks.partition(|task| task.created.after(HISTORY_SPAN) <= view.now);
-    let tasks: BTreeSet<TaskId> =
-        if old.is_empty() { young } else { old }.iter().map(|task| task.id).collect();
-    tasks.into_iter().take(HISTORY_TASKS).collect()
+
+    let sample = if old.is_empty() { young } else { old };
+    let sorted: BTreeSet<TaskId> = sample.iter().map(|task| task.id).collect();
+    sorted.into_iter().take(HISTORY_TASKS).collect()
 }
 
-/// Whether the leader knows if a task is ready.
-fn is_heard(view: LeaderView<'_>, task: &Task) -> bool {
-    let is_up = view.state.node(task.node).is_some_and(|node| node.up);
-    !task.serves() || !is_up || view.observed.tasks.contains_key(&task.id)
+/// Whether the leader knows which of a service's tasks are ready.
+fn knows_readiness(view: LeaderView<'_>, service: &Service) -> bool {
+    view.state.tasks_of(service.id).all(|task| {
+        let is_up = view.state.node(task.node).is_some_and(|node| node.up);
+        !task.serves() || !is_up || view.observed.tasks.contains_key(&task.id)
+    })
 }
 
 /// Whether the smoke test has followed the new revision's redirects to a page, as from `/` to `/en/`. Counts alone
 /// can't tell that from a redirect loop.
 fn redirects_on_purpose(service: &Service, live: &Rollout) -> bool {
     let report = |number| service.revisions.get(&number)?.smoke.as_ref();
-    report(live.to)
-        .zip(live.from.and_then(report))
-        .is_some_and(|(new, old)| new.adds_redirects(old))
+    let Some(new) = report(live.to) else { return false };
+    live.from.and_then(report).is_some_and(|old| new.adds_redirects(old))
 }
 
-fn accept_redirects(reports: &mut [(NodeId, ServiceCounts)]) {
+fn accept_redirects(reports: &mut [Report]) {
     for task in reports.iter_mut().flat_map(|(_, report)| &mut report.tasks) {
         task.counts.accept_redirects();
         for endpoint in &mut task.endpoints {

@@ -19,8 +19,14 @@ const SAMPLE: u64 = 20;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outage {
     sample: Requests,
-    /// When the current streak of bad samples began, and its requests.
-    ongoing: Option<(ClusterTime, Requests)>,
+    ongoing: Option<Streak>,
+}
+
+/// Consecutive bad samples.
+#[derive(Clone, Copy, Debug)]
+struct Streak {
+    since: ClusterTime,
+    requests: Requests,
 }
 
 impl Outage {
@@ -29,7 +35,8 @@ impl Outage {
     pub(super) fn add(
         &mut self,
         metric: Metric,
-        [new, stable]: [&Counts; 2],
+        new: &Counts,
+        stable: &Counts,
         slow: [usize; WAYS],
         now: ClusterTime,
     ) -> Option<Finding> {
@@ -37,21 +44,28 @@ impl Outage {
         if self.sample.all < SAMPLE {
             return None;
         }
+
         let sample = std::mem::take(&mut self.sample);
         let stable = metric.read(stable, &slow).stable;
         if sample.share(0) <= stable.share(0) + EXCESS {
             self.ongoing = None;
             return None;
         }
-        let (since, new) = self.ongoing.get_or_insert_with(|| (now, Requests::default()));
-        new.add(&sample);
-        let requests = Sides { new: *new, stable };
-        let finding = Finding { metric, requests, way: 0, slow, past_limit: None };
-        (now.since(*since) >= LASTING).then_some(finding)
+
+        let streak = self
+            .ongoing
+            .get_or_insert_with(|| Streak { since: now, requests: Requests::default() });
+        streak.requests.add(&sample);
+        if now.since(streak.since) < LASTING {
+            return None;
+        }
+
+        let requests = Sides { new: streak.requests, stable };
+        Some(Finding { metric, requests, way: 0, slow, past_limit: None })
     }
 
     /// Whether the latest requests were bad, so recently that the rollout should wait for the next ones.
     pub(super) fn is_ongoing(&self, now: ClusterTime) -> bool {
-        self.ongoing.is_some_and(|(since, _)| now.since(since) < LASTING * 3)
+        self.ongoing.is_some_and(|streak| now.since(streak.since) < LASTING * 3)
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct RequestRate {
 
 impl RequestRate {
     /// Adds a node's history, once.
-    pub(super) fn remember(&mut self, node: NodeId, history: &History) {
+    pub(super) fn add_history(&mut self, node: NodeId, history: &History) {
         if self.nodes.insert(node) {
             let recent = || history.cells().rev().take(HISTORY_CELLS);
             self.requests += recent().map(|cell| u64::from(cell.requests)).sum::<u64>();

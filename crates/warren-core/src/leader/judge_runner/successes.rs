@@ -7,8 +7,10 @@ use super::endpoints::Pair;
 use crate::analysis::judge::{Finding, Metric, Sides, WAYS};
 use crate::analysis::request_counts::Counts;
 
-/// How many bad responses it takes, without a successful one, if the stable version's rate of them is below this.
-const HOPELESS: (u64, f64) = (5, 0.1);
+/// The minimum number of responses to conclude anything from.
+const RESPONSES_MIN: u64 = 5;
+/// If the stable version's rate of bad responses is below this, that many without a successful one are a finding.
+const STABLE_RATE_MAX: f64 = 0.1;
 /// How many successful responses a version without any should have had, however many others there were.
 const MISSED: f64 = 15.0;
 
@@ -45,13 +47,16 @@ impl Successes {
         let slow = [0; WAYS];
         let requests =
             Sides { new: metric.read(new, &slow).new, stable: metric.read(stable, &slow).stable };
+
         // A 4xx is only suspicious if the stable version is known to do better.
-        let is_known = metric == Metric::Errors || stable.total() >= HOPELESS.0;
-        let is_hopeless =
-            is_known && requests.new.bad[0] >= HOPELESS.0 && requests.stable.share(0) < HOPELESS.1;
-        let has_missed = stable.successful() >= HOPELESS.0
+        let is_known = metric == Metric::Errors || stable.total() >= RESPONSES_MIN;
+        let is_hopeless = is_known
+            && requests.new.bad[0] >= RESPONSES_MIN
+            && requests.stable.share(0) < STABLE_RATE_MAX;
+        let has_missed = stable.successful() >= RESPONSES_MIN
             && success_rate(stable) * new.total() as f64 >= MISSED;
         let has_none = new.successful() == 0 && (is_hopeless || has_missed);
+
         // Three standard deviations of a Poisson count below half.
         let has_few = (self.had as f64) < self.expected / 2.0 - 3.0 * self.expected.sqrt();
         (has_none || has_few).then_some(Finding {

@@ -15,7 +15,7 @@ const NOTICEABLE: Duration = Duration::from_millis(25);
 /// that.
 const IMPROVED: f64 = 0.75;
 /// How many responses it takes to tell.
-const SAMPLE: u64 = 50;
+const SAMPLE_MIN: u64 = 50;
 /// How many times the usual warm-up such a version gets.
 const EXTENSION: f64 = 2.5;
 /// The minimum time without a finding after which a slow version has recovered.
@@ -23,7 +23,7 @@ const RECOVERED_MIN: Duration = Duration::from_secs(30);
 
 /// What to do about a finding of the latency judge.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Ruling {
+pub(super) enum LatencyVerdict {
     /// The version is permanently slower.
     RollBack,
     /// It may still be warming up, or isn't slow enough to roll back.
@@ -41,15 +41,20 @@ pub(super) struct WarmUp {
     first: Option<Histogram>,
     /// How much slower it was at the last finding. Absent once it has recovered from a noticeable one.
     slower: Option<String>,
-    /// Until when the rollout waits for the next finding, and how long that is from the last one.
-    hold: Option<(ClusterTime, Duration)>,
+    hold: Option<Hold>,
+}
+
+/// A wait for the next finding. If none comes, the version has recovered.
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    since: ClusterTime,
+    length: Duration,
 }
 
 impl WarmUp {
     /// Holds the rollout, because the previous leader did.
     pub(super) fn resume(now: ClusterTime) -> Self {
-        let patience = RECOVERED_MIN * 2;
-        Self { hold: Some((now.after(patience), patience)), ..Self::default() }
+        Self { hold: Some(Hold { since: now, length: RECOVERED_MIN * 2 }), ..Self::default() }
     }
 
     /// Adds the latency of a task that the judge sees.
@@ -61,23 +66,34 @@ impl WarmUp {
     /// Notes the time, and whether a new task has warmed up. Returns true if the evidence so far no longer applies,
     /// because the first task just has, or because the version has recovered. The judge must then restart.
     pub(super) fn tick(&mut self, has_warm: bool, now: ClusterTime) -> bool {
-        let has_recovered = self.hold.take_if(|(until, _)| *until <= now).is_some();
-        self.slower.take_if(|_| has_recovered);
+        let has_recovered = self.hold.is_some_and(|hold| hold.since.after(hold.length) <= now);
+        if has_recovered {
+            self.hold = None;
+            self.slower = None;
+        }
+
         let has_ended = has_warm && self.warm_since.is_none();
         if has_ended {
             self.warm_since = Some(now);
-            self.hold = self.hold.map(|(_, patience)| (now.after(patience), patience));
+            if let Some(hold) = &mut self.hold {
+                hold.since = now;
+            }
         }
-        if has_ended || has_recovered {
-            (self.window, self.window_began) = (Histogram::default(), None);
+
+        let must_restart = has_ended || has_recovered;
+        if must_restart {
+            self.window = Histogram::default();
+            self.window_began = None;
         }
-        has_ended || has_recovered
+        must_restart
     }
 
     /// How much slower the new version is, or that it was.
     pub(super) fn flag(&self) -> Option<String> {
-        let was = || self.was_slow().then(|| "it was slower while it warmed up".to_owned());
-        self.slower.clone().or_else(was)
+        if self.slower.is_none() && self.was_slow() {
+            return Some("it was slower while it warmed up".to_owned());
+        }
+        self.slower.clone()
     }
 
     /// Whether the new version has been noticeably slower.
@@ -96,49 +112,63 @@ impl WarmUp {
         self.hold.is_some()
     }
 
-    /// Rules on a finding that the new version is slower in one of the quantiles. The judge must restart afterwards.
+    /// Assesses a finding that the new version is slower in one of the quantiles. The judge must restart afterwards.
     /// `warm_up` is the usual length of the warm-up.
-    pub(super) fn rule(
+    pub(super) fn assess(
         &mut self,
         finding: &Finding,
         has_control: bool,
         warm_up: Duration,
         now: ClusterTime,
-    ) -> Ruling {
-        let (window, began) = (std::mem::take(&mut self.window), self.window_began.take());
-        let at =
-            |latency: &Histogram, way: usize| latency.quantile(QUANTILES[way]).unwrap_or_default();
-        let (way, stable) = (finding.way, finding.slow.map(Histogram::upper_end));
+    ) -> LatencyVerdict {
+        let window = std::mem::take(&mut self.window);
+        let window_began = self.window_began.take().unwrap_or(now);
+
         // A general slowdown is noticed in the tail first. The 99th percentile of a window is mostly noise.
-        let noticed = (0..=way.max(1)).find(|way| at(&window, *way) >= stable[*way] + NOTICEABLE);
-        let shown = noticed.unwrap_or(way);
-        let (before, after) = (latency(stable[shown]), latency(at(&window, shown)));
+        let stable = finding.slow.map(Histogram::upper_end);
+        let is_noticeable = |way: &usize| quantile(&window, *way) >= stable[*way] + NOTICEABLE;
+        let noticed = (0..=finding.way.max(1)).find(is_noticeable);
+
+        let shown = noticed.unwrap_or(finding.way);
+        let before = latency(stable[shown]);
+        let after = latency(quantile(&window, shown));
         let name = ["median", "p95", "p99"][shown];
         self.slower = Some(format!("{name} latency rose from {before} to {after}"));
-        let Some(way) = noticed else { return Ruling::Continue };
+
+        let Some(way) = noticed else { return LatencyVerdict::Continue };
         if let Some(warm_since) = self.warm_since {
             // Latency drifts with the load, so a comparison with history only fails a version that was slow from the
             // start.
             if !has_control && !self.holds() {
-                return Ruling::Continue;
+                return LatencyVerdict::Continue;
             }
+
             let improves = |first: &Histogram| {
-                window.total() < SAMPLE || at(&window, way) < at(first, way).mul_f64(IMPROVED)
+                window.total() < SAMPLE_MIN
+                    || quantile(&window, way) < quantile(first, way).mul_f64(IMPROVED)
             };
             let may_improve = now < warm_since.after(warm_up.mul_f64(EXTENSION - 1.0));
             if !(may_improve && self.first.as_ref().is_some_and(improves)) {
-                return Ruling::RollBack;
+                return LatencyVerdict::RollBack;
             }
         }
-        let patience =
-            (now.since(began.unwrap_or(now)) * 3).clamp(RECOVERED_MIN, RECOVERED_MIN * 4);
-        self.hold = Some((now.after(patience), patience));
+
+        // The longer this finding took, the longer the next one may.
+        let length = (now.since(window_began) * 3).clamp(RECOVERED_MIN, RECOVERED_MIN * 4);
+        self.hold = Some(Hold { since: now, length });
+
+        // The first findings are the reference for any improvement. Later, a window that's too small carries over.
         let first = self.first.get_or_insert_default();
-        if self.warm_since.is_none() && first.total() < SAMPLE {
+        if self.warm_since.is_none() && first.total() < SAMPLE_MIN {
             first.merge(&window);
-        } else if window.total() < SAMPLE {
+        } else if window.total() < SAMPLE_MIN {
             self.window = window;
         }
-        Ruling::Continue
+        LatencyVerdict::Continue
     }
+}
+
+/// The latency at `QUANTILES[way]`, or zero without responses.
+fn quantile(histogram: &Histogram, way: usize) -> Duration {
+    histogram.quantile(QUANTILES[way]).unwrap_or_default()
 }

@@ -18,7 +18,7 @@ const CRASHES_MIN: u32 = 3;
 /// The abnormal exits of the new tasks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Crashes {
-    /// Each task's count at the last look.
+    /// Each task's count at the end of the last cell.
     known: BTreeMap<TaskId, u32>,
     streak: Option<Streak>,
 }

@@ -1,5 +1,6 @@
 //! Judges the pages and requests of a *front*: a service with clients, which is on probation or depends on one that is.
 
+use crate::analysis::checks::Track;
 use crate::analysis::judge::Metric;
 use crate::analysis::request_counts::RequestOutcome;
 use crate::leader::judge_runner::endpoints::{Endpoints, Pair, Report};
@@ -42,18 +43,17 @@ impl Front {
         let mut cell = Pair::default();
         let mut lost = 0;
         for task in reports.iter().flat_map(|(_, report)| &report.tasks) {
-            cell.add(true, &task.counts);
-            self.endpoints.add(true, &task.endpoints);
-            lost += task
-                .endpoints
-                .iter()
-                .map(|endpoint| endpoint.counts.of(RequestOutcome::ClientError))
-                .sum::<u64>();
+            cell.add(Track::Canary, &task.counts);
+            self.endpoints.add(Track::Canary, &task.endpoints);
+            for endpoint in &task.endpoints {
+                lost += endpoint.counts.of(RequestOutcome::ClientError);
+            }
         }
+
         self.endpoints.trim();
         self.series.push(&cell.new);
         self.lost.push_count(ErrorCount { requests: cell.new.total(), errors: lost });
-        self.all.add(true, &cell.new);
+        self.all.add(Track::Canary, &cell.new);
     }
 
     /// `live` is the rollout that's on probation.
@@ -108,16 +108,17 @@ impl Front {
 
     pub(super) fn judge_requests(&self, view: LeaderView<'_>, front: &Service) -> Standing {
         let outage = view.state.timings().outage();
-        let evidence = front.on_probation().and_then(|live| live.evidence.as_ref());
-        let during_rollout =
-            evidence.map(|evidence| evidence.comparison.stable).unwrap_or_default();
         if let Some(why) = self.lost_pages(outage) {
             return Standing::Failed(Trigger::ErrorRate, why);
         }
 
+        let evidence = front.on_probation().and_then(|live| live.evidence.as_ref());
+        let during_rollout =
+            evidence.map(|evidence| evidence.comparison.stable).unwrap_or_default();
         let mut before =
             front.baseline.as_ref().and_then(|baseline| baseline.requests).unwrap_or_default();
         before += ErrorCount { requests: during_rollout.requests, errors: during_rollout.errors };
+
         let tolerated = tolerated_rate(before);
         if exceeds(self.series.excluding_worst(outage), tolerated) {
             Standing::Failed(Trigger::ErrorRate, self.describe(front, before))
@@ -132,7 +133,7 @@ impl Front {
     /// rollout, proxies only report such a status for those pages.
     fn lost_pages(&self, outage: Duration) -> Option<String> {
         let lost = self.endpoints.rejected();
-        let [(first, _), (second, _), ..] = lost[..] else { return None };
+        let [first, second, ..] = lost[..] else { return None };
         let ErrorCount { requests, errors } = self.lost.total();
         if !exceeds(self.lost.excluding_worst(outage), LOST_MAX) {
             return None;

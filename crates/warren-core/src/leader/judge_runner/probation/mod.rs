@@ -55,11 +55,12 @@ impl Probation {
 
         let mut standing = self.crashes.judge(view, service, live, counts_from);
         let mut before = std::mem::take(&mut self.fronts);
-        if is_disturbed
-            && live.probation_until().is_some_and(|until| until <= view.now.after(recovery))
-        {
-            return standing
-                .max(Standing::Doubtful("a node or a service that it needs is down".to_owned()));
+
+        let ends_before_recovery =
+            live.probation_until().is_some_and(|until| until <= view.now.after(recovery));
+        if is_disturbed && ends_before_recovery {
+            let why = "a node or a service that it needs is down".to_owned();
+            return standing.max(Standing::Doubtful(why));
         }
         if view.now < counts_from {
             self.earlier = ErrorSeries::default();
@@ -88,11 +89,8 @@ fn is_disturbed(view: LeaderView<'_>, service: &Service, live: &Rollout) -> bool
         view.state.last_release_of(service).and_then(|release| release.step(&service.spec.name));
 
     for sibling in view.state.app_services(service) {
-        if view
-            .state
-            .tasks_of(sibling.id)
-            .any(|task| task.is_live() && has_node_trouble(view, task))
-        {
+        let mut tasks = view.state.tasks_of(sibling.id);
+        if tasks.any(|task| task.is_live() && has_node_trouble(view, task)) {
             return true;
         }
 
