@@ -201,7 +201,7 @@ fn occupied<'a>(state: &'a State, tasks: &BTreeMap<ServiceId, Vec<TaskView<'a>>>
         for task in tasks.iter().filter(|task| task.is_live()) {
             let template = template_of(service, task.revision);
             if let (Some(index), Some(template)) = (nodes.index_of(task.node), template) {
-                nodes.take(index, template);
+                nodes.reserve(index, template);
             }
         }
     }
@@ -210,7 +210,7 @@ fn occupied<'a>(state: &'a State, tasks: &BTreeMap<ServiceId, Vec<TaskView<'a>>>
             if let Some((index, template)) =
                 nodes.index_of(task.node).zip(service.template_of(task))
             {
-                nodes.take(index, &template);
+                nodes.reserve(index, &template);
             }
         }
     }

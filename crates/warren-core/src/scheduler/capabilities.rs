@@ -39,11 +39,14 @@ pub fn check_capabilities<'a>(
     nodes: impl Iterator<Item = &'a Node>,
 ) -> Result<(), FieldError> {
     let Some(capability) = required(&spec.template).next() else { return Ok(()) };
-    let mut open = nodes.filter(|node| spec.placement.constraints.iter().all(|c| is_met(c, node)));
-    let Some(first) = open.next() else { return Ok(()) };
-    if first.facts.has_containers() || open.any(|node| node.facts.has_containers()) {
+
+    let constraints = &spec.placement.constraints;
+    let mut eligible = nodes.filter(|node| constraints.iter().all(|rule| is_met(rule, node)));
+    let Some(first) = eligible.next() else { return Ok(()) };
+    if first.facts.has_containers() || eligible.any(|node| node.facts.has_containers()) {
         return Ok(());
     }
+
     Err(match capability {
         Capability::HostPort => FieldError::new(
             "ports",

@@ -34,6 +34,7 @@ pub fn check_constraints(spec: &ServiceSpec, nodes: &[&Node]) -> Result<(), Fiel
     if constraints.is_empty() || nodes.iter().any(meets_all) {
         return Ok(());
     }
+
     let is_unmet = |constraint: &Constraint| !nodes.iter().any(|node| is_met(constraint, node));
     let alone = constraints.iter().enumerate().find(|(_, constraint)| is_unmet(constraint));
     let (field, what) = match alone {

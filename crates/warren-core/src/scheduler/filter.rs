@@ -151,6 +151,8 @@ pub(super) fn obstacle(
     presence: &Presence<'_>,
 ) -> Option<Obstacle> {
     let node = info.node;
+
+    // Can it take tasks at all?
     if !node.up {
         return Some(Obstacle::Down);
     }
@@ -163,7 +165,9 @@ pub(super) fn obstacle(
     if info.runtime_down {
         return Some(Obstacle::RuntimeDown);
     }
-    if let Some(broken) = group.placement.constraints.iter().find(|c| !is_met(c, node)) {
+
+    // Does it suit this service?
+    if let Some(broken) = group.placement.constraints.iter().find(|rule| !is_met(rule, node)) {
         return Some(Obstacle::Constraint(describe_unmet(broken, node)));
     }
     if !group.image.allows(node) {
@@ -174,13 +178,17 @@ pub(super) fn obstacle(
     {
         return Some(Obstacle::Runtime(capability));
     }
-    if group.placement.max_per_node.is_some_and(|most| presence.all_on(node.id) >= most) {
+
+    // Does it have room for one more?
+    if group.placement.max_per_node.is_some_and(|limit| presence.all_on(node.id) >= limit) {
         return Some(Obstacle::MaxPerNode);
     }
-    let mut host_ports = group.template.ports.iter().filter_map(|p| Some((p.host?, p.protocol)));
+    let mut host_ports =
+        group.template.ports.iter().filter_map(|port| Some((port.host?, port.protocol)));
     if let Some((port, _)) = host_ports.find(|port| info.host_ports.contains(port)) {
         return Some(Obstacle::HostPort(port));
     }
+
     let asked = group.template.resources.memory_reserved();
     if asked.0 > info.memory {
         return Some(Obstacle::Memory { asked, free: Bytes(info.memory) });

@@ -90,7 +90,7 @@ fn without_members<'s>(state: &'s State, members: &[Member]) -> NodeSet<'s> {
 
         for task in state.tasks_of(service.id).filter(|task| task.is_live()) {
             if let Some(index) = nodes.index_of(task.node) {
-                nodes.take(index, &service.spec.template);
+                nodes.reserve(index, &service.spec.template);
             }
         }
     }
@@ -142,14 +142,14 @@ fn try_reserve(state: &State, node: &mut NodeSet<'_>, member: &Member) -> bool {
         if filter::obstacle(&group, node.at(0), &Presence::default()).is_some() {
             return false;
         }
-        node.take(0, &spec.template);
+        node.reserve(0, &spec.template);
     }
     true
 }
 
 fn reserve(nodes: &mut NodeSet<'_>, node: usize, member: &Member) {
     for _ in 0..task_count(member) {
-        nodes.take(node, &member.spec.template);
+        nodes.reserve(node, &member.spec.template);
     }
 }
 

@@ -43,14 +43,21 @@ pub(crate) struct Group<'a> {
 /// The nodes that already run tasks of a service.
 #[derive(Default)]
 pub(crate) struct Presence<'a> {
-    /// The wanted tasks of the service on each node: of all revisions, and of the group's revision.
-    on: BTreeMap<NodeId, (u32, u32)>,
+    on: BTreeMap<NodeId, NodeTasks>,
     /// The wanted tasks of the service, by the values of the spread labels.
     domains: Vec<BTreeMap<&'a str, u32>>,
     /// The nodes on which the group's revision last failed.
     failed: BTreeSet<NodeId>,
     /// The tasks that run alongside those of the group, by node. Only `max_per_node` counts them.
     beside: BTreeMap<NodeId, u32>,
+}
+
+/// The wanted tasks of a service on one node.
+#[derive(Clone, Copy, Default)]
+struct NodeTasks {
+    all: u32,
+    /// Those of the group's revision.
+    same_revision: u32,
 }
 
 impl<'a> Presence<'a> {
@@ -84,9 +91,10 @@ impl<'a> Presence<'a> {
     }
 
     fn count(&mut self, group: &Group<'_>, node: &'a Node, same_revision: bool) {
-        let (all, same) = self.on.entry(node.id).or_default();
-        *all += 1;
-        *same += u32::from(same_revision);
+        let tasks = self.on.entry(node.id).or_default();
+        tasks.all += 1;
+        tasks.same_revision += u32::from(same_revision);
+
         for (domain, key) in self.domains.iter_mut().zip(&group.placement.spread) {
             let value = node.labels.get(key).map_or("", String::as_str);
             *domain.entry(value).or_default() += 1;
@@ -95,10 +103,11 @@ impl<'a> Presence<'a> {
 
     /// Removes one wanted task of the group's revision from a node's counts.
     fn uncount(&mut self, group: &Group<'_>, node: &Node) {
-        if let Some((all, same)) = self.on.get_mut(&node.id) {
-            *all = all.saturating_sub(1);
-            *same = same.saturating_sub(1);
+        if let Some(tasks) = self.on.get_mut(&node.id) {
+            tasks.all = tasks.all.saturating_sub(1);
+            tasks.same_revision = tasks.same_revision.saturating_sub(1);
         }
+
         for (domain, key) in self.domains.iter_mut().zip(&group.placement.spread) {
             let value = node.labels.get(key).map_or("", String::as_str);
             if let Some(count) = domain.get_mut(value) {
@@ -107,13 +116,13 @@ impl<'a> Presence<'a> {
         }
     }
 
-    fn on(&self, node: NodeId) -> (u32, u32) {
+    fn on(&self, node: NodeId) -> NodeTasks {
         self.on.get(&node).copied().unwrap_or_default()
     }
 
     /// The tasks on a node that count for `max_per_node`.
     fn all_on(&self, node: NodeId) -> u32 {
-        self.on(node).0 + self.beside.get(&node).copied().unwrap_or_default()
+        self.on(node).all + self.beside.get(&node).copied().unwrap_or_default()
     }
 }
 
@@ -127,7 +136,6 @@ pub(crate) fn place<'a>(
     nodes: &mut NodeSet<'a>,
     presence: &mut Presence<'a>,
 ) -> (Vec<NodeId>, Explain) {
-    let mut chosen = Vec::new();
     let mut explain = Explain::default();
     let mut heap = BinaryHeap::new();
     for index in 0..nodes.len() {
@@ -136,6 +144,8 @@ pub(crate) fn place<'a>(
             Some(obstacle) => explain.add(obstacle),
         }
     }
+
+    let mut chosen = Vec::new();
     while chosen.len() < wanted as usize {
         let Some(candidate) = heap.pop() else { break };
         let index = candidate.index();
@@ -143,17 +153,21 @@ pub(crate) fn place<'a>(
             explain.add(obstacle);
             continue;
         }
-        let now = score::Candidate::new(group, nodes.at(index), index, presence);
-        if now != candidate {
-            heap.push(now);
+
+        // Placing a task elsewhere in the node's failure domain makes its score stale. If so, it queues again.
+        let current = score::Candidate::new(group, nodes.at(index), index, presence);
+        if current != candidate {
+            heap.push(current);
             continue;
         }
+
         let node = nodes.at(index).node;
-        nodes.take(index, group.template);
+        nodes.reserve(index, group.template);
         presence.count(group, node, true);
         chosen.push(node.id);
         heap.push(score::Candidate::new(group, nodes.at(index), index, presence));
     }
+
     explain.fitting(heap.len());
     (chosen, explain)
 }
@@ -172,7 +186,7 @@ pub(crate) fn place_on<'a>(
     if let Some(obstacle) = filter::obstacle(group, nodes.at(index), presence) {
         return Err(obstacle);
     }
-    nodes.take(index, group.template);
+    nodes.reserve(index, group.template);
     presence.count(group, node, true);
     Ok(())
 }
@@ -194,10 +208,10 @@ pub(crate) fn room_per_limit(
     nodes: &NodeSet<'_>,
     presence: &Presence<'_>,
 ) -> u32 {
-    let most = group.placement.max_per_node.unwrap_or(u32::MAX);
+    let limit = group.placement.max_per_node.unwrap_or(u32::MAX);
     let nodes = (0..nodes.len()).map(|index| nodes.at(index));
     let fitting = nodes.filter(|info| filter::obstacle(group, info, presence).is_none());
-    let room = fitting.map(|info| most.saturating_sub(presence.all_on(info.node.id)));
+    let room = fitting.map(|info| limit.saturating_sub(presence.all_on(info.node.id)));
     room.fold(0, u32::saturating_add)
 }
 

@@ -91,14 +91,16 @@ impl<'a> NodeSet<'a> {
     pub(crate) fn with_outages(mut self, observed: &Observed) -> Self {
         for info in &mut self.nodes {
             info.is_cut_off = observed.is_cut_off(info.node.id);
-            info.unheard = observed.probes.get(&info.node.id).is_some_and(|it| it.is_vouched());
-            info.runtime_down = observed.nodes.get(&info.node.id).is_some_and(|it| it.runtime_down);
+            info.unheard =
+                observed.probes.get(&info.node.id).is_some_and(|probes| probes.is_vouched());
+            info.runtime_down =
+                observed.nodes.get(&info.node.id).is_some_and(|node| node.runtime_down);
         }
         self
     }
 
     /// Reserves the resources of one task of `template` on a node.
-    pub(crate) fn take(&mut self, index: usize, template: &Template) {
+    pub(crate) fn reserve(&mut self, index: usize, template: &Template) {
         let info = &mut self.nodes[index];
         let resources: &Resources = &template.resources;
         info.memory = info.memory.saturating_sub(resources.memory_reserved().0);
@@ -111,9 +113,9 @@ impl<'a> NodeSet<'a> {
         }
     }
 
-    /// Releases the resources that [`Self::take`] reserved. If a node was overcommitted, this releases slightly too
+    /// Releases the resources that [`Self::reserve`] reserved. If a node was overcommitted, this releases slightly too
     /// much.
-    pub(crate) fn give(&mut self, index: usize, template: &Template) {
+    pub(crate) fn release(&mut self, index: usize, template: &Template) {
         let info = &mut self.nodes[index];
         let resources: &Resources = &template.resources;
         let memory = info.memory.saturating_add(resources.memory_reserved().0);

@@ -88,11 +88,15 @@ pub enum Improvement {
 impl fmt::Display for Improvement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Domain { label, from: (there, many), to: (here, few) } => {
+            Self::Domain { label, from: (source, source_tasks), to: (target, target_tasks) } => {
                 let named =
                     |value: &str| if value.is_empty() { "-".into() } else { value.to_owned() };
-                let (there, here) = (named(there), named(here));
-                write!(f, "{many} of the service in {label} {there}, {few} in {here}")
+                let source = named(source);
+                let target = named(target);
+                write!(
+                    f,
+                    "{source_tasks} of the service in {label} {source}, {target_tasks} in {target}"
+                )
             }
             Self::Service { from, to } => write!(f, "{from} of the service there, {to} here"),
             Self::All { from, to } => {
@@ -134,7 +138,7 @@ pub fn rebalance(state: &State, observed: &Observed, only: Option<ServiceId>) ->
     let mut found = Rebalance::default();
     let mut balance = Balance::of(state, observed);
     for service in state.services().filter(|service| only.is_none_or(|only| only == service.id)) {
-        match left(state, service) {
+        match skip_reason(state, service) {
             // For all services, those that can never move are not listed.
             Some(SkipReason::Global | SkipReason::Volumes) if only.is_none() => {}
             Some(why) => found.left.push((service.id, why)),
@@ -146,7 +150,7 @@ pub fn rebalance(state: &State, observed: &Observed, only: Option<ServiceId>) ->
     found
 }
 
-fn left(state: &State, service: &Service) -> Option<SkipReason> {
+fn skip_reason(state: &State, service: &Service) -> Option<SkipReason> {
     if service.deleting {
         return Some(SkipReason::Deleting);
     }
@@ -186,12 +190,12 @@ enum Effect {
 }
 
 /// The node that a task of `service` is on or moves to. Absent if its replacement already exists.
-fn place(state: &State, service: &Service, task: &Task) -> Option<NodeId> {
+fn effective_node(state: &State, service: &Service, task: &Task) -> Option<NodeId> {
     let to = service.moving(task.slot, task.id);
     let Some(to) = to.filter(|to| is_open(state, *to)) else { return Some(task.node) };
     let mut others = state.tasks_of(service.id).filter(|other| other.slot == task.slot);
-    let succeeded = others.any(|other| other.is_wanted() && other.id != task.id);
-    (!succeeded).then_some(to)
+    let is_replaced = others.any(|other| other.is_wanted() && other.id != task.id);
+    (!is_replaced).then_some(to)
 }
 
 fn is_open(state: &State, node: NodeId) -> bool {
@@ -209,12 +213,14 @@ impl<'a> Movable<'a> {
             image: ImageFit::new(state, &revision.template, &service.spec.placement),
             near: BTreeSet::new(),
         };
+
         let node = |id| state.node(id).map(AsRef::as_ref);
         let ended = state.tasks_of(service.id).filter(|task| !task.is_live());
         let mut presence = Presence::of(&group, ended.map(AsRef::as_ref), node);
+
         let mut tasks = BTreeMap::new();
         for task in state.tasks_of(service.id).filter(|task| task.is_wanted()) {
-            let place = place(state, service, task).and_then(node);
+            let place = effective_node(state, service, task).and_then(node);
             let Some(place) = place.filter(|place| place.is_open()) else { continue };
             let current = task.revision == revision.number;
             presence.count(&group, place, current);
@@ -229,19 +235,28 @@ impl<'a> Movable<'a> {
         let spread = self.group.placement.spread.iter().zip(&self.presence.domains);
         for (label, counts) in spread {
             let value = |node: &Node| node.labels.get(label).cloned().unwrap_or_default();
-            let (there, here) = (value(from), value(to));
+            let source = value(from);
+            let target = value(to);
             let count = |value: &str| counts.get(value).copied().unwrap_or(0);
-            let (many, few) = (count(&there), count(&here));
-            if there == here || many == few + 1 {
+            let source_tasks = count(&source);
+            let target_tasks = count(&target);
+
+            // With a difference of one, the move would only swap the two counts.
+            if source == target || source_tasks == target_tasks + 1 {
                 continue;
             }
-            if many <= few {
+            if source_tasks <= target_tasks {
                 return Effect::Worse;
             }
-            let (from, to) = ((there, many), (here, few));
-            return Effect::Better(Improvement::Domain { label: label.clone(), from, to });
+            return Effect::Better(Improvement::Domain {
+                label: label.clone(),
+                from: (source, source_tasks),
+                to: (target, target_tasks),
+            });
         }
-        let ((from, _), (to, _)) = (self.presence.on(from.id), self.presence.on(to.id));
+
+        let from = self.presence.on(from.id).all;
+        let to = self.presence.on(to.id).all;
         match from.checked_sub(to) {
             None | Some(0) => Effect::Worse,
             Some(1) => Effect::Same,
@@ -260,14 +275,17 @@ impl<'a> Balance<'a> {
         let mut nodes = NodeSet::empty(state.nodes().map(AsRef::as_ref)).with_outages(observed);
         let open = state.nodes().filter(|node| node.is_open());
         let mut loads: BTreeMap<_, _> = open.map(|node| (node.id, 0)).collect();
+
         for task in state.tasks().filter(|task| task.is_live()) {
             let Some(service) = state.service(task.service) else { continue };
-            let Some(place) = place(state, service, task) else { continue };
+            let Some(place) = effective_node(state, service, task) else { continue };
             let template = service.revisions.get(&task.revision).map(|found| &found.template);
             if let (Some(index), Some(template)) = (nodes.index_of(place), template) {
-                nodes.take(index, template);
+                nodes.reserve(index, template);
             }
-            if let Some(load) = loads.get_mut(&place).filter(|_| task.is_wanted()) {
+            if task.is_wanted()
+                && let Some(load) = loads.get_mut(&place)
+            {
                 *load += 1;
             }
         }
@@ -280,44 +298,48 @@ impl<'a> Balance<'a> {
         loop {
             let mut moved = false;
             for index in 0..self.services.len() {
-                while self.goes_on() && self.spread(index) {
+                while self.has_budget() && self.spread_service(index) {
                     moved = true;
                 }
             }
-            while self.goes_on() && self.even() {
+            while self.has_budget() && self.balance_nodes() {
                 moved = true;
             }
-            if !moved || !self.goes_on() {
+            if !moved || !self.has_budget() {
                 return;
             }
         }
     }
 
-    fn goes_on(&self) -> bool {
+    fn has_budget(&self) -> bool {
         self.moved.len() < MOVES_MAX
     }
 
     /// Makes one move that improves the spread of a service. Returns whether there was one.
-    fn spread(&mut self, index: usize) -> bool {
+    fn spread_service(&mut self, index: usize) -> bool {
         let service = &self.services[index];
         let mut sources: Vec<_> = service.tasks.values().copied().collect();
         sources.sort_unstable();
         sources.dedup();
+
         // Without failure domains, a node with one task of the service is never too full. Most services need no further
         // work.
-        let apart = !service.group.placement.spread.is_empty();
-        sources.retain(|node| apart || service.presence.on(*node).0 > 1);
-        sources.sort_by_key(|node| std::cmp::Reverse(service.presence.on(*node).0));
+        let has_domains = !service.group.placement.spread.is_empty();
+        sources.retain(|node| has_domains || service.presence.on(*node).all > 1);
+        sources.sort_by_key(|node| std::cmp::Reverse(service.presence.on(*node).all));
+
         let targets: Vec<_> = self.loads.keys().copied().collect();
         for from in sources {
-            let (Some(there), service) = (self.node(from), &self.services[index]) else { continue };
+            let Some(source) = self.node(from) else { continue };
+            let service = &self.services[index];
             let better = targets.iter().filter_map(|to| {
-                let Effect::Better(why) = service.effect(there, self.node(*to)?) else {
+                let Effect::Better(why) = service.effect(source, self.node(*to)?) else {
                     return None;
                 };
                 let candidate = self.candidate(service, *to)?;
                 Some((candidate, *to, why))
             });
+
             let best = better.max_by(|(one, ..), (other, ..)| one.cmp(other));
             if let Some((_, to, why)) = best {
                 self.relocate(index, from, to, why);
@@ -328,21 +350,31 @@ impl<'a> Balance<'a> {
     }
 
     /// Makes one move that balances nodes without changing the spread of the service. Returns whether there was one.
-    fn even(&mut self) -> bool {
+    fn balance_nodes(&mut self) -> bool {
         let mut nodes: Vec<_> = self.loads.iter().map(|(node, load)| (*load, *node)).collect();
         nodes.sort_unstable();
-        let mut there: BTreeMap<NodeId, BTreeSet<usize>> = BTreeMap::new();
+
+        let mut services_on: BTreeMap<NodeId, BTreeSet<usize>> = BTreeMap::new();
         for (index, service) in self.services.iter().enumerate() {
             for node in service.tasks.values() {
-                there.entry(*node).or_default().insert(index);
+                services_on.entry(*node).or_default().insert(index);
             }
         }
-        for (many, from) in nodes.iter().rev() {
-            let Some(movable) = there.get(from) else { continue };
-            for (few, to) in nodes.iter().take_while(|(few, _)| few + 1 < *many) {
-                let found = movable.iter().find(|index| self.is_even(**index, *from, *to));
+
+        // Try the fullest source and the emptiest target first.
+        for (source_tasks, from) in nodes.iter().rev() {
+            let Some(movable) = services_on.get(from) else { continue };
+            for (target_tasks, to) in
+                nodes.iter().take_while(|(target_tasks, _)| target_tasks + 1 < *source_tasks)
+            {
+                let found = movable.iter().find(|index| self.may_balance(**index, *from, *to));
                 if let Some(index) = found.copied() {
-                    self.relocate(index, *from, *to, Improvement::All { from: *many, to: *few });
+                    self.relocate(
+                        index,
+                        *from,
+                        *to,
+                        Improvement::All { from: *source_tasks, to: *target_tasks },
+                    );
                     return true;
                 }
             }
@@ -351,13 +383,14 @@ impl<'a> Balance<'a> {
     }
 
     /// Whether a task may move to balance the nodes. Its new node must not become fuller than the old one is.
-    fn is_even(&self, index: usize, from: NodeId, to: NodeId) -> bool {
+    fn may_balance(&self, index: usize, from: NodeId, to: NodeId) -> bool {
         let service = &self.services[index];
-        let (Some(there), Some(here)) = (self.node(from), self.node(to)) else { return false };
-        let same = matches!(service.effect(there, here), Effect::Same);
+        let (Some(source), Some(target)) = (self.node(from), self.node(to)) else { return false };
+        let same = matches!(service.effect(source, target), Effect::Same);
         if !same || self.candidate(service, to).is_none() {
             return false;
         }
+
         let used = |node| self.nodes.index_of(node).map(|at| self.nodes.at(at).used_per_mille());
         let after =
             self.nodes.index_of(to).map(|at| self.nodes.at(at).used_with(service.group.template));
@@ -380,20 +413,24 @@ impl<'a> Balance<'a> {
     }
 
     fn relocate(&mut self, index: usize, from: NodeId, to: NodeId, why: Improvement) {
-        let (there, here) = (self.node(from), self.node(to));
+        let source = self.node(from);
+        let target = self.node(to);
         let service = &mut self.services[index];
-        let (Some(there), Some(here)) = (there, here) else { return };
+        let (Some(source), Some(target)) = (source, target) else { return };
         let Some(task) = service.youngest_on(from) else { return };
-        service.presence.uncount(&service.group, there);
-        service.presence.count(&service.group, here, true);
+
+        service.presence.uncount(&service.group, source);
+        service.presence.count(&service.group, target, true);
         service.tasks.insert(task, to);
+
         let template = service.group.template;
         if let Some(at) = self.nodes.index_of(from) {
-            self.nodes.give(at, template);
+            self.nodes.release(at, template);
         }
         if let Some(at) = self.nodes.index_of(to) {
-            self.nodes.take(at, template);
+            self.nodes.reserve(at, template);
         }
+
         if let Some(load) = self.loads.get_mut(&from) {
             *load = load.saturating_sub(1);
         }
@@ -410,10 +447,16 @@ impl<'a> Balance<'a> {
             let to = service.and_then(|service| service.tasks.get(&id)).copied();
             // Skip tasks that end up on their current node.
             let Some(to) = to.filter(|to| *to != task.node) else { continue };
-            let (service, slot, from) = (task.service, task.slot, task.node);
-            moves.push(Relocation { service, slot, task: id, from, to, why });
+            moves.push(Relocation {
+                service: task.service,
+                slot: task.slot,
+                task: id,
+                from: task.node,
+                to,
+                why,
+            });
         }
-        moves.sort_by_key(|one| (one.service, one.slot));
+        moves.sort_by_key(|relocation| (relocation.service, relocation.slot));
         moves
     }
 }

@@ -37,7 +37,7 @@ impl Candidate {
         index: usize,
         presence: &Presence<'_>,
     ) -> Self {
-        let (same_service, same_revision) = presence.on(info.node.id);
+        let tasks = presence.on(info.node.id);
         let spread = group.placement.spread.iter().zip(&presence.domains);
         let domains = spread.map(|(key, counts)| {
             let value = info.node.labels.get(key).map_or("", String::as_str);
@@ -51,9 +51,9 @@ impl Candidate {
             is_unproven_platform: !group.image.is_proven_on(info.node),
             domains: domains.collect(),
             delays_rollback: must_pull && group.image.is_urgent,
-            same_revision,
+            same_revision: tasks.same_revision,
             is_far: !group.near.contains(&info.node.id),
-            same_service,
+            same_service: tasks.all,
             must_pull,
             used_per_mille: info.used_per_mille(),
             tie: mix(group.service.0 ^ mix(info.node.id.0)),
