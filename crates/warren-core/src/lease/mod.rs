@@ -79,33 +79,40 @@ pub fn check_leases(
     now: ClusterTime,
     leases: Leases,
 ) -> LeaseChanges {
-    let patience = leases.lease.saturating_mul(leases.grace.max(1));
+    let down_after = leases.lease.saturating_mul(leases.grace.max(1));
     let mut changes = LeaseChanges::default();
     let mut silent = Vec::new();
     let mut drained = Vec::new();
-    let (mut up, mut went) = (0, 0);
+    let mut up = 0;
+    let mut recently_down = 0;
+
     for node in state.nodes() {
         let heard = last_heard(observed, node.id);
         let silence = now.since(heard);
+
         if !node.up {
             if is_back(observed, node.id, silence, leases) {
                 changes.commands.push(Command::SetNodeUp { node: node.id, up: true });
-            } else {
-                went += usize::from(now.since(node.since) < AT_ONCE && counts(node));
+            } else if now.since(node.since) < AT_ONCE && counts_for_brake(node) {
+                recently_down += 1;
             }
             continue;
         }
-        up += usize::from(counts(node));
-        let suspect = || Suspect::new(state, observed, (node.id, heard), now, leases.lease);
+
+        if counts_for_brake(node) {
+            up += 1;
+        }
+
+        let suspect = || Suspect::new(state, observed, node.id, heard, now, leases.lease);
         if silence < leases.lease {
             wake(&mut changes, heard.after(leases.lease));
-        } else if silence < patience {
+        } else if silence < down_after {
             changes.suspects.push(suspect());
-            wake(&mut changes, heard.after(patience));
-        } else if !counts(node) {
+            wake(&mut changes, heard.after(down_after));
+        } else if !counts_for_brake(node) {
             drained.push(node.id);
-        } else if let Some(until) =
-            kept_until(state, observed, node.id, leases).filter(|at| *at > now)
+        } else if let Some(until) = kept_until(state, observed, node.id, leases)
+            && until > now
         {
             changes.suspects.push(suspect());
             wake(&mut changes, until);
@@ -113,8 +120,10 @@ pub fn check_leases(
             silent.push(suspect());
         }
     }
+
+    // Drained nodes bypass the brake.
     changes.take_down(drained);
-    changes.brake(silent, up, went);
+    changes.brake(silent, up, recently_down);
     changes
 }
 
@@ -128,6 +137,7 @@ fn kept_until(
 ) -> Option<ClusterTime> {
     let heard = last_heard(observed, node);
     let until = observed.probes.get(&node)?.keep_until(heard, leases.lease)?;
+
     let live = state.tasks_on(node).filter(|task| task.is_live());
     let services = live.filter_map(|task| state.service(task.service));
     let spans = services.filter_map(|service| service.spec.restart.on_disconnect.stop_after());
@@ -149,7 +159,7 @@ fn is_back(observed: &Observed, node: NodeId, silence: Duration, leases: Leases)
 }
 
 /// Whether the brake counts a node. It does not count drained nodes, because an operator has allowed them to go.
-fn counts(node: &Node) -> bool {
+fn counts_for_brake(node: &Node) -> bool {
     node.availability == Availability::Active
 }
 
@@ -162,17 +172,18 @@ impl LeaseChanges {
         self.commands.extend(nodes.into_iter().map(|node| Command::SetNodeUp { node, up: false }));
     }
 
-    /// Marks the silent nodes as down, unless there are too many of them. `up` nodes are up, and `went` nodes went down
-    /// recently.
-    fn brake(&mut self, silent: Vec<Suspect>, up: usize, went: usize) {
-        let share = (up + went) * AT_ONCE_PERCENT_MAX / 100;
-        let most = up.saturating_sub(1);
-        let allowed = share.max(1).saturating_sub(went).min(most);
+    /// Marks the silent nodes as down, unless there are too many of them. The two counts exclude drained nodes.
+    fn brake(&mut self, silent: Vec<Suspect>, up: usize, recently_down: usize) {
+        let share = (up + recently_down) * AT_ONCE_PERCENT_MAX / 100;
+        let all_but_one = up.saturating_sub(1);
+        let allowed = share.max(1).saturating_sub(recently_down).min(all_but_one);
+
         let nodes = silent.iter().map(|suspect| suspect.node).collect();
         if silent.len() <= allowed {
             self.take_down(nodes);
             return;
         }
+
         self.suspects.extend(silent);
         self.suspects.sort_unstable_by_key(|suspect| suspect.node);
         self.held = Some(Held { nodes, up, allowed });

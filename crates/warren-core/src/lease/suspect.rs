@@ -25,7 +25,8 @@ impl Suspect {
     pub(super) fn new(
         state: &State,
         observed: &Observed,
-        (node, heard): (NodeId, ClusterTime),
+        node: NodeId,
+        heard: ClusterTime,
         now: ClusterTime,
         lease: Duration,
     ) -> Self {

@@ -32,8 +32,8 @@ impl Probes {
     /// The peers that reach the suspect, according to probe results that are still valid.
     #[must_use]
     pub fn reaching(&self, now: ClusterTime, lease: Duration) -> Vec<NodeId> {
-        let worth = lease.saturating_mul(VALID_LEASES);
-        let fresh = self.reached().iter().filter(|(_, asked)| now.since(**asked) < worth);
+        let validity = lease.saturating_mul(VALID_LEASES);
+        let fresh = self.reached().iter().filter(|(_, asked)| now.since(**asked) < validity);
         fresh.map(|(peer, _)| *peer).collect()
     }
 
@@ -70,12 +70,13 @@ pub fn due(
         let silence = now.since(last_heard(observed, node.id));
         node.up && silence >= lease && silence < VOUCHED_MAX
     };
+
     let mut suspects: Vec<(Option<ClusterTime>, &Node)> = Vec::new();
-    let mut just_asked = 0;
+    let mut recently_probed = 0;
     for node in state.nodes().filter(|node| node.facts.probe_port > 0 && silent(node)) {
         let asked = observed.probes.get(&node.id).and_then(Probes::asked);
         if asked.is_some_and(|asked| now.since(asked) < lease) {
-            just_asked += 1;
+            recently_probed += 1;
         } else {
             suspects.push((asked, node));
         }
@@ -83,18 +84,25 @@ pub fn due(
     if suspects.is_empty() {
         return Vec::new();
     }
+
+    // Those that have gone longest without a probe come first.
     suspects.sort_by_key(|(asked, node)| (*asked, node.id));
-    suspects.truncate(SUSPECTS_MAX.saturating_sub(just_asked));
+    suspects.truncate(SUSPECTS_MAX.saturating_sub(recently_probed));
+
     let responds = |known: &NodeObserved| known.connected && now.since(known.heard) < lease;
     let peers = state.nodes().filter(|node| node.up && node.id != own);
     let peers = peers.filter(|node| observed.nodes.get(&node.id).is_some_and(responds));
     let peers: Vec<&Node> = peers.map(AsRef::as_ref).collect();
-    let asks = suspects.into_iter().map(|(_, node)| Ask {
-        suspect: node.id,
-        address: SocketAddr::new(node.facts.address, node.facts.probe_port),
-        peers: choose(node, &peers),
-    });
-    asks.filter(|ask| !ask.peers.is_empty()).collect()
+
+    let mut requests = Vec::new();
+    for (_, node) in suspects {
+        let peers = choose(node, &peers);
+        if !peers.is_empty() {
+            let address = SocketAddr::new(node.facts.address, node.facts.probe_port);
+            requests.push(Ask { suspect: node.id, address, peers });
+        }
+    }
+    requests
 }
 
 /// Chooses up to [`PEERS`] of `peers`. They should run on other machines than the suspect and each other. Managers come
@@ -103,24 +111,26 @@ pub fn due(
 fn choose(suspect: &Node, peers: &[&Node]) -> Vec<NodeId> {
     let mut chosen: Vec<&Node> = Vec::new();
     while chosen.len() < PEERS {
-        let free = peers.iter().filter(|peer| chosen.iter().all(|one| one.id != peer.id));
-        let next = free.min_by_key(|peer| {
-            let near = |other: &Node| peer.facts.address == other.facts.address;
-            let shared = |other: &&Node| {
-                peer.labels
-                    .iter()
-                    .filter(|(key, value)| other.labels.get(*key) == Some(*value))
-                    .count()
-            };
-            let beside = chosen.iter().any(|one| near(one));
-            let shared = chosen.iter().map(shared).max();
+        let candidates = peers.iter().filter(|peer| chosen.iter().all(|other| other.id != peer.id));
+        let next = candidates.min_by_key(|peer| {
+            // In order of priority. The lowest wins.
+            let is_with_suspect = peer.facts.address == suspect.facts.address;
+            let is_with_chosen =
+                chosen.iter().any(|other| other.facts.address == peer.facts.address);
             let is_worker = peer.role != Role::Manager;
-            (near(suspect), beside, is_worker, shared, mix(suspect.id.0 ^ mix(peer.id.0)))
+            let labels = chosen.iter().map(|other| shared_labels(peer, other)).max();
+            let tie_break = mix(suspect.id.0 ^ mix(peer.id.0));
+            (is_with_suspect, is_with_chosen, is_worker, labels, tie_break)
         });
+
         let Some(next) = next else { break };
         chosen.push(next);
     }
     chosen.into_iter().map(|peer| peer.id).collect()
+}
+
+fn shared_labels(node: &Node, other: &Node) -> usize {
+    node.labels.iter().filter(|(key, value)| other.labels.get(*key) == Some(*value)).count()
 }
 
 #[cfg(test)]
