@@ -1,7 +1,7 @@
 //! Decides the next transitions of a release (ADR-034).
 //!
-//! Going forward, a member gets its new spec as soon as its dependencies count, and its ordinary rollout does the rest.
-//! After a failure, the members that were changed return to their old specs, dependents first.
+//! A member gets its new spec as soon as its dependencies meet their conditions, and its ordinary rollout does the
+//! rest. After a failure, the members that were changed return to their old specs, dependents first.
 
 use super::slots::{count, is_done};
 use super::task_view::TaskView;
@@ -28,15 +28,19 @@ const STOPPED_WITH_CHANGES: &str = "it's stopped, and may have converted its dat
 
 pub(super) fn plan(planner: &mut Planner<'_>, app: &App) {
     let Some(release) = app.live() else { return };
-    let mut it = ReleasePlanner { planner, app, release };
+    let mut release_planner = ReleasePlanner { planner, app, release };
     let transitions = match &release.failure {
-        None => it.forward(),
-        Some((failed, _)) => it.back(failed),
+        None => release_planner.roll_forward(),
+        Some((failed, _)) => release_planner.roll_back(failed),
     };
+
     for (seq, to) in (release.seq..).zip(transitions) {
         let change = AppChange::Advance { release: release.number, seq, to };
-        let (name, by) = (app.name.clone(), Actor::warren());
-        planner.plan.commands.push(Command::ChangeApp { name, change, by });
+        planner.plan.commands.push(Command::ChangeApp {
+            name: app.name.clone(),
+            change,
+            by: Actor::warren(),
+        });
     }
 }
 
@@ -46,59 +50,86 @@ struct ReleasePlanner<'p, 'a> {
     release: &'p Release,
 }
 
-impl<'a> ReleasePlanner<'_, 'a> {
-    fn forward(&mut self) -> Vec<Transition> {
-        let steps = &self.release.steps;
-        let hold = self.hold().or_else(|| self.await_baselines());
+/// A dependency that doesn't meet its condition yet.
+#[derive(Clone, Copy)]
+struct Blocker {
+    /// The index of the dependency's step.
+    index: usize,
+    condition: Condition,
+}
 
-        // For each step, the dependency that it waits for. An unchanged member passes on what it would wait for.
-        let mut blockers: Vec<Option<(usize, Condition)>> = Vec::new();
+impl<'a> ReleasePlanner<'_, 'a> {
+    fn roll_forward(&mut self) -> Vec<Transition> {
+        let steps = &self.release.steps;
+        let hold = self.reason_to_hold().or_else(|| self.await_baselines());
+
+        let mut blockers = Vec::new();
         let mut transitions = Vec::new();
         for (index, step) in steps.iter().enumerate() {
-            let blocker = step.member.after.iter().find_map(|(name, condition)| {
-                let (other, dependency) = self.release.step(name)?;
-                if dependency.progress == Progress::Unchanged && step.member.optional.contains(name)
-                {
-                    return None;
-                }
-                let passed_on =
-                    blockers[other].filter(|_| dependency.progress == Progress::Unchanged);
-                passed_on.or_else(|| {
-                    (!self.counts(dependency, *condition)).then_some((other, *condition))
-                })
-            });
+            let blocker = self.blocker_of(step, &blockers);
             blockers.push(blocker);
+
             let next = match step.progress {
                 Progress::Pending | Progress::Stopped => {
                     let hold = hold.clone().or_else(|| self.await_peer(step, &transitions));
-                    self.start(index, blocker, hold.as_deref())
+                    self.start_update(index, blocker, hold.as_deref())
                 }
-                Progress::Updating => self.updating(index, hold.as_deref()),
-                Progress::Running => self.running(index),
+                Progress::Updating => self.check_update(index, hold.as_deref()),
+                Progress::Running => self.check_job(index),
                 Progress::Unchanged
                 | Progress::Done
                 | Progress::Reverting
                 | Progress::Reverted
                 | Progress::Kept => None,
             };
-            match next {
-                Some(last @ (Transition::Fail(..) | Transition::End(_))) => return vec![last],
-                next => transitions.extend(next.filter(|next| !transitions.contains(next))),
+            let Some(next) = next else { continue };
+
+            // A failure or the end of the release replaces whatever else was planned.
+            if matches!(next, Transition::Fail(..) | Transition::End(_)) {
+                return vec![next];
+            }
+            // Several jobs may ask the same dependent to stop.
+            if !transitions.contains(&next) {
+                transitions.push(next);
             }
         }
-        if steps.iter().all(|step| matches!(step.progress, Progress::Unchanged | Progress::Done)) {
+
+        if steps.iter().all(is_finished) {
             transitions.extend(verify(self.planner, self.app, self.release));
         }
         transitions
     }
 
+    /// The first dependency that `step` waits for. `earlier` has the same for all steps before it, which include its
+    /// dependencies.
+    fn blocker_of(&self, step: &Step, earlier: &[Option<Blocker>]) -> Option<Blocker> {
+        for (name, condition) in &step.member.after {
+            let Some((index, dependency)) = self.release.step(name) else { continue };
+
+            if dependency.progress == Progress::Unchanged {
+                if step.member.optional.contains(name) {
+                    continue;
+                }
+                // An unchanged member passes on what it would wait for.
+                if let Some(inherited) = earlier[index] {
+                    return Some(inherited);
+                }
+            }
+
+            if !self.meets_condition(dependency, *condition) {
+                return Some(Blocker { index, condition: *condition });
+            }
+        }
+        None
+    }
+
     /// Why the release must not begin anything new: a freeze, or a failure that somebody has to decide about. Neither
     /// stops a rollback.
-    fn hold(&self) -> Option<String> {
+    fn reason_to_hold(&self) -> Option<String> {
         if self.release.restores.is_some() {
             return None;
         }
-        let state = self.planner.state;
+
         let changing =
             self.release.steps.iter().filter(|step| step.progress != Progress::Unchanged);
         for step in changing {
@@ -114,13 +145,16 @@ impl<'a> ReleasePlanner<'_, 'a> {
                 return Some(format!("{name} is frozen: {}", freeze.reason));
             }
         }
-        Some(format!("rollouts are frozen: {}", state.freeze()?.reason))
+
+        let freeze = self.planner.state.freeze()?;
+        Some(format!("rollouts are frozen: {}", freeze.reason))
     }
 
     /// Holds the release until it's known which of the app's pages work without it.
     fn await_baselines(&mut self) -> Option<String> {
         let any = self.planner.state.services_of(&self.app.name).next()?;
-        self.planner.wake(baseline::awaited_until(self.planner, any)?);
+        let until = baseline::awaited_until(self.planner, any)?;
+        self.planner.wake(until);
         Some("waiting for the smoke test of the running version, for comparison".to_owned())
     }
 
@@ -135,27 +169,32 @@ impl<'a> ReleasePlanner<'_, 'a> {
             return None;
         }
 
-        let (_, peer) = self.release.steps.iter().enumerate().find(|(index, other)| {
+        for (index, other) in self.release.steps.iter().enumerate() {
             let is_changing = other.progress == Progress::Updating
-                || planned.contains(&Transition::Step(*index, Progress::Updating));
+                || planned.contains(&Transition::Step(index, Progress::Updating));
             // One that's down goes first. With the same dependencies, it can't be waiting for this step.
             let goes_first = other.progress == Progress::Pending
                 && other.member.after == step.member.after
                 && !serves(other);
-            (is_changing || goes_first)
+
+            if (is_changing || goes_first)
                 && other.before.is_some()
                 && other.member.is_peer_of(&step.member)
-        })?;
-        Some(format!(
-            "waiting for {}, because peers are updated one at a time",
-            peer.member.spec.name
-        ))
+            {
+                let peer = &other.member.spec.name;
+                return Some(format!(
+                    "waiting for {peer}, because peers are updated one at a time"
+                ));
+            }
+        }
+        None
     }
 
-    fn start(
+    /// Gives a member its new spec, unless it has to wait.
+    fn start_update(
         &mut self,
         index: usize,
-        blocker: Option<(usize, Condition)>,
+        blocker: Option<Blocker>,
         hold: Option<&str>,
     ) -> Option<Transition> {
         let step = &self.release.steps[index];
@@ -163,15 +202,16 @@ impl<'a> ReleasePlanner<'_, 'a> {
         if let Some(why) = hold.or(busy) {
             return self.wait(step, why.to_owned());
         }
-        let Some((other, condition)) = blocker else {
+
+        let Some(Blocker { index: other, condition }) = blocker else {
             return Some(Transition::Step(index, Progress::Updating));
         };
         let dependency = &self.release.steps[other];
         let spec = &dependency.member.spec;
+
         // While the dependency changes, its own rollout or run has a deadline.
-        let is_idle = matches!(dependency.progress, Progress::Unchanged | Progress::Done);
         let since = self.release.changed.max(self.planner.observed.since);
-        if is_idle && self.has_passed(since.after(spec.update.healthy_deadline)) {
+        if is_finished(dependency) && self.has_passed(since.after(spec.update.healthy_deadline)) {
             let why =
                 format!("it didn't become {condition}, so {} can't start", step.member.spec.name);
             return Some(Transition::Fail(other, why));
@@ -179,44 +219,57 @@ impl<'a> ReleasePlanner<'_, 'a> {
         self.wait(step, format!("waiting until {} is {condition}", spec.name))
     }
 
-    /// Whether a dependency meets its condition.
-    fn counts(&self, dependency: &Step, condition: Condition) -> bool {
-        let is_over = matches!(dependency.progress, Progress::Unchanged | Progress::Done);
+    fn meets_condition(&self, dependency: &Step, condition: Condition) -> bool {
         if dependency.member.spec.mode == Mode::Job {
-            return is_over;
+            return is_finished(dependency);
         }
-        let is_begun = is_over || dependency.progress == Progress::Updating;
-        let Some(service) = self.service(dependency).filter(|_| is_begun) else { return false };
-        let (tasks, revision) =
-            (self.tasks(&service), dependency.revision.unwrap_or(service.current));
-        let meets = |task: &TaskView<'_>| match condition {
-            _ if task.revision != revision => false,
-            _ if dependency.is_restart && task.round != service.round => false,
-            _ if is_done(&service, revision, task) => task.phase == TaskPhase::Completed,
-            Condition::Started => task.serves(),
-            Condition::Ready | Condition::Completed => task.is_serving(),
-        };
-        let is_old = |task: &TaskView<'_>| task.revision != revision && task.is_wanted();
+        if !is_finished(dependency) && dependency.progress != Progress::Updating {
+            return false;
+        }
+        let Some(service) = self.service(dependency) else { return false };
+
+        let tasks = self.tasks(&service);
+        let revision = dependency.revision.unwrap_or(service.current);
+        let satisfied = count(tasks, |task| {
+            let awaits_restart = dependency.is_restart && task.round != service.round;
+            if task.revision != revision || awaits_restart {
+                return false;
+            }
+            if is_done(&service, revision, task) {
+                return task.phase == TaskPhase::Completed;
+            }
+            match condition {
+                Condition::Started => task.serves(),
+                Condition::Ready | Condition::Completed => task.is_serving(),
+            }
+        });
+
         let wanted = self.planner.wanted(&service).count();
-        // Once it has worked, a lost replica doesn't hold up the release.
-        let needed = if is_over { wanted.min(1) } else { wanted };
-        count(tasks, meets) >= needed && (is_over || !tasks.iter().any(is_old))
+        if is_finished(dependency) {
+            // Once it has worked, a lost replica doesn't hold up the release.
+            return satisfied >= wanted.min(1);
+        }
+        let is_old = |task: &TaskView<'_>| task.revision != revision && task.is_wanted();
+        satisfied >= wanted && !tasks.iter().any(is_old)
     }
 
-    fn updating(&mut self, index: usize, hold: Option<&str>) -> Option<Transition> {
+    /// Follows a member that has its new spec, until it has settled or failed.
+    fn check_update(&mut self, index: usize, hold: Option<&str>) -> Option<Transition> {
         let step = &self.release.steps[index];
         let Some(service) = self.service(step).filter(|service| !service.deleting) else {
             return Some(Transition::Fail(index, "it was deleted".to_owned()));
         };
         let mut rollouts = service.rollout.iter().chain(&service.past);
         let own = rollouts.find(|rollout| Some(rollout.id) == step.rollout);
-        let end = own.and_then(|own| own.end.as_ref());
+
         if Some(service.current) != step.revision {
-            let abort = own.and_then(|own| own.abort.as_ref());
-            // A rollback of the release must not undo somebody's hotfix.
-            let failure = abort.map(|abort| Transition::Fail(index, abort.reason.clone()));
-            return failure.or(Some(Transition::End(Outcome::Superseded)));
+            return Some(match own.and_then(|own| own.abort.as_ref()) {
+                Some(abort) => Transition::Fail(index, abort.reason.clone()),
+                // A rollback of the release must not undo somebody's hotfix.
+                None => Transition::End(Outcome::Superseded),
+            });
         }
+
         // This release may be repairing the cause of the stall, such as a broken database.
         let is_stalled =
             service.rollout.as_ref().is_some_and(|live| live.phase == Phase::RollbackStalled);
@@ -224,37 +277,59 @@ impl<'a> ReleasePlanner<'_, 'a> {
             let why = "its previous version doesn't become ready either".to_owned();
             return Some(Transition::Fail(index, why));
         }
-        if service.is_settled() && self.awaits_new_tasks(step, &service) {
-            let since = step.since.max(self.planner.observed.since);
 
-            // New replicas start together, but a restart may replace one task at a time.
-            let update = &service.spec.update;
-            let mut allowed = update.healthy_deadline;
-            if step.is_restart {
-                allowed = (allowed + update.min_ready + update.delay)
-                    .saturating_mul(self.planner.wanted(&service).count());
-            }
-            if self.has_passed(since.after(allowed)) {
-                return Some(Transition::Fail(
-                    index,
-                    "its new tasks didn't become ready".to_owned(),
-                ));
-            }
-            return self.wait(step, "waiting until its new tasks are ready".to_owned());
+        if !service.is_settled() {
+            let end = own?.end.as_ref()?;
+            return self.check_failed_start(index, &service, end);
         }
-        if service.is_settled() {
-            let done = Transition::Step(index, Progress::Done);
-            return if step.member.runs { self.run(index, &service, hold) } else { Some(done) };
+        if self.has_unready_new_tasks(step, &service) {
+            return self.await_new_tasks(index, &service);
         }
-        let end = end.filter(|end| end.outcome == rollout::Outcome::Failed)?;
-        let is_hopeless = service.next_step(service.current).is_some();
+        if step.member.runs {
+            return self.start_job(index, &service, hold);
+        }
+        Some(Transition::Step(index, Progress::Done))
+    }
+
+    /// Fails a step whose rollout has failed, once restarts have had [`FIRST_START_GRACE`] to recover from that.
+    fn check_failed_start(
+        &mut self,
+        index: usize,
+        service: &Service,
+        end: &rollout::End,
+    ) -> Option<Transition> {
+        if end.outcome != rollout::Outcome::Failed {
+            return None;
+        }
+
+        // No task starts without its `pre_start` steps, so there's nothing to wait for then.
+        let lacks_pre_start = service.next_step(service.current).is_some();
         let since = end.at.max(self.planner.observed.since);
-        let has_failed = is_hopeless || self.has_passed(since.after(FIRST_START_GRACE));
+        let has_failed = lacks_pre_start || self.has_passed(since.after(FIRST_START_GRACE));
         has_failed.then(|| Transition::Fail(index, end.reason.clone()))
     }
 
+    /// Waits for tasks that no rollout watches, and fails the step if they take too long.
+    fn await_new_tasks(&mut self, index: usize, service: &Service) -> Option<Transition> {
+        let step = &self.release.steps[index];
+
+        // New replicas start together, but a restart may replace one task at a time.
+        let update = &service.spec.update;
+        let mut timeout = update.healthy_deadline;
+        if step.is_restart {
+            let per_task = timeout + update.min_ready + update.delay;
+            timeout = per_task.saturating_mul(self.planner.wanted(service).count());
+        }
+
+        let since = step.since.max(self.planner.observed.since);
+        if self.has_passed(since.after(timeout)) {
+            return Some(Transition::Fail(index, "its new tasks didn't become ready".to_owned()));
+        }
+        self.wait(step, "waiting until its new tasks are ready".to_owned())
+    }
+
     /// Whether a step only adds or restarts tasks, so that no rollout watches them, and some aren't ready yet.
-    fn awaits_new_tasks(&self, step: &Step, service: &Service) -> bool {
+    fn has_unready_new_tasks(&self, step: &Step, service: &Service) -> bool {
         let before = step.before.as_ref().and_then(|before| before.mode.replicas());
         let is_ready = |task: &TaskView<'_>| {
             task.revision == service.current
@@ -270,7 +345,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
     }
 
     /// Runs a job. As in Compose, dependents that can't run beside their successors stop first.
-    fn run(&mut self, index: usize, job: &Service, hold: Option<&str>) -> Option<Transition> {
+    fn start_job(&mut self, index: usize, job: &Service, hold: Option<&str>) -> Option<Transition> {
         let step = &self.release.steps[index];
         if let Some(why) = hold {
             return self.wait(step, why.to_owned());
@@ -278,6 +353,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
         if let Some(run) = job.runs.live().find(|run| run.cause.is_job()) {
             return self.wait(step, format!("waiting for the end of run {}", run.number));
         }
+
         for (other, dependent) in self.release.steps.iter().enumerate() {
             let Some(service) = self.service(dependent) else { continue };
             let update = &dependent.member.spec.update;
@@ -287,68 +363,76 @@ impl<'a> ReleasePlanner<'_, 'a> {
                 && update.approve.is_none()
                 && matches!(service.spec.mode, Mode::Replicated { .. })
                 && !service.deleting;
-            if must_stop && dependent.progress == Progress::Pending {
+            if !must_stop {
+                continue;
+            }
+
+            if dependent.progress == Progress::Pending {
                 return Some(Transition::Step(other, Progress::Stopped));
             }
             let is_stopping = service.spec.mode.replicas() == Some(0);
-            if must_stop && is_stopping && self.tasks(&service).iter().any(|task| task.is_live()) {
+            if is_stopping && self.tasks(&service).iter().any(|task| task.is_live()) {
                 return self.wait(step, format!("waiting until {} has stopped", service.spec.name));
             }
         }
+
         Some(Transition::Step(index, Progress::Running))
     }
 
-    fn running(&self, index: usize) -> Option<Transition> {
+    /// Ends a job's step once its latest run has ended.
+    fn check_job(&self, index: usize) -> Option<Transition> {
         let step = &self.release.steps[index];
         let Some(job) = self.service(step) else {
             return Some(Transition::Fail(index, "it was deleted".to_owned()));
         };
+
         // Retries are later runs with the same cause.
-        let runs = job.runs.kept.iter().filter(|run| Some(run.number) >= step.run);
-        let mut runs =
-            runs.filter(|run| run.cause.is_job() && run.outcome() != Some(RunOutcome::Skipped));
-        let run = runs.next_back()?;
+        let run = job.runs.kept.iter().rfind(|run| {
+            Some(run.number) >= step.run
+                && run.cause.is_job()
+                && run.outcome() != Some(RunOutcome::Skipped)
+        })?;
         let end = run.end.as_ref()?;
-        Some(match end.outcome == RunOutcome::Succeeded {
-            true => Transition::Step(index, Progress::Done),
-            false => Transition::Fail(
-                index,
-                format!("run {} {}: {}", run.number, end.outcome, end.message),
-            ),
-        })
+
+        if end.outcome == RunOutcome::Succeeded {
+            return Some(Transition::Step(index, Progress::Done));
+        }
+        let why = format!("run {} {}: {}", run.number, end.outcome, end.message);
+        Some(Transition::Fail(index, why))
     }
 
-    fn back(&mut self, failed: &ServiceName) -> Vec<Transition> {
+    /// Returns the changed members to their old specs, after the member named `failed` has failed.
+    fn roll_back(&mut self, failed: &ServiceName) -> Vec<Transition> {
         let steps = &self.release.steps;
         let failed = self.release.step(failed).map(|(_, step)| step);
-        let pauses = |step: &Step| {
-            step.run.is_some() && step.member.spec.update.failure_action == FailureAction::Pause
-        };
-        if self.app.succeeded().next().is_none()
-            || failed.is_some_and(pauses)
-            || steps.iter().any(Step::is_stranded)
-        {
+        if !self.may_roll_back(failed) {
             return vec![Transition::End(Outcome::Failed)];
         }
-        let is_open = |step: &Step| {
-            step.is_applied && !matches!(step.progress, Progress::Reverted | Progress::Kept)
-        };
-        // Whether each step, or anything that depends on it, still has to go back.
+
+        // Whether each step, or anything that depends on it, still has to go back. Dependents come later in `steps`.
         let mut is_busy = vec![false; steps.len()];
         let mut transitions = Vec::new();
         for (index, step) in steps.iter().enumerate().rev() {
             let name = &step.member.spec.name;
-            let is_needed = |(other, busy): (&Step, &bool)| {
-                *busy && (other.member.depends_on(name) || other.member.is_peer_of(&step.member))
+            let goes_first = |other: &Step| {
+                other.member.depends_on(name) || other.member.is_peer_of(&step.member)
             };
-            let waits = steps.iter().zip(&is_busy).any(is_needed);
-            is_busy[index] = waits || is_open(step);
-            if is_open(step) && waits {
+            let is_blocked =
+                steps.iter().zip(&is_busy).any(|(other, busy)| *busy && goes_first(other));
+            let must_revert =
+                step.is_applied && !matches!(step.progress, Progress::Reverted | Progress::Kept);
+            is_busy[index] = is_blocked || must_revert;
+
+            if !must_revert {
+                continue;
+            }
+            if is_blocked {
                 self.wait(step, "waiting for the rollback of its dependents and peers".to_owned());
-            } else if is_open(step) {
-                transitions.extend(self.revert(index, failed));
+            } else if let Some(transition) = self.revert(index, failed) {
+                transitions.push(transition);
             }
         }
+
         if !is_busy.contains(&true) {
             let is_partial = steps.iter().any(|step| step.progress == Progress::Kept);
             let outcome = if is_partial { Outcome::PartlyRolledBack } else { Outcome::RolledBack };
@@ -357,36 +441,53 @@ impl<'a> ReleasePlanner<'_, 'a> {
         transitions
     }
 
+    /// Whether the release is undone, rather than left as it is.
+    fn may_roll_back(&self, failed: Option<&Step>) -> bool {
+        let has_good_release = self.app.succeeded().next().is_some();
+        let job_pauses = failed.is_some_and(|step| {
+            step.run.is_some() && step.member.spec.update.failure_action == FailureAction::Pause
+        });
+        has_good_release && !job_pauses && !self.release.steps.iter().any(Step::is_stranded)
+    }
+
+    /// Starts or follows the rollback of one member.
     fn revert(&mut self, index: usize, failed: Option<&Step>) -> Option<Transition> {
         let step = &self.release.steps[index];
         let Some(service) = self.service(step).filter(|service| !service.deleting) else {
             return Some(Transition::Step(index, Progress::Reverted));
         };
-        if step.progress != Progress::Reverting {
-            if let Some(why) = self.reason_to_keep(step, &service, failed) {
-                return Some(Transition::Keep(index, why));
-            }
-            if let Some(name) = self.migrating_with_image_of(step) {
-                return self.wait(
-                    step,
-                    format!("waiting until {name} has started, because it may be migrating data"),
-                );
-            }
-            return Some(Transition::Step(index, Progress::Reverting));
+        if step.progress == Progress::Reverting {
+            return Self::check_revert(index, step, &service);
         }
 
+        if let Some(why) = self.reason_to_keep(step, &service, failed) {
+            return Some(Transition::Keep(index, why));
+        }
+        if let Some(name) = self.migrating_with_image_of(step) {
+            let why = format!("waiting until {name} has started, because it may be migrating data");
+            return self.wait(step, why);
+        }
+        Some(Transition::Step(index, Progress::Reverting))
+    }
+
+    /// How a member's rollback has ended. `None` while it's in progress.
+    fn check_revert(index: usize, step: &Step, service: &Service) -> Option<Transition> {
         if service.has_changed_mounts() {
             return Some(Transition::Keep(index, STOPPED_WITH_CHANGES.to_owned()));
         }
+
         let is_back = step.before.as_ref().is_none_or(|old| old.template == service.spec.template);
-        let failure = || Some(Transition::Keep(index, "its rollback failed".to_owned()));
-        match service.rollout.as_ref().map(|live| (live.phase, live.pauses.is_empty())) {
-            Some((Phase::RollbackStalled, _) | (_, false)) => failure(),
-            None | Some((Phase::Standby, _)) if is_back => {
-                Some(Transition::Step(index, Progress::Reverted))
-            }
-            None => failure(),
-            Some(_) => None,
+        let has_succeeded = match &service.rollout {
+            Some(live) if live.phase == Phase::RollbackStalled || !live.pauses.is_empty() => false,
+            Some(live) if live.phase == Phase::Standby && is_back => true,
+            Some(_) => return None,
+            None => is_back,
+        };
+
+        if has_succeeded {
+            Some(Transition::Step(index, Progress::Reverted))
+        } else {
+            Some(Transition::Keep(index, "its rollback failed".to_owned()))
         }
     }
 
@@ -479,13 +580,19 @@ impl<'a> ReleasePlanner<'_, 'a> {
         self.planner.tasks.get(&service.id).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether `deadline` has passed. If it hasn't, the planner wakes up then.
     fn has_passed(&mut self, deadline: ClusterTime) -> bool {
         self.planner.wake(deadline);
         deadline <= self.planner.now
     }
 
+    /// Reports why a step has no transition yet. Always returns `None`.
     fn wait(&mut self, step: &Step, why: String) -> Option<Transition> {
         self.planner.plan.report.releases.insert(step.member.spec.name.clone(), why);
         None
     }
+}
+
+fn is_finished(step: &Step) -> bool {
+    matches!(step.progress, Progress::Unchanged | Progress::Done)
 }

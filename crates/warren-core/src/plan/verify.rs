@@ -39,11 +39,8 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
         }
 
         let problem = closed_port(planner, release, index)
-            .or_else(|| failed_command(planner, release, service, index));
-        let problem = match problem {
-            Some(problem) => Some(problem),
-            None => broken_page(planner, release, &services, index),
-        };
+            .or_else(|| failed_command(planner, release, service, index))
+            .or_else(|| broken_page(planner, release, &services, index));
         let Some(problem) = problem else { continue };
 
         if problem.deadline <= planner.now {
@@ -164,11 +161,9 @@ fn broken_page(
     let mut deadline = since.after(settings.healthy_deadline.max(timeout));
     if is_failing {
         // A backend that was starting may return a 502 or two on its way up.
-        let heard = planner
-            .state
-            .tasks_of(front.id)
-            .filter_map(|task| planner.observed.tasks.get(&task.id));
-        let failing_since = heard.map(|heard| heard.smoke_since).fold(since, ClusterTime::max);
+        let tasks = planner.state.tasks_of(front.id);
+        let reports = tasks.filter_map(|task| planner.observed.tasks.get(&task.id));
+        let failing_since = reports.map(|report| report.smoke_since).fold(since, ClusterTime::max);
         deadline = deadline.min(failing_since.after(timeout));
     }
 
