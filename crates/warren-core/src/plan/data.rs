@@ -26,7 +26,8 @@ pub(super) fn sees_change(
     let Some(new) = service.revisions.get(&live.to).map(|revision| &revision.template) else {
         return false;
     };
-    service.app.iter().flat_map(|app| state.services_of(app)).any(|sibling| {
+    let Some(app) = &service.app else { return false };
+    state.services_of(app).any(|sibling| {
         let template = &sibling.spec.template;
         let has_changed =
             sibling.latest_rollout().is_some_and(|latest| latest.data.mounts == Mounts::Changed);

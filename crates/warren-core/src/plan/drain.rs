@@ -21,8 +21,12 @@ impl Planner<'_> {
     /// Takes `tasks` of `service` out of the traffic. They stop later.
     pub(super) fn drain(&mut self, service: &Service, tasks: Vec<TaskId>, reason: StopReason) {
         if !tasks.is_empty() {
-            let (service, expect) = (service.id, service.generation);
-            self.plan.commands.push(Command::DrainTasks { service, expect, tasks, reason });
+            self.plan.commands.push(Command::DrainTasks {
+                service: service.id,
+                expect: service.generation,
+                tasks,
+                reason,
+            });
         }
     }
 
@@ -42,13 +46,18 @@ impl Planner<'_> {
                     Some(at) if at > self.now => {
                         self.wake(at);
                         let reason = WaitReason::Draining { task: task.id, reason };
-                        let (slot, until) = (Some(task.slot), Some(at));
-                        report.wait(Wait { slot, reason, since: None, until });
+                        report.wait(Wait {
+                            slot: Some(task.slot),
+                            reason,
+                            since: None,
+                            until: Some(at),
+                        });
                     }
                     Some(_) | None => stop.push(task.id),
                 },
             }
         }
+
         if !stop.is_empty() {
             let reason = StopReason::Replaced;
             self.plan.commands.push(Command::StopTasks { tasks: stop, reason });
@@ -66,15 +75,18 @@ impl Planner<'_> {
         if limits.order == Order::StopFirst {
             return live;
         }
-        let (wanted, most) = (count(tasks, |task| task.is_wanted()), leaving_max(replicas));
-        if live - wanted <= most {
+
+        let wanted = count(tasks, |task| task.is_wanted());
+        let allowance = leaving_max(replicas);
+        if live - wanted <= allowance {
             return wanted;
         }
+
         // A task expires from caches within seconds. Its drain and its stop may take much longer.
         let still_cached =
-            |task: &TaskView<'_>| self.forgotten_at(task).is_some_and(|at| at > self.now);
+            |task: &TaskView<'_>| self.leaves_dns_at(task).is_some_and(|at| at > self.now);
         let cached = count(tasks, |task| task.is_live() && still_cached(task));
-        wanted + (live - wanted - cached).saturating_sub(most)
+        wanted + (live - wanted - cached).saturating_sub(allowance)
     }
 
     /// When a draining task may stop at the latest. `None` if it may stop now, because no client uses it.
@@ -82,7 +94,7 @@ impl Planner<'_> {
         if self.has_no_clients(task) {
             return None;
         }
-        Some(self.forgotten_at(task)?.after(self.drain_of(task.service)))
+        Some(self.leaves_dns_at(task)?.after(self.drain_of(task.service)))
     }
 
     /// Whether every node has reported that no client uses the task any longer. Nodes do not see the clients of host
@@ -92,17 +104,19 @@ impl Planner<'_> {
         let service = self.state.service(task.service);
         let template = service.and_then(|service| template_of(service, task.revision));
         drained.contains(&task.id)
-            && template.is_some_and(|template| template.ports.iter().all(|one| one.host.is_none()))
+            && template
+                .is_some_and(|template| template.ports.iter().all(|port| port.host.is_none()))
     }
 
     /// When no DNS answer contains a draining task any more, not even a cached one. `None` if none ever did.
-    fn forgotten_at(&self, task: &TaskView<'_>) -> Option<ClusterTime> {
+    fn leaves_dns_at(&self, task: &TaskView<'_>) -> Option<ClusterTime> {
         let Desired::Drain { since, epoch, .. } = task.desired else { return None };
         // A task without a report to the new leader may still have had traffic.
         let known_unready = task.heard.is_some() && !task.is_ready();
         if task.phase < TaskPhase::Running || known_unready {
             return None;
         }
+
         let settled = self.settled_at(epoch, since);
         Some(self.caches_expired_at(task.service, settled).after(TTL_SLACK))
     }
@@ -120,14 +134,16 @@ impl Planner<'_> {
     fn caches_expired_at(&self, service: ServiceId, settled: ClusterTime) -> ClusterTime {
         let ttl = self.state.timings().ttl;
         let at_rest = settled.after(ttl);
+
         let live = self.state.service(service).and_then(|service| service.active_rollout());
         let live = live.filter(|live| live.from.is_some());
-        let cut_off = SilenceDeadlines::of(self.state).cut_off;
+        let Some(live) = live else { return at_rest };
+
         // During a probation, answers have the long TTL again.
-        let long_ones = live.map(|live| {
-            live.revoked.unwrap_or(live.started).max(self.observed.told_from).after(cut_off + ttl)
-        });
-        long_ones.map_or(at_rest, |expired| at_rest.min(expired.max(settled.after(TTL_LIVE))))
+        let short_ttl_since = live.revoked.unwrap_or(live.started).max(self.observed.told_from);
+        let cut_off = SilenceDeadlines::of(self.state).cut_off;
+        let long_ttl_expired = short_ttl_since.after(cut_off + ttl);
+        at_rest.min(long_ttl_expired.max(settled.after(TTL_LIVE)))
     }
 
     /// How long the tasks of a service keep running after they've left all DNS answers.

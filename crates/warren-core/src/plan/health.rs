@@ -37,29 +37,30 @@ pub(super) fn health(
             task.is_wanted() && task.ready_since().is_none_or(|at| at > live.attempt_at);
         if is_recent { task.heard.map_or(0, |heard| heard.lapses) } else { 0 }
     };
+
     let flaps = |task: &TaskView<'_>| lapses(task) >= LAPSES_MAX;
     // If old tasks flap too, the cause is probably a dependency.
-    let is_general = tasks.iter().any(|task| task.revision != live.to && lapses(task) > 0);
+    let old_tasks_flap = tasks.iter().any(|task| task.revision != live.to && lapses(task) > 0);
 
     let mut health = Health::default();
     for task in tasks.iter().filter(|task| task.revision == live.to && !has_run(task)) {
-        let deadline = match failure(planner, live, task) {
+        let deadline = match task_health(planner, live, task) {
             TaskHealth::Failed(why) => {
                 health.failing.push((task.slot, why));
                 continue;
             }
-            _ if flaps(task) && !is_general => {
+            _ if flaps(task) && !old_tasks_flap => {
                 let what = format!("its task lost readiness {LAPSES_MAX} times");
                 health.failing.push((task.slot, with_detail(&what, &task.detail())));
                 continue;
             }
-            TaskHealth::Well => continue,
+            TaskHealth::Healthy => continue,
             TaskHealth::Until(deadline) => deadline,
         };
 
         let is_overdue = deadline <= planner.now;
-        if !is_overdue {
-            health.until = health.until.into_iter().chain([deadline]).min();
+        if !is_overdue && health.until.is_none_or(|until| deadline < until) {
+            health.until = Some(deadline);
         }
 
         let within = live.settings.healthy_deadline.as_secs();
@@ -79,7 +80,7 @@ pub(super) fn health(
 
 /// How a task of the new revision is doing.
 enum TaskHealth {
-    Well,
+    Healthy,
     /// It is not ready, and has to be by this time, which may be past.
     Until(ClusterTime),
     Failed(String),
@@ -87,7 +88,7 @@ enum TaskHealth {
 
 /// Whether a task of the new revision counts as failed: it exited on its own, was restarted in place, or failed its
 /// smoke test. Lost nodes and failures from before this attempt do not count.
-fn failure(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHealth {
+fn task_health(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHealth {
     let ended = matches!(task.phase, TaskPhase::Failed | TaskPhase::Rejected);
     if ended && task.changed >= live.attempt_at && task.created >= live.started {
         let message = task.end.as_ref().map(|end| end.message.as_str()).unwrap_or_default();
@@ -96,11 +97,11 @@ fn failure(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHe
         return TaskHealth::Failed(with_detail(what, message));
     }
     if !task.is_wanted() || !planner.node(task.node).is_some_and(|node| node.up) {
-        return TaskHealth::Well;
+        return TaskHealth::Healthy;
     }
     // An unresponsive runtime does not count either. The task may be healthy.
     if task.heard.is_some_and(|heard| heard.unseen) {
-        return TaskHealth::Well;
+        return TaskHealth::Healthy;
     }
 
     let smoke =
@@ -109,12 +110,14 @@ fn failure(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHe
         return TaskHealth::Failed(task.detail());
     }
 
-    let again = task.restarts() > 0;
+    let has_restarted = task.restarts() > 0;
     match task.proven_since() {
-        Some(since) if again && since >= live.attempt_at => TaskHealth::Failed(restarted(task)),
-        Some(_) => TaskHealth::Well,
-        None if again && failed_before_retry(live, task) => TaskHealth::Well,
-        None if again => TaskHealth::Failed(restarted(task)),
+        Some(since) if has_restarted && since >= live.attempt_at => {
+            TaskHealth::Failed(restarted(task))
+        }
+        Some(_) => TaskHealth::Healthy,
+        None if has_restarted && failed_before_retry(live, task) => TaskHealth::Healthy,
+        None if has_restarted => TaskHealth::Failed(restarted(task)),
         None => {
             let heard = task.heard.and_then(|heard| heard.unready_since);
             let since =

@@ -64,15 +64,19 @@ pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
     let mut commands = node_commands(state, now);
     commands.extend(runtime_outage::lose_stopping(LeaderView { state, observed, now }));
     let after = state.foresee(&commands, now);
+
     let mut planner = Planner::new(after.as_ref().unwrap_or(state), observed, now);
     planner.plan.commands = commands;
     planner.wake_for_nodes();
+
     let by_service = Arc::clone(&planner.tasks);
     for service in state.services() {
         let tasks = by_service.get(&service.id).map_or(&[][..], Vec::as_slice);
         service::plan(&mut planner, service, tasks);
     }
-    state.apps().for_each(|app| release::plan(&mut planner, app));
+    for app in state.apps() {
+        release::plan(&mut planner, app);
+    }
     planner.plan
 }
 
@@ -105,6 +109,7 @@ fn ends_at(state: &State, node: &Node, task: &Task) -> ClusterTime {
         None => service.spec.restart.on_disconnect.stop_after(),
     };
     let Some(span) = span else { return node.since };
+
     let stop = template_of(service, task.revision).map(|template| template.stop.timeout);
     node.since.after(span + stop.unwrap_or_default() + STOP_SLACK)
 }
@@ -114,12 +119,14 @@ fn ends_at(state: &State, node: &Node, task: &Task) -> ClusterTime {
 fn evict(state: &State, node: &Node, now: ClusterTime, commands: &mut Vec<Command>) {
     let overdue = node.is_overdue(now);
     let reason = if overdue { StopReason::Overdue } else { StopReason::VolumeStays };
+
     let mut by_service: BTreeMap<ServiceId, Vec<TaskId>> = BTreeMap::new();
     for task in state.tasks_on(node.id).filter(|task| task.is_wanted() && !task.slot.is_run()) {
         if overdue || state.shares_volume_of_node(task) {
             by_service.entry(task.service).or_default().push(task.id);
         }
     }
+
     for (service, tasks) in by_service {
         let Some(expect) = state.service(service).map(|service| service.generation) else {
             continue;
@@ -145,8 +152,16 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn new(state: &'a State, observed: &'a Observed, now: ClusterTime) -> Self {
         let tasks = Arc::new(task_view::by_service(state, observed));
-        let (settled, drained, plan) = (RefCell::default(), OnceCell::new(), Plan::default());
-        Self { state, observed, now, tasks, nodes: None, settled, drained, plan }
+        Self {
+            state,
+            observed,
+            now,
+            tasks,
+            nodes: None,
+            settled: RefCell::default(),
+            drained: OnceCell::new(),
+            plan: Plan::default(),
+        }
     }
 
     const fn view(&self) -> LeaderView<'a> {
@@ -175,11 +190,13 @@ impl<'a> Planner<'a> {
                 self.wake(ends_at(state, node, task));
             }
         }
+
         for node in state.nodes() {
             if let Some(at) = runtime_outage::given_up_at(self.view(), node.id) {
                 self.wake(at);
             }
         }
+
         for (node, until) in state.nodes().filter_map(|node| Some((node.id, node.drain_until?))) {
             if state.tasks_on(node).any(|task| task.is_wanted()) {
                 self.wake(until);
@@ -189,12 +206,16 @@ impl<'a> Planner<'a> {
 
     /// The free resources of the nodes. They are counted when the first task needs placing.
     fn nodes(&mut self) -> &mut NodeSet<'a> {
-        let (state, observed, tasks) = (self.state, self.observed, &self.tasks);
-        self.nodes.get_or_insert_with(|| occupied(state, tasks).with_outages(observed))
+        self.nodes.get_or_insert_with(|| {
+            free_resources(self.state, &self.tasks).with_outages(self.observed)
+        })
     }
 }
 
-fn occupied<'a>(state: &'a State, tasks: &BTreeMap<ServiceId, Vec<TaskView<'a>>>) -> NodeSet<'a> {
+fn free_resources<'a>(
+    state: &'a State,
+    tasks: &BTreeMap<ServiceId, Vec<TaskView<'a>>>,
+) -> NodeSet<'a> {
     let mut nodes = NodeSet::empty(state.nodes().map(Arc::as_ref));
     for (id, tasks) in tasks {
         let Some(service) = state.service(*id) else { continue };
@@ -205,10 +226,12 @@ fn occupied<'a>(state: &'a State, tasks: &BTreeMap<ServiceId, Vec<TaskView<'a>>>
             }
         }
     }
+
+    // Runs are outside the slots, so `tasks` doesn't include them.
     for service in state.services() {
         for task in service.runs.live().filter_map(|run| state.task(run.task?)) {
-            if let Some((index, template)) =
-                nodes.index_of(task.node).zip(service.template_of(task))
+            if let Some(index) = nodes.index_of(task.node)
+                && let Some(template) = service.template_of(task)
             {
                 nodes.reserve(index, &template);
             }

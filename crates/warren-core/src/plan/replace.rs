@@ -24,31 +24,28 @@ impl<'a> SlotPlanner<'_, 'a> {
         }
     }
 
+    /// Begins the next replacements: starts their new tasks or drains their old ones, whichever comes first.
     pub(super) fn replace_old(&mut self) {
         if self.counts.old == 0 {
             return;
         }
+
         let pause = self.batch_pause();
-        let limit = match (pause, self.limits.order) {
-            _ if self.is_paused() => "the rollout is paused",
-            (Some(_), _) => "waiting between batches",
-            (None, Order::StartFirst) => "new tasks first, within max-surge and parallelism",
-            (None, Order::StopFirst) => "old tasks first, within max-unavailable and parallelism",
-        };
-        let (left, revision) = (self.counts.old, self.goal.revision);
-        let reason = WaitReason::Replacing { left, revision, limit };
-        self.wait(None, reason, Some(self.goal.since), pause);
+        self.report_replacing(pause);
         if pause.is_some() {
             return;
         }
+
         let old = self.next_to_replace();
         let (useful, idle): (Vec<_>, Vec<_>) =
-            old.iter().partition(|task| self.carries(task) || self.may_recover(task));
+            old.iter().partition(|task| self.has_traffic(task) || self.may_recover(task));
+
         let stopping = match self.limits.order {
             Order::StartFirst => {
                 let starts = rolling::starts(&self.limits, &self.counts).min(self.goal.room);
                 let starts = starts.saturating_sub(to_u32(self.place.len()));
                 self.place.extend(old.iter().take(starts as usize).map(|task| task.slot));
+
                 // If there is no room to start new tasks first, idle ones make room.
                 let full = self.counts.live >= self.counts.replicas + self.limits.surge;
                 if full { idle } else { Vec::new() }
@@ -58,20 +55,38 @@ impl<'a> SlotPlanner<'_, 'a> {
                 idle.into_iter().chain(useful.into_iter().take(stops)).collect()
             }
         };
+
         for task in stopping {
             self.drain_task(task, self.why_replaced(task));
         }
     }
 
+    fn report_replacing(&mut self, pause: Option<ClusterTime>) {
+        let limit = match (pause, self.limits.order) {
+            _ if self.is_paused() => "the rollout is paused",
+            (Some(_), _) => "waiting between batches",
+            (None, Order::StartFirst) => "new tasks first, within max-surge and parallelism",
+            (None, Order::StopFirst) => "old tasks first, within max-unavailable and parallelism",
+        };
+        let reason =
+            WaitReason::Replacing { left: self.counts.old, revision: self.goal.revision, limit };
+        self.wait(None, reason, Some(self.goal.since), pause);
+    }
+
     /// Whether an old task that is not ready may soon be ready again. One failed health check must not stop a task of
     /// the stable revision, because its successor has not proved itself yet.
     fn may_recover(&mut self, task: &TaskView<'_>) -> bool {
-        let stable = task.serves() && Some(task.revision) == self.service.stable;
-        let listens = Some(self.planner.observed.since);
-        let unready_since = task.heard.map_or(listens, |heard| heard.unready_since);
-        let Some(since) = unready_since.filter(|_| stable && !self.goal.fast) else {
+        let is_stable = task.serves() && Some(task.revision) == self.service.stable;
+        if !is_stable || self.goal.fast {
             return false;
+        }
+
+        let unready_since = match task.heard {
+            Some(heard) => heard.unready_since,
+            None => Some(self.planner.observed.since),
         };
+        let Some(since) = unready_since else { return false };
+
         let until = since.after(RECOVERY);
         self.planner.wake(until);
         until > self.planner.now
@@ -80,9 +95,10 @@ impl<'a> SlotPlanner<'_, 'a> {
     /// The counts that decide how many `useful` old tasks may stop. New tasks count after `min_ready`, and old ones
     /// that may recover count as ready.
     fn counts_to_stop(&self, useful: &[&TaskView<'_>]) -> ReplacementCounts {
-        let recovering = useful.iter().filter(|task| !self.carries(task)).count();
+        let recovering = useful.iter().filter(|task| !self.has_traffic(task)).count();
         let new = self.slots.iter().filter_map(|slot| slot.new);
-        let unproven = new.filter(|task| self.carries(task) && !self.is_available(task)).count();
+        let unproven =
+            new.filter(|task| self.has_traffic(task) && !self.is_available(task)).count();
         let ready = (self.counts.ready + to_u32(recovering)).saturating_sub(to_u32(unproven));
         ReplacementCounts { ready, ..self.counts }
     }
@@ -98,14 +114,16 @@ impl<'a> SlotPlanner<'_, 'a> {
             if is_paused && task.revision != self.goal.revision && self.is_in_place(&task) {
                 continue;
             }
+
             match self.backoff_until(filled.slot) {
                 Some(due) => self.planner.wake(due),
                 None => old.push(task),
             }
         }
+
         old.sort_by_key(|task| {
-            let known = Some(task.revision) == self.service.stable;
-            (task.is_ready(), self.is_in_place(task), known, task.revision, task.slot)
+            let is_stable = Some(task.revision) == self.service.stable;
+            (task.is_ready(), self.is_in_place(task), is_stable, task.revision, task.slot)
         });
         old
     }
@@ -127,7 +145,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         let placed_since = |task: &TaskView<'_>| task.created >= self.goal.since;
         let new = self.slots.iter().filter_map(|slot| slot.new).filter(placed_since);
         let last = new.filter_map(|task| self.available_at(&task)).max()?;
-        Some(last.after(delay)).filter(|until| *until > self.planner.now)
+        let until = last.after(delay);
+        (until > self.planner.now).then_some(until)
     }
 }
 

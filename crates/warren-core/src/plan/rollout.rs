@@ -32,6 +32,7 @@ pub(super) fn plan<'a>(
 ) -> ServiceReport {
     let wanted = planner.wanted(service);
     let facts = facts(planner, service, live, tasks, &wanted);
+
     let mut next = if data::sees_change(planner.state, service, live, tasks) {
         // This decides whether a failure may roll back, so it comes first.
         Next::one(Transition::MountsChanged)
@@ -50,24 +51,28 @@ pub(super) fn plan<'a>(
     }
     for wait in next.waits {
         let until = wait.until();
-        let (reason, since) = (WaitReason::Rollout(wait), Some(live.since));
-        report.wait(Wait { slot: None, reason, since, until });
+        report.wait(Wait {
+            slot: None,
+            reason: WaitReason::Rollout(wait),
+            since: Some(live.since),
+            until,
+        });
     }
-    // The status then shows the requests that led to the verdict.
-    let is_verdict = next
-        .transitions
-        .iter()
-        .any(|to| matches!(to, Transition::Abort { .. } | Transition::Accept));
-    let newest = is_verdict.then(|| judgement_of(planner, service, live)).flatten();
-    let newest = newest.map(|evidence| Transition::Learn(Box::new(evidence)));
-    for (seq, to) in (live.seq..).zip(newest.iter().chain(&next.transitions)) {
-        let (service, rollout, to) = (service.id, live.id, to.clone());
-        planner.plan.commands.push(Command::MoveRollout { service, rollout, seq, to });
+
+    // Storing the latest evidence first lets the status show the requests that led to the verdict.
+    let is_verdict = |to: &Transition| matches!(to, Transition::Abort { .. } | Transition::Accept);
+    if next.transitions.iter().any(is_verdict)
+        && let Some(evidence) = current_evidence(planner, service, live)
+    {
+        next.transitions.insert(0, Transition::Learn(Box::new(evidence)));
     }
+
     if next.transitions.is_empty() {
         store_findings(planner, service, live);
         let goal = rollout::task_goal(live, &facts);
         report = RolloutPlanner { planner, service, live, tasks, wanted }.reconcile(goal, report);
+    } else {
+        propose(planner, service, live, next.transitions);
     }
     planner.stop_drained(tasks, &mut report);
     report
@@ -76,9 +81,23 @@ pub(super) fn plan<'a>(
 /// Stores what is known about the new revision, so that a new leader continues from there.
 fn store_findings(planner: &mut Planner<'_>, service: &Service, live: &Rollout) {
     let findings = [newest_evidence(planner, service, live), newest_measurements(planner, live)];
-    for (seq, to) in (live.seq..).zip(findings.into_iter().flatten()) {
-        let (service, rollout) = (service.id, live.id);
-        planner.plan.commands.push(Command::MoveRollout { service, rollout, seq, to });
+    propose(planner, service, live, findings.into_iter().flatten());
+}
+
+/// Proposes transitions in order, each guarded by the sequence number that the one before it leaves.
+fn propose(
+    planner: &mut Planner<'_>,
+    service: &Service,
+    live: &Rollout,
+    transitions: impl IntoIterator<Item = Transition>,
+) {
+    for (seq, to) in (live.seq..).zip(transitions) {
+        planner.plan.commands.push(Command::MoveRollout {
+            service: service.id,
+            rollout: live.id,
+            seq,
+            to,
+        });
     }
 }
 
@@ -89,7 +108,7 @@ fn newest_evidence(
     service: &Service,
     live: &Rollout,
 ) -> Option<Transition> {
-    let evidence = judgement_of(planner, service, live)?;
+    let evidence = current_evidence(planner, service, live)?;
     let due = live.evidence.as_ref().map(|stored| stored.at.after(EVIDENCE_EVERY));
     if let Some(due) = due.filter(|due| *due > planner.now) {
         planner.wake(due);
@@ -103,6 +122,7 @@ fn newest_measurements(planner: &Planner<'_>, live: &Rollout) -> Option<Transiti
     let measured = planner.observed.measurements.get(&live.id);
     // Those from before the current phase may belong to another step.
     let measured = measured.filter(|measured| measured.at >= live.since)?;
+
     let stored = live.tallies().map(|tallies| &tallies.metrics[..]);
     let is_new = |position: &u32| {
         let tally = stored.unwrap_or_default().get(*position as usize);
@@ -115,9 +135,10 @@ fn newest_measurements(planner: &Planner<'_>, live: &Rollout) -> Option<Transiti
 }
 
 /// The current evidence about the new revision, if its requests are analysed.
-fn judgement_of(planner: &Planner<'_>, service: &Service, live: &Rollout) -> Option<Evidence> {
-    let judgement = planner.observed.judgements.get(&live.id);
-    judgement.filter(|_| service.analysed().is_some()).map(|known| known.evidence.clone())
+fn current_evidence(planner: &Planner<'_>, service: &Service, live: &Rollout) -> Option<Evidence> {
+    service.analysed()?;
+    let judgement = planner.observed.judgements.get(&live.id)?;
+    Some(judgement.evidence.clone())
 }
 
 /// Plans the tasks of a service for the goal of its rollout.
@@ -136,10 +157,11 @@ impl<'a> RolloutPlanner<'_, 'a> {
         self.drain(
             self.tasks.iter().filter(|task| task.is_live() && failed_before_retry(self.live, task)),
         );
+
         match goal {
             TaskGoal::Nothing => report,
             TaskGoal::Only { revision, fast } => {
-                let goal = self.goal(revision, fast, u32::MAX);
+                let goal = Goal { fast, ..self.goal(revision, u32::MAX) };
                 let tasks = self.tasks.to_vec();
                 self.reconcile_slots(goal, &tasks, None, report)
             }
@@ -149,7 +171,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 if self.tasks.iter().any(|task| task.revision != revision && task.is_live()) {
                     return report;
                 }
-                let goal = self.goal(revision, true, u32::MAX);
+                let goal = self.goal(revision, u32::MAX);
                 let tasks = self.tasks.to_vec();
                 self.reconcile_slots(goal, &tasks, None, report)
             }
@@ -165,7 +187,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
                     return report;
                 }
 
-                let goal = self.goal(from, true, self.room());
+                let goal = self.goal(from, self.room());
                 let tasks = self.tasks.iter().filter(|task| task.revision != to);
                 let tasks: Vec<_> = tasks.copied().collect();
                 self.reconcile_slots(goal, &tasks, None, report)
@@ -174,6 +196,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
         }
     }
 
+    /// Keeps `from` at its full size, with `count` tasks of `to` beside it. Without a count, the existing ones stay.
     fn beside(
         &mut self,
         from: RevisionNumber,
@@ -181,19 +204,24 @@ impl<'a> RolloutPlanner<'_, 'a> {
         count: Option<u32>,
         report: ServiceReport,
     ) -> ServiceReport {
-        let of = |revision| -> Vec<_> {
+        let tasks_of = |revision| -> Vec<_> {
             self.tasks.iter().filter(|task| task.revision == revision).copied().collect()
         };
-        let (old, new) = (of(from), of(to));
+        let old = tasks_of(from);
+        let new = tasks_of(to);
+
+        // The revisions share one surge, and the stable one takes its part first.
         let room = self.room();
-        let goal = Goal { fresh: self.fresh_tasks(count), ..self.goal(from, true, room) };
+        let goal = Goal { fresh: self.fresh_tasks(count), ..self.goal(from, room) };
         let planned = self.planner.plan.commands.len();
         let report = self.reconcile_slots(goal, &old, None, report);
         let room = room.saturating_sub(placed(&self.planner.plan.commands[planned..]));
+
         let Some(count) = count else { return self.trim(from, report) };
         let others = |task: &&TaskView<'_>| task.revision != from && task.revision != to;
         self.drain(self.tasks.iter().filter(others));
-        let goal = self.goal(to, true, room);
+
+        let goal = self.goal(to, room);
         self.reconcile_slots(goal, &new, Some(count.max(self.head_start())), report)
     }
 
@@ -201,7 +229,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
     /// For a quiet service, that would only cost a round, so the whole first batch starts with it. The step still needs
     /// just one task, and the others stop again if requests turn up after all.
     fn head_start(&self) -> u32 {
-        let (Self { planner, service, live, .. }, replicas) = (self, self.wanted.count());
+        let Self { planner, service, live, .. } = self;
+        let replicas = self.wanted.count();
         let limits = ReplacementLimits::new(&live.settings, &service.spec.template, replicas);
         let is_quiet = live.strategy == Strategy::Rolling
             && planner.observed.quiet.contains(&live.id)
@@ -215,16 +244,17 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let analysis = &self.live.settings.analysis;
         let compares = self.service.measured().is_some() && self.live.weight < Weight::FULL;
         let is_fresh = analysis.metrics.baseline == Baseline::Fresh;
-        count.filter(|_| compares && is_fresh).unwrap_or_default()
+        if compares && is_fresh { count.unwrap_or_default() } else { 0 }
     }
 
     /// Keeps tasks of other revisions, but stops those that are surplus after a scale-in. They would take the room that
     /// `revision` needs to grow back.
     fn trim(&mut self, revision: RevisionNumber, mut report: ServiceReport) -> ServiceReport {
-        let beside: BTreeSet<_> = self.tasks.iter().map(|task| task.revision).collect();
-        for beside in beside.into_iter().filter(|beside| *beside != revision) {
-            let tasks = self.tasks.iter().filter(|task| task.revision == beside);
-            let (tasks, goal) = (tasks.copied().collect::<Vec<_>>(), self.goal(beside, true, 0));
+        let revisions: BTreeSet<_> = self.tasks.iter().map(|task| task.revision).collect();
+        for other in revisions.into_iter().filter(|other| *other != revision) {
+            let tasks: Vec<_> =
+                self.tasks.iter().filter(|task| task.revision == other).copied().collect();
+            let goal = self.goal(other, 0);
             let mut slots = SlotPlanner::new(self.planner, self.service, goal, &tasks, report);
             slots.trim(&self.wanted);
             report = slots.report;
@@ -237,16 +267,23 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let replicas = self.wanted.count();
         let limits =
             ReplacementLimits::new(&self.live.settings, &self.service.spec.template, replicas);
-        let apart = self.live.is_beside() || !self.service.split.weights.is_empty();
-        let sets = if apart { replicas.saturating_mul(2) } else { replicas };
+        let is_split = self.live.is_beside() || !self.service.split.weights.is_empty();
+        let sets = if is_split { replicas.saturating_mul(2) } else { replicas };
         let occupied = self.planner.occupied(self.tasks, &limits, replicas);
         sets.saturating_add(limits.surge).saturating_sub(occupied)
     }
 
-    fn goal(&self, revision: RevisionNumber, fast: bool, room: u32) -> Goal<'a> {
-        let (settings, since) = (&self.live.settings, self.live.started);
-        let min_ready = self.live.min_ready();
-        Goal { revision, settings, min_ready, fast, since, fresh: 0, room }
+    /// A [fast](Goal::fast) goal for `revision`.
+    fn goal(&self, revision: RevisionNumber, room: u32) -> Goal<'a> {
+        Goal {
+            revision,
+            settings: &self.live.settings,
+            min_ready: self.live.min_ready(),
+            fast: true,
+            since: self.live.started,
+            fresh: 0,
+            room,
+        }
     }
 
     /// Brings the slots closer to `goal`, with `tasks` alone: all wanted slots, or the first `count`.
@@ -297,59 +334,79 @@ pub(super) fn facts<'a>(
     tasks: &[TaskView<'a>],
     wanted: &WantedSlots,
 ) -> Facts<'a> {
+    let observed = planner.observed;
+
     let counter = Counter { service, live, now: planner.now, wanted };
-    let of = |which: &dyn Fn(RevisionNumber) -> bool, revision| {
+    let count = |which: &dyn Fn(RevisionNumber) -> bool, revision| {
         counter.count(tasks.iter().filter(|task| which(task.revision)), revision)
     };
     let is_from = |revision| live.from == Some(revision) && revision != live.to;
+    let is_advancing = !live.phase.is_accepted() && !live.phase.is_back();
+    let health =
+        if is_advancing { health(planner, service, live, tasks) } else { Health::default() };
+
     let split = &service.split;
-    let (observed, epoch) = (planner.observed, split.epoch);
-    let settled_at = planner.settled_at(epoch, split.since);
-    let unacked = (settled_at > planner.now).then(|| traffic::unacked(observed, epoch));
-    let moving = !live.phase.is_accepted() && !live.phase.is_back();
-    let health = if moving { health(planner, service, live, tasks) } else { Health::default() };
+    let settled_at = planner.settled_at(split.epoch, split.since);
+    let others_have_traffic = split.weights.iter().any(|(revision, weight)| {
+        *weight > Weight::ZERO && Some(*revision) != live.from && *revision != live.to
+    });
+
     let analysed = service.analysed();
-    let judgement = analysed.and_then(|_| observed.judgements.get(&live.id));
+    let judgement = if analysed.is_some() { observed.judgements.get(&live.id) } else { None };
     // A new leader has no judgement yet, but knows what the last one has stored.
     let evidence = judgement.map(|judgement| &judgement.evidence).or(live.evidence.as_ref());
     let is_quiet = match judgement {
         Some(judgement) => judgement.is_quiet,
         None => live.phase == Phase::Preparing && observed.quiet.contains(&live.id),
     };
-    let tallies = live.tallies().filter(|_| service.measured().is_some());
+
+    // The judges' finding takes precedence over that of a metric.
+    let tallies = if service.measured().is_some() { live.tallies() } else { None };
     let metrics = MetricFacts::of(live, &service.spec, tallies);
-    let from_requests = judgement.and_then(|judgement| judgement.finding.clone());
-    let from_metrics = metrics.finding(live).filter(|_| from_requests.is_none());
-    let others_have_traffic = split.weights.iter().any(|(revision, weight)| {
-        *weight > Weight::ZERO && Some(*revision) != live.from && *revision != live.to
-    });
+    let mut finding = judgement.and_then(|judgement| judgement.finding.clone());
+    let mut is_gradual = false;
+    if finding.is_none()
+        && let Some(failed) = metrics.finding(live)
+    {
+        is_gradual = failed.action == TriggerAction::Gradual;
+        finding = Some((failed.trigger, failed.reason));
+    }
+
     Facts {
         now: planner.now,
         replicas: wanted.count(),
-        from: of(&is_from, live.from.unwrap_or(live.to)),
-        to: of(&|revision| revision == live.to, live.to),
-        others: of(&|revision| revision != live.to && !is_from(revision), live.to),
+        from: count(&is_from, live.from.unwrap_or(live.to)),
+        to: count(&|revision| revision == live.to, live.to),
+        others: count(&|revision| revision != live.to && !is_from(revision), live.to),
         share: split.weight_of(live.to),
         others_have_traffic,
         split_since: split.since,
         settled_at,
-        unacked: unacked.into_iter().flatten().map(|node| planner.state.host(node)).collect(),
+        unacked: unacked_nodes(planner, split.epoch, settled_at),
         pre_start: super::runs::pre_start(service, live),
         baseline_until: baseline_until(planner, service, live, tasks),
         advance: service.spec.advance,
         frozen: planner.state.freeze_of(service.id),
         is_analysed: analysed.is_some(),
-        is_gradual: from_metrics.as_ref().is_some_and(|it| it.action == TriggerAction::Gradual),
+        is_gradual,
         evidence: evidence.map_or(0.0, Evidence::amount),
         pending: analysed.and(evidence).and_then(|evidence| evidence.pending.clone()),
         has_own_monitor: service.spec.update.monitor.is_some(),
-        finding: from_requests.or_else(|| from_metrics.map(|it| (it.trigger, it.reason))),
+        finding,
         metrics,
         is_quiet: is_quiet && service.spec.update.monitor.is_none() && !live.has_user_thresholds(),
         failing: health.failing,
         migration: health.migration,
         unready_until: health.until,
     }
+}
+
+/// The names of the nodes that haven't acknowledged a traffic epoch. Empty once it has settled.
+fn unacked_nodes(planner: &Planner<'_>, epoch: u64, settled_at: ClusterTime) -> Vec<String> {
+    if settled_at <= planner.now {
+        return Vec::new();
+    }
+    traffic::unacked(planner.observed, epoch).map(|node| planner.state.host(node)).collect()
 }
 
 /// Until when a new rollout waits for smoke tests to compare with: of its old revision, and of the rest of its app.
@@ -391,20 +448,23 @@ impl Counter<'_, '_> {
                 }
                 continue;
             }
+
             counts.live += 1;
             counts.wanted += u32::from(task.is_wanted());
             if !task.is_serving() {
                 continue;
             }
+
             counts.ready += 1;
             let at = task.proven_since().map(|since| since.after(self.live.min_ready()));
             if at.is_some_and(|at| at <= self.now) {
                 counts.available += 1;
                 done.extend(slot);
-            } else {
-                counts.next = counts.next.into_iter().chain(at).min();
+            } else if let Some(at) = at {
+                counts.next = Some(counts.next.map_or(at, |next| next.min(at)));
             }
         }
+
         counts.done = to_u32(done.len());
         counts
     }

@@ -33,13 +33,16 @@ pub(super) fn plan<'a>(
 /// Whether the run is no longer wanted. A migration that has begun is left to finish, even after its rollout has ended.
 fn is_obsolete(service: &Service, run: &Run) -> bool {
     let is_awaited =
-        |id| service.rollout.as_ref().is_some_and(|it| it.id == id && !it.phase.is_back());
+        |id| service.rollout.as_ref().is_some_and(|live| live.id == id && !live.phase.is_back());
     service.deleting
         || (run.task.is_none() && run.cause.rollout().is_some_and(|id| !is_awaited(id)))
 }
 
+/// Plans a run that has no task yet, and returns what it waits for.
 fn place<'a>(planner: &mut Planner<'a>, service: &'a Service, run: &Run) -> Option<WaitReason> {
-    let (number, deadline) = (run.number, run.due.after(run.timeout().unwrap_or(RUN_TIMEOUT)));
+    let number = run.number;
+    let deadline = run.due.after(run.timeout().unwrap_or(RUN_TIMEOUT));
+
     let change = if is_obsolete(service, run) {
         RunChange::Stop { number, by: Actor::warren() }
     } else if run.due > planner.now {
@@ -60,6 +63,7 @@ fn place<'a>(planner: &mut Planner<'a>, service: &'a Service, run: &Run) -> Opti
             }
         }
     };
+
     planner.plan.commands.push(Command::ChangeRuns { service: service.id, change });
     None
 }
@@ -70,14 +74,17 @@ fn choose_node<'a>(
     service: &'a Service,
     run: &Run,
 ) -> Option<Result<NodeId, WaitReason>> {
-    let (state, revision) = (planner.state, run.revision);
+    let state = planner.state;
+    let revision = run.revision;
     let template = &run.template(&service.revisions.get(&revision)?.template);
+
     // A run works beside the service's tasks, so their limit per node doesn't apply.
     let constraints = service.spec.placement.constraints.clone();
     let placement = &Placement { constraints, ..Placement::default() };
     let image = ImageFit::of_service(state, service, template);
     let group =
         Group { service: service.id, revision, template, placement, image, near: BTreeSet::new() };
+
     let volumes = template.volumes(Slot::RUN).filter_map(|name| state.volume(&name));
     let volumes: Vec<_> = volumes.filter_map(|volume| Some((volume, volume.node?))).collect();
     let presence = &mut Presence::default();
@@ -85,10 +92,12 @@ fn choose_node<'a>(
         let (chosen, explain) = scheduler::place(&group, 1, planner.nodes(), presence);
         return Some(chosen.first().copied().ok_or(WaitReason::NoNode { missing: 1, explain }));
     };
+
     let node = state.host(home);
     if let Some((missing, _)) = volumes.iter().find(|(volume, _)| state.is_missing(volume)) {
         return Some(Err(WaitReason::MissingVolume { name: missing.name.clone(), node }));
     }
+
     let fits = match (volumes.iter().find(|(_, node)| *node != home), planner.node(home)) {
         (Some((away, _)), _) => Err(Obstacle::Volume(away.name.clone())),
         (None, None) => Err(Obstacle::Removed),
@@ -98,17 +107,20 @@ fn choose_node<'a>(
     Some(fits.map(|()| home).map_err(|obstacle| WaitReason::Volume { name, node, obstacle }))
 }
 
+/// Stops the task of a run if it shouldn't go on, and returns what the run waits for.
 fn watch(
     planner: &mut Planner<'_>,
     service: &Service,
     run: &Run,
     task: &Task,
 ) -> Option<WaitReason> {
-    let (host, heard) = (planner.node(task.node)?, planner.observed.tasks.get(&task.id));
+    let host = planner.node(task.node)?;
+    let heard = planner.observed.tasks.get(&task.id);
     let phase = heard.map_or(task.phase, |heard| heard.phase.max(task.phase));
     let deadline = task.created.after(run.timeout().unwrap_or(RUN_TIMEOUT));
     // Once it's running, its node enforces the timeout. A silent node may have started it without saying so.
     let is_starting = phase < TaskPhase::Running && host.up && heard.is_some();
+
     let stop = if is_obsolete(service, run) {
         Some(StopReason::Deleted)
     } else if host.is_overdue(planner.now) {
@@ -116,26 +128,37 @@ fn watch(
     } else {
         (is_starting && deadline <= planner.now).then_some(StopReason::NotStarted)
     };
-    if let Some(reason) = stop.filter(|_| task.is_wanted()) {
+    if task.is_wanted()
+        && let Some(reason) = stop
+    {
         planner.plan.commands.push(Command::StopTasks { tasks: vec![task.id], reason });
     }
+
     let node = planner.state.host(task.node);
     if !host.up {
         return Some(WaitReason::RunLost { node });
     }
-    let detail = heard.filter(|_| is_starting)?.detail.clone();
+    if !is_starting {
+        return None;
+    }
+
+    let detail = heard?.detail.clone();
     planner.wake(deadline);
     Some(WaitReason::Starting { task: task.id, node, phase, detail })
 }
 
 /// The progress of a rollout's `pre_start` steps.
 pub(super) fn pre_start(service: &Service, live: &Rollout) -> PreStart {
-    let next = service.next_step(live.to).filter(|_| live.awaits_pre_start);
-    let Some((step, _)) = next else { return PreStart::Done };
+    if !live.awaits_pre_start {
+        return PreStart::Done;
+    }
+    let Some((step, _)) = service.next_step(live.to) else { return PreStart::Done };
+
     // Two migrations must never run at once, even if one belongs to a rollout that was replaced.
     if let Some(run) = service.runs.live().find(|run| run.cause.rollout().is_some()) {
         return PreStart::Running(run.number);
     }
+
     let cause = Cause::PreStart { rollout: live.id, attempt: live.attempt, step };
     let tried = service.runs.kept.iter().find(|run| run.cause == cause);
     match tried.and_then(|run| Some((run.number, run.end.as_ref()?))) {

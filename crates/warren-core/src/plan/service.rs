@@ -21,7 +21,7 @@ const RECOVERY_FACTOR: u32 = 2;
 
 /// How long a new leader waits for reports about running tasks: the longest lease, or until silent nodes are down if
 /// the cluster's timings are relaxed.
-const LISTEN: Duration = Duration::from_secs(15);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Plans one service. `tasks` contains all of its tasks.
 pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &[TaskView<'a>]) {
@@ -29,39 +29,71 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
         delete(planner, service, tasks)
     } else if service.stopped {
         stop(planner, service, tasks)
-    } else if let Some(until) = blind_until(planner, tasks) {
-        listen(planner, service, tasks, until)
+    } else if let Some(until) = awaits_reports_until(planner, tasks) {
+        await_reports(planner, service, tasks, until)
     } else if let Some(live) = service.active_rollout() {
         if service.queued.is_some() && live.is_stuck() {
-            planner
-                .plan
-                .commands
-                .push(Command::StartQueued { service: service.id, expect: service.generation });
+            start_queued(planner, service);
         }
         rollout::plan(planner, service, live, tasks)
     } else if service.stable.is_none() && service.next_step(service.current).is_some() {
         unprepared(planner, service)
     } else {
-        let mut report = rest(planner, service, tasks);
+        let mut report = steady_state(planner, service, tasks);
         super::probation::plan(planner, service, tasks, &mut report);
         report
     };
+
     super::baseline::plan(planner, service, tasks);
     super::runs::plan(planner, service, &mut report);
     super::autoscale::plan(planner, service, tasks, &mut report);
+    store_alert(planner, service);
+
+    complete_report(planner, service, tasks, &mut report);
+    planner.plan.report.services.insert(service.id, report);
+}
+
+fn start_queued(planner: &mut Planner<'_>, service: &Service) {
+    let command = Command::StartQueued { service: service.id, expect: service.generation };
+    planner.plan.commands.push(command);
+}
+
+/// Stores the leader's alert about a recent release, if it has one.
+fn store_alert(planner: &mut Planner<'_>, service: &Service) {
     if let Some(release) = service.released(planner.now)
         && let Some(text) = planner.observed.alerts.get(&release.id).cloned()
     {
-        let (service, rollout, to) = (service.id, release.id, Transition::Alert { text });
-        planner.plan.commands.push(Command::MoveRollout { service, rollout, seq: release.seq, to });
+        planner.plan.commands.push(Command::MoveRollout {
+            service: service.id,
+            rollout: release.id,
+            seq: release.seq,
+            to: Transition::Alert { text },
+        });
     }
-    if let Some((queued, live)) = service.queued.as_ref().zip(service.rollout.as_ref()) {
-        let (by, image) = (queued.by.clone(), queued.spec.template.image.clone());
-        let reason = WaitReason::Queued { rollout: queued.id, by, image, behind: live.id };
+}
+
+/// Adds what every service reports: a queued update, its task counts and its status.
+fn complete_report(
+    planner: &mut Planner<'_>,
+    service: &Service,
+    tasks: &[TaskView<'_>],
+    report: &mut ServiceReport,
+) {
+    if let Some(queued) = &service.queued
+        && let Some(live) = &service.rollout
+    {
+        let reason = WaitReason::Queued {
+            rollout: queued.id,
+            by: queued.by.clone(),
+            image: queued.spec.template.image.clone(),
+            behind: live.id,
+        };
         report.wait(Wait { slot: None, reason, since: Some(queued.since), until: None });
     }
+
     report.running = count(tasks, |task| task.is_live() && task.phase == TaskPhase::Running);
     report.ready = count(tasks, |task| task.is_serving());
+
     let recovers_at = recovers_at(service, tasks).filter(|at| *at > planner.now);
     if let Some(at) = recovers_at {
         planner.wake(at);
@@ -74,22 +106,22 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
             });
         }
     }
-    report.status = status(service, tasks, &report, recovers_at.is_some());
+
+    report.status = status(service, tasks, report, recovers_at.is_some());
     report.generation = service.generation;
-    planner.plan.report.services.insert(service.id, report);
 }
 
 /// Until when a new leader waits for reports about running tasks before it plans their service. Absent if it has all
 /// reports. A task without a report may well be ready.
-fn blind_until(planner: &Planner<'_>, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
-    let listen = LISTEN.max(planner.state.timings().leases.down_after());
-    let until = planner.observed.since.after(listen);
+fn awaits_reports_until(planner: &Planner<'_>, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
+    let timeout = REPORT_TIMEOUT.max(planner.state.timings().leases.down_after());
+    let until = planner.observed.since.after(timeout);
     let up = |node| planner.node(node).is_some_and(|node| node.up);
     let unheard = |task: &TaskView<'_>| task.serves() && task.heard.is_none() && up(task.node);
     (until > planner.now && tasks.iter().any(unheard)).then_some(until)
 }
 
-fn listen(
+fn await_reports(
     planner: &mut Planner<'_>,
     service: &Service,
     tasks: &[TaskView<'_>],
@@ -97,15 +129,24 @@ fn listen(
 ) -> ServiceReport {
     // It's unknown whether the hold's conditions are met now, so stop its clock.
     if let Some(live) = service.rollout.as_ref().filter(|live| live.eligible_since.is_some()) {
-        let (service, rollout, seq) = (service.id, live.id, live.seq);
-        let to = Transition::Clock { running: false };
-        planner.plan.commands.push(Command::MoveRollout { service, rollout, seq, to });
+        planner.plan.commands.push(Command::MoveRollout {
+            service: service.id,
+            rollout: live.id,
+            seq: live.seq,
+            to: Transition::Clock { running: false },
+        });
     }
+
     let desired = planner.wanted(service).count();
     let mut report = ServiceReport { desired, ..ServiceReport::default() };
     planner.wake(until);
-    let (reason, until) = (WaitReason::Listening, Some(until));
-    report.wait(Wait { slot: None, reason, since: Some(planner.observed.since), until });
+    report.wait(Wait {
+        slot: None,
+        reason: WaitReason::Listening,
+        since: Some(planner.observed.since),
+        until: Some(until),
+    });
+
     planner.stop_drained(tasks, &mut report);
     report
 }
@@ -122,18 +163,22 @@ fn unprepared(planner: &Planner<'_>, service: &Service) -> ServiceReport {
 }
 
 /// Plans a service whose tasks no rollout controls.
-fn rest<'a>(
+fn steady_state<'a>(
     planner: &mut Planner<'a>,
     service: &'a Service,
     tasks: &[TaskView<'a>],
 ) -> ServiceReport {
     if let Some(replicas) = service.replicas_to_restore() {
-        let (service, expect, by) = (service.id, Some(service.generation), Actor::warren());
-        planner.plan.commands.push(Command::ScaleService { service, expect, replicas, by });
+        planner.plan.commands.push(Command::ScaleService {
+            service: service.id,
+            expect: Some(service.generation),
+            replicas,
+            by: Actor::warren(),
+        });
     } else if service.queued.is_some() {
-        let (service, expect) = (service.id, service.generation);
-        planner.plan.commands.push(Command::StartQueued { service, expect });
+        start_queued(planner, service);
     }
+
     let goal = Goal {
         revision: service.current,
         settings: &service.spec.update,
@@ -143,12 +188,14 @@ fn rest<'a>(
         fresh: 0,
         room: u32::MAX,
     };
+
     let wanted = planner.wanted(service);
     let mut slots = SlotPlanner::new(planner, service, goal, tasks, ServiceReport::default());
     slots.reconcile(&wanted);
     slots.accept();
     let mut report = slots.report;
     report.desired = wanted.count();
+
     super::runtime_outage::move_tasks(planner, service, tasks);
     planner.stop_drained(tasks, &mut report);
     report
@@ -164,7 +211,7 @@ fn stop(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) ->
 
 fn delete(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) -> ServiceReport {
     let mut report = ServiceReport::default();
-    let wanted = tasks.iter().filter(|t| t.is_wanted()).map(|t| t.id).collect();
+    let wanted = tasks.iter().filter(|task| task.is_wanted()).map(|task| task.id).collect();
     planner.drain(service, wanted, StopReason::Deleted);
     planner.stop_drained(tasks, &mut report);
     if !tasks.iter().any(|task| task.is_live()) && service.runs.live().next().is_none() {
@@ -231,13 +278,18 @@ fn status(
         task.is_wanted() && (task.revision != service.current || task.round != service.round)
     };
     let updating = service.active_rollout().is_some_and(|live| live.from.is_some());
+
     let done = report.completed + report.failed;
     let proven = count(tasks, |task| task.serves() && task.proven_since().is_some());
-    let short = proven + done < report.desired;
-    let nowhere = report.desired == 0 && service.spec.mode == Mode::Global;
+    let lacks_tasks = proven + done < report.desired;
+    let has_no_node = report.desired == 0 && service.spec.mode == Mode::Global;
+
     // A slot keeps its failures after it has recovered, and they don't explain why another one is empty.
-    let is_down = |(_, slot): &(_, _)| !tasks.iter().any(|it| it.slot == *slot && it.is_serving());
-    let is_failing = short && (tasks.iter().any(crashing) || service.failures.keys().any(is_down));
+    let is_down =
+        |(_, slot): &(_, _)| !tasks.iter().any(|task| task.slot == *slot && task.is_serving());
+    let is_failing =
+        lacks_tasks && (tasks.iter().any(crashing) || service.failures.keys().any(is_down));
+
     if service.deleting {
         ServiceStatus::Deleting
     } else if service.stopped {
@@ -246,7 +298,7 @@ fn status(
         ServiceStatus::CrashLooping
     } else if updating || tasks.iter().any(old) {
         ServiceStatus::Updating
-    } else if short || nowhere {
+    } else if lacks_tasks || has_no_node {
         ServiceStatus::Pending
     } else if report.failed > 0 {
         ServiceStatus::Failed

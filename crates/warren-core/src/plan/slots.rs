@@ -29,6 +29,12 @@ pub(super) struct SlotTasks<'a> {
     pub(super) ended: Option<TaskView<'a>>,
 }
 
+/// A task that no slot needs.
+struct Surplus<'a> {
+    task: TaskView<'a>,
+    reason: StopReason,
+}
+
 /// What the slots of a service should run.
 #[derive(Clone, Copy)]
 pub(super) struct Goal<'a> {
@@ -93,9 +99,9 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
 
     /// Proposes commands that bring the wanted slots closer to the goal.
     pub(super) fn reconcile(&mut self, wanted: &WantedSlots) {
-        let surplus = self.look(wanted);
+        let surplus = self.take_inventory(wanted);
         self.finish_replacements();
-        for (task, reason) in surplus {
+        for Surplus { task, reason } in surplus {
             self.drain_task(&task, reason);
         }
         self.fill_empty();
@@ -106,14 +112,14 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
 
     /// Removes surplus tasks. It neither starts nor replaces any.
     pub(super) fn trim(&mut self, wanted: &WantedSlots) {
-        for (task, reason) in self.look(wanted) {
+        for Surplus { task, reason } in self.take_inventory(wanted) {
             self.drain_task(&task, reason);
         }
         self.propose();
     }
 
     /// Counts the existing tasks. Returns the surplus ones.
-    fn look(&mut self, wanted: &WantedSlots) -> Vec<(TaskView<'a>, StopReason)> {
+    fn take_inventory(&mut self, wanted: &WantedSlots) -> Vec<Surplus<'a>> {
         let replicas = wanted.count();
         self.limits = limits(self.service, &self.goal, replicas);
         let surplus = self.fill_slots(wanted);
@@ -124,11 +130,12 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
     }
 
     /// Sorts the tasks into the wanted slots. Tasks outside of a wanted slot, or a second one in a slot, are surplus.
-    fn fill_slots(&mut self, wanted: &WantedSlots) -> Vec<(TaskView<'a>, StopReason)> {
-        let mut surplus = Vec::new();
-        let mut forget = Vec::new();
+    fn fill_slots(&mut self, wanted: &WantedSlots) -> Vec<Surplus<'a>> {
         let empty = |slot| SlotTasks { slot, new: None, old: None, ended: None };
         self.slots = wanted.slots().into_iter().map(empty).collect();
+
+        let mut surplus = Vec::new();
+        let mut forget = Vec::new();
         for task in self.tasks {
             let Some(index) = wanted.index(task.slot) else {
                 if !task.is_live() {
@@ -138,30 +145,39 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
                 } else if task.is_wanted() {
                     let stays = self.is_on_open_node(task);
                     let reason = if stays { StopReason::ScaledIn } else { StopReason::Moved };
-                    surplus.push((*task, reason));
+                    surplus.push(Surplus { task: *task, reason });
                 }
                 continue;
             };
-            let stays = task.revision == self.goal.revision
-                && task.round == self.service.round
-                && (task.slot.0 > self.goal.fresh || task.created >= self.goal.since)
-                && (self.is_in_place(task) || self.is_cut_off(task));
+
+            let is_up_to_date = self.is_up_to_date(task);
             let filled = &mut self.slots[index];
             if !task.is_live() {
-                let last =
+                let is_older =
                     |ended: TaskView<'_>| (ended.changed, ended.id) < (task.changed, task.id);
-                if filled.ended.is_none_or(last) {
+                if filled.ended.is_none_or(is_older) {
                     filled.ended = Some(*task);
                 }
             } else if task.is_wanted() {
-                let place = if stays { &mut filled.new } else { &mut filled.old };
-                surplus.extend(keep_the_ready(place, *task).map(|t| (t, StopReason::Replaced)));
+                let place = if is_up_to_date { &mut filled.new } else { &mut filled.old };
+                if let Some(duplicate) = keep_best(place, *task) {
+                    surplus.push(Surplus { task: duplicate, reason: StopReason::Replaced });
+                }
             }
         }
+
         if !forget.is_empty() {
             self.planner.plan.commands.push(Command::ForgetTasks { tasks: forget });
         }
         surplus
+    }
+
+    /// Whether a task meets the goal, and needs no replacement for now.
+    fn is_up_to_date(&self, task: &Task) -> bool {
+        task.revision == self.goal.revision
+            && task.round == self.service.round
+            && (task.slot.0 > self.goal.fresh || task.created >= self.goal.since)
+            && (self.is_in_place(task) || self.is_cut_off(task))
     }
 
     pub(super) fn is_on_open_node(&self, task: &Task) -> bool {
@@ -191,16 +207,18 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         });
         let old = self.slots.iter().filter(|slot| slot.new.is_none() && slot.old.is_some());
         let replicas = to_u32(self.slots.len());
+
         // A rollback does not wait for tasks that have left traffic, however long they take to stop.
         let live = if self.goal.fast && self.limits.order == Order::StartFirst {
             count(self.tasks, |task| task.is_wanted())
         } else {
             self.planner.occupied(self.tasks, &self.limits, replicas)
         };
+
         ReplacementCounts {
             replicas,
             live,
-            ready: count(self.tasks, |task| self.carries(task)),
+            ready: count(self.tasks, |task| self.has_traffic(task)),
             in_flight: to_u32(in_flight.count()),
             old: to_u32(old.count()),
         }
@@ -229,19 +247,22 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
     }
 
     /// Whether a task has traffic that other tasks would have to take over.
-    pub(super) fn carries(&self, task: &TaskView<'_>) -> bool {
+    pub(super) fn has_traffic(&self, task: &TaskView<'_>) -> bool {
         let share = self.service.split.weight_of(task.revision);
         task.is_serving() && share != Some(Weight::ZERO)
     }
 
     /// Drains a task, so that it stops later. A serving task is only drained while enough others serve.
     pub(super) fn drain_task(&mut self, task: &TaskView<'_>, reason: StopReason) {
-        if self.carries(task) {
+        if self.has_traffic(task) {
             let Some(left) = self.spare.checked_sub(1) else {
-                let moved = reason == StopReason::Moved;
-                let node = self.planner.node(task.node).filter(|_| moved);
+                // A node's drain deadline evicts the task in any case.
+                let until = if reason == StopReason::Moved {
+                    self.planner.node(task.node).and_then(|node| node.drain_until)
+                } else {
+                    None
+                };
                 let reason = WaitReason::Held { task: task.id, reason };
-                let until = node.and_then(|node| node.drain_until);
                 self.wait(Some(task.slot), reason, None, until);
                 return;
             };
@@ -266,25 +287,31 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
     fn report_unready(&mut self) {
         let settled = self.service.stable == Some(self.goal.revision)
             && self.slots.iter().all(|slot| slot.old.is_none());
+
         for index in 0..self.slots.len() {
             let filled = self.slots[index];
-            let Some(seen) = filled.new.or(filled.old) else { continue };
-            let (slot, task, since) = (Some(filled.slot), seen.id, Some(seen.changed));
-            if self.is_cut_off(&seen) {
-                let ends = self.planner.node(seen.node);
-                let ends = ends.map(|node| super::ends_at(self.planner.state, node, &seen));
-                let node = self.planner.state.host(seen.node);
+            let Some(view) = filled.new.or(filled.old) else { continue };
+            let slot = Some(filled.slot);
+            let task = view.id;
+            let since = Some(view.changed);
+
+            if self.is_cut_off(&view) {
+                let ends = self.planner.node(view.node);
+                let ends = ends.map(|node| super::ends_at(self.planner.state, node, &view));
+                let node = self.planner.state.host(view.node);
                 self.wait(slot, WaitReason::CutOff { task, node }, None, ends);
-            } else if seen.phase < TaskPhase::Running {
-                let phase = seen.heard.map_or(seen.phase, |heard| heard.phase.max(seen.phase));
-                let (node, detail) = (self.planner.state.host(seen.node), seen.detail());
+            } else if view.phase < TaskPhase::Running {
+                let phase = view.heard.map_or(view.phase, |heard| heard.phase.max(view.phase));
+                let node = self.planner.state.host(view.node);
+                let detail = view.detail();
                 let reason = WaitReason::Starting { task, node, phase, detail };
                 self.wait(slot, reason, since, None);
-            } else if seen.proven_since().is_none() {
-                let (restarts, detail) = (seen.restarts(), seen.detail());
+            } else if view.proven_since().is_none() {
+                let restarts = view.restarts();
+                let detail = view.detail();
                 self.wait(slot, WaitReason::NotReady { task, restarts, detail }, since, None);
             } else if !settled
-                && let Some(due) = self.available_at(&seen).filter(|at| *at > self.planner.now)
+                && let Some(due) = self.available_at(&view).filter(|at| *at > self.planner.now)
             {
                 self.wait(slot, WaitReason::MinReady { task }, None, Some(due));
             }
@@ -304,7 +331,8 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         let service = self.service;
         let settled = self.slots.iter().all(|slot| {
             slot.old.is_none()
-                && (self.is_done(slot.ended) || slot.new.is_some_and(|t| self.is_available(&t)))
+                && (self.is_done(slot.ended)
+                    || slot.new.is_some_and(|task| self.is_available(&task)))
         });
         let works = self.report.failed == 0;
         if settled && works && service.stable != Some(service.current) {
@@ -326,6 +354,7 @@ fn limits(service: &Service, goal: &Goal<'_>, replicas: u32) -> ReplacementLimit
     if !goal.fast {
         return limits;
     }
+
     let is_back = service.rollout.as_ref().is_some_and(|live| live.is_rollback());
     // Users are getting the bad version, so all replacements start at once, as far as the nodes have room.
     let surge = if is_back && limits.order == Order::StartFirst {
@@ -349,10 +378,7 @@ pub(super) fn is_done(service: &Service, revision: RevisionNumber, task: &Task) 
 }
 
 /// Keeps one of two tasks in the same place: the one that serves, otherwise the older one. Returns the other.
-fn keep_the_ready<'a>(
-    place: &mut Option<TaskView<'a>>,
-    task: TaskView<'a>,
-) -> Option<TaskView<'a>> {
+fn keep_best<'a>(place: &mut Option<TaskView<'a>>, task: TaskView<'a>) -> Option<TaskView<'a>> {
     let Some(held) = *place else {
         *place = Some(task);
         return None;

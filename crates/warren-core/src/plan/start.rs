@@ -13,37 +13,53 @@ use crate::state::State;
 use crate::time::ClusterTime;
 use std::collections::BTreeSet;
 
+/// The node that was chosen for a slot's next task.
+struct Choice {
+    slot: Slot,
+    node: NodeId,
+}
+
+/// An existing volume, and the node that has it.
+#[derive(Clone, Copy)]
+struct VolumeHome<'a> {
+    name: &'a VolumeName,
+    node: NodeId,
+}
+
 impl SlotPlanner<'_, '_> {
+    /// Chooses the empty slots that get a task in this round.
     pub(super) fn fill_empty(&mut self) {
         if self.slots.is_empty() && self.service.spec.mode == Mode::Global {
             self.explain_no_node();
         }
+
         let surge = match self.limits.order {
             Order::StartFirst => self.limits.surge,
             Order::StopFirst => 0,
         };
-        let most = self.counts.replicas.saturating_add(surge);
-        let mut room = most.saturating_sub(self.counts.live).min(self.goal.room);
-        let written = self.written_slots();
+        let live_max = self.counts.replicas.saturating_add(surge);
+        let mut room = live_max.saturating_sub(self.counts.live).min(self.goal.room);
+        let has_writer = self.slots_with_writer();
+
         for index in 0..self.slots.len() {
             let filled = self.slots[index];
             if filled.new.is_some() || filled.old.is_some() {
                 continue;
             }
+
             if self.is_done(filled.ended) {
-                let failed = filled.ended.is_some_and(|task| task.end_was_failure());
-                self.report.failed += u32::from(failed);
-                self.report.completed += u32::from(!failed);
+                if filled.ended.is_some_and(|task| task.end_was_failure()) {
+                    self.report.failed += 1;
+                } else {
+                    self.report.completed += 1;
+                }
             } else if let Some(due) = self.backoff_until(filled.slot) {
-                let failures = self
-                    .service
-                    .failures
-                    .get(&(self.goal.revision, filled.slot))
-                    .map_or(0, |f| f.count);
-                let reason = WaitReason::BackOff { failures, last: end_of(filled.ended) };
+                let record = self.service.failures.get(&(self.goal.revision, filled.slot));
+                let failures = record.map_or(0, |record| record.count);
+                let reason = WaitReason::BackOff { failures, last: exit_message(filled.ended) };
                 let since = filled.ended.map(|task| task.changed);
                 self.wait(Some(filled.slot), reason, since, Some(due));
-            } else if room > 0 && !written.contains(&filled.slot) {
+            } else if room > 0 && !has_writer.contains(&filled.slot) {
                 room -= 1;
                 self.place.push(filled.slot);
             }
@@ -51,14 +67,16 @@ impl SlotPlanner<'_, '_> {
     }
 
     /// The slots with a task that may still write to its volume. The next task must not write concurrently.
-    fn written_slots(&self) -> BTreeSet<Slot> {
+    fn slots_with_writer(&self) -> BTreeSet<Slot> {
         let revision = self.service.revisions.get(&self.goal.revision);
         let replicas = self.service.spec.mode.replicas().unwrap_or(self.counts.replicas);
-        let alone = revision.and_then(|revision| revision.template.exclusive_volume(replicas));
+        if revision.and_then(|revision| revision.template.exclusive_volume(replicas)).is_none() {
+            return BTreeSet::new();
+        }
+
         // This includes revisions that this goal leaves alone.
         let tasks = self.planner.tasks.get(&self.service.id).into_iter().flatten();
-        let live = tasks.filter(|task| alone.is_some() && task.is_live());
-        live.map(|task| task.slot).collect()
+        tasks.filter(|task| task.is_live()).map(|task| task.slot).collect()
     }
 
     /// Explains why no node runs a task of a global service.
@@ -74,7 +92,8 @@ impl SlotPlanner<'_, '_> {
     pub(super) fn backoff_until(&self, slot: Slot) -> Option<ClusterTime> {
         let failures = self.service.failures.get(&(self.goal.revision, slot))?;
         let wait = self.service.spec.restart.backoff(failures.count.saturating_sub(1));
-        Some(failures.last.after(wait)).filter(|due| *due > self.planner.now)
+        let due = failures.last.after(wait);
+        (due > self.planner.now).then_some(due)
     }
 
     pub(super) fn propose_placements(&mut self) {
@@ -99,52 +118,25 @@ impl SlotPlanner<'_, '_> {
             near: self.nodes_to_compare(),
             ..group(self.planner.state, self.service, revision)
         };
+
         let state = self.planner.state;
         let node = |id| state.node(id).map(AsRef::as_ref);
-        let tasks = self.tasks.iter().map(|seen| seen.task);
+        let tasks = self.tasks.iter().map(|view| view.task);
         let mut presence = Presence::of(&group, tasks, node).beside(self.nodes_beside());
         let placing = |slot, node| Placing { slot, revision: revision.number, node };
         let slots = self.without_missing_volumes(group.template);
-        let mut placements: Vec<Placing> = match self.service.spec.mode {
+
+        let mut choices = match self.service.spec.mode {
             Mode::Replicated { .. } | Mode::Job => {
-                let (mut placed, slots) = self.place_fixed(&group, slots, &mut presence);
-                let wanted = to_u32(slots.len());
-                let nodes = self.planner.nodes();
-                let (chosen, explain) = scheduler::place(&group, wanted, nodes, &mut presence);
-                let missing = wanted - to_u32(chosen.len());
-                if missing > 0 {
-                    self.wait(None, WaitReason::NoNode { missing, explain }, None, None);
-                }
-                placed.extend(slots.into_iter().zip(chosen));
-                placed.into_iter().map(|(slot, node)| placing(slot, node)).collect()
+                self.place_replicated(&group, slots, &mut presence)
             }
-            Mode::Global => {
-                let mut placements = Vec::new();
-                for slot in slots {
-                    let node = NodeId(u64::from(slot.0));
-                    let mut volumes = self.volumes(group.template, slot).into_iter();
-                    let away = volumes.find(|(_, home)| *home != node);
-                    let away = away.map(|(name, _)| Obstacle::Volume(name.clone()));
-                    let nodes = self.planner.nodes();
-                    let obstacle =
-                        away.or_else(|| scheduler::obstacle_on(&group, node, nodes, &presence));
-                    match obstacle {
-                        None => placements.push(placing(slot, node)),
-                        Some(obstacle) => {
-                            let explain = Explain::one(obstacle);
-                            let reason = WaitReason::NoNode { missing: 1, explain };
-                            self.wait(Some(slot), reason, None, None);
-                        }
-                    }
-                }
-                placements
-            }
+            Mode::Global => self.place_global(&group, slots, &presence),
         };
         if self.makes_shared_volume(group.template) {
             // The first task decides where the volume is. The others follow it in the next round.
-            placements.truncate(1);
+            choices.truncate(1);
         }
-        placements
+        choices.into_iter().map(|choice| placing(choice.slot, choice.node)).collect()
     }
 }
 
@@ -166,9 +158,11 @@ impl<'a> SlotPlanner<'_, 'a> {
         if is_stable || self.service.spec.placement.max_per_node.is_none() {
             return Vec::new();
         }
+
         let own: BTreeSet<_> = self.tasks.iter().map(|task| task.id).collect();
         let tasks = self.planner.tasks.get(&self.service.id).into_iter().flatten();
         let others = tasks.filter(|task| task.is_wanted() && !own.contains(&task.id));
+
         // This plan may already start other tasks of the service.
         let placed = self.planner.plan.commands.iter().filter_map(|command| {
             let Command::PlaceTasks { service, placements, .. } = command else { return None };
@@ -180,53 +174,93 @@ impl<'a> SlotPlanner<'_, 'a> {
 
     /// The slots that need a new task and have all their volumes. The others wait for an operator.
     fn without_missing_volumes(&mut self, template: &Template) -> Vec<Slot> {
-        let mut slots = std::mem::take(&mut self.place);
-        slots.retain(|slot| {
-            let state = self.planner.state;
-            let mut volumes = template.volumes(*slot).filter_map(|name| state.volume(&name));
-            let Some(volume) = volumes.find(|volume| state.is_missing(volume)) else { return true };
-            let node = volume.node.map(|node| state.host(node)).unwrap_or_default();
-            let reason = WaitReason::MissingVolume { name: volume.name.clone(), node };
-            self.wait(Some(*slot), reason, None, None);
-            false
-        });
+        let state = self.planner.state;
+        let mut slots = Vec::new();
+        for slot in std::mem::take(&mut self.place) {
+            let mut volumes = template.volumes(slot).filter_map(|name| state.volume(&name));
+            if let Some(volume) = volumes.find(|volume| state.is_missing(volume)) {
+                let node = volume.node.map(|node| state.host(node)).unwrap_or_default();
+                let reason = WaitReason::MissingVolume { name: volume.name.clone(), node };
+                self.wait(Some(slot), reason, None, None);
+            } else {
+                slots.push(slot);
+            }
+        }
         slots
     }
 
-    /// Places the tasks that must run on a specific node: where their volumes are, or where an operator moves them.
-    /// Returns their placements, and the slots that any node may fill.
-    fn place_fixed(
+    /// Places each task of a global service on the node that its slot stands for.
+    fn place_global(
+        &mut self,
+        group: &Group<'_>,
+        slots: Vec<Slot>,
+        presence: &Presence<'_>,
+    ) -> Vec<Choice> {
+        let mut choices = Vec::new();
+        for slot in slots {
+            let node = NodeId(u64::from(slot.0));
+            let volumes = self.volumes(group.template, slot);
+            let nodes = self.planner.nodes();
+            let obstacle = match volumes.iter().find(|volume| volume.node != node) {
+                Some(elsewhere) => Some(Obstacle::Volume(elsewhere.name.clone())),
+                None => scheduler::obstacle_on(group, node, nodes, presence),
+            };
+
+            match obstacle {
+                None => choices.push(Choice { slot, node }),
+                Some(obstacle) => self.report_obstacle(slot, obstacle),
+            }
+        }
+        choices
+    }
+
+    fn place_replicated(
         &mut self,
         group: &Group<'_>,
         slots: Vec<Slot>,
         presence: &mut Presence<'a>,
-    ) -> (Vec<(Slot, NodeId)>, Vec<Slot>) {
-        let (mut placed, mut anywhere) = (Vec::new(), Vec::new());
+    ) -> Vec<Choice> {
+        // Tasks that must run on a specific node come first: where their volumes are, or where an operator moves them.
+        let mut choices = Vec::new();
+        let mut anywhere = Vec::new();
         for slot in slots {
             let volumes = self.volumes(group.template, slot);
             if let Some((first, others)) = volumes.split_first() {
-                let node = self.place_at_volumes(group, slot, *first, others, presence);
-                placed.extend(node.map(|node| (slot, node)));
-                continue;
-            }
-            let moving = self.service.moves.get(&slot);
-            let Some((moving, node)) = moving.and_then(|m| Some((*m, self.planner.node(m.to)?)))
-            else {
-                anywhere.push(slot);
-                continue;
-            };
-            match scheduler::place_on(group, node, self.planner.nodes(), presence) {
-                Ok(()) => placed.push((slot, node.id)),
-                Err(obstacle)
-                    if self.tasks.iter().any(|task| task.id == moving.task && task.is_wanted()) =>
-                {
-                    let reason = WaitReason::NoNode { missing: 1, explain: Explain::one(obstacle) };
-                    self.wait(Some(slot), reason, None, None);
+                if let Some(node) = self.place_at_volumes(group, slot, *first, others, presence) {
+                    choices.push(Choice { slot, node });
                 }
-                Err(_) => anywhere.push(slot),
+            } else if let Some(moving) = self.service.moves.get(&slot).copied()
+                && let Some(node) = self.planner.node(moving.to)
+            {
+                // The slot only waits for that node while it still has the task that's moving.
+                let can_wait = |task: &TaskView<'_>| task.id == moving.task && task.is_wanted();
+                match scheduler::place_on(group, node, self.planner.nodes(), presence) {
+                    Ok(()) => choices.push(Choice { slot, node: node.id }),
+                    Err(obstacle) if self.tasks.iter().any(can_wait) => {
+                        self.report_obstacle(slot, obstacle);
+                    }
+                    Err(_) => anywhere.push(slot),
+                }
+            } else {
+                anywhere.push(slot);
             }
         }
-        (placed, anywhere)
+
+        let wanted = to_u32(anywhere.len());
+        let (chosen, explain) = scheduler::place(group, wanted, self.planner.nodes(), presence);
+        let missing = wanted - to_u32(chosen.len());
+        if missing > 0 {
+            self.wait(None, WaitReason::NoNode { missing, explain }, None, None);
+        }
+
+        choices.extend(anywhere.into_iter().zip(chosen).map(|(slot, node)| Choice { slot, node }));
+        choices
+    }
+
+    /// Reports why the only possible node for `slot` doesn't fit.
+    fn report_obstacle(&mut self, slot: Slot, obstacle: Obstacle) {
+        let reason = WaitReason::NoNode { missing: 1, explain: Explain::one(obstacle) };
+        self.wait(Some(slot), reason, None, None);
     }
 
     /// Places a task on the node that has its volumes. `None` if that is not possible now.
@@ -234,31 +268,33 @@ impl<'a> SlotPlanner<'_, 'a> {
         &mut self,
         group: &Group<'_>,
         slot: Slot,
-        (name, home): (&VolumeName, NodeId),
-        others: &[(&VolumeName, NodeId)],
+        first: VolumeHome<'_>,
+        others: &[VolumeHome<'_>],
         presence: &mut Presence<'a>,
     ) -> Option<NodeId> {
-        let away = others.iter().find(|(_, node)| *node != home);
+        let VolumeHome { name, node: home } = first;
+        let elsewhere = others.iter().find(|volume| volume.node != home);
         let node = self.planner.node(home);
-        let fits = match (away, node) {
-            (Some((other, _)), _) => Err(Obstacle::Volume((*other).clone())),
+        let fits = match (elsewhere, node) {
+            (Some(other), _) => Err(Obstacle::Volume(other.name.clone())),
             (None, None) => Err(Obstacle::Removed),
             (None, Some(node)) => scheduler::place_on(group, node, self.planner.nodes(), presence),
         };
         let Err(obstacle) = fits else { return Some(home) };
+
         let since = node.filter(|node| !node.up).map(|node| node.since);
-        let (name, node) = (name.clone(), self.planner.state.host(home));
-        let reason = WaitReason::Volume { name, node, obstacle };
+        let node = self.planner.state.host(home);
+        let reason = WaitReason::Volume { name: name.clone(), node, obstacle };
         self.wait(Some(slot), reason, since, None);
         None
     }
 
     /// The existing volumes of the task in `slot` that belong to a node.
-    fn volumes(&self, template: &Template, slot: Slot) -> Vec<(&'a VolumeName, NodeId)> {
+    fn volumes(&self, template: &Template, slot: Slot) -> Vec<VolumeHome<'a>> {
         let state = self.planner.state;
         let known = template.volumes(slot).filter_map(|name| {
             let volume = state.volume(&name)?;
-            Some((&volume.name, volume.node?))
+            Some(VolumeHome { name: &volume.name, node: volume.node? })
         });
         known.collect()
     }
@@ -283,8 +319,8 @@ pub(super) fn group<'s>(state: &State, service: &'s Service, revision: &'s Revis
     }
 }
 
-fn end_of(ended: Option<TaskView<'_>>) -> String {
-    ended.and_then(|seen| seen.task.end.as_ref()).map(|end| end.message.clone()).unwrap_or_default()
+fn exit_message(ended: Option<TaskView<'_>>) -> String {
+    ended.and_then(|view| view.task.end.as_ref()).map(|end| end.message.clone()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -61,14 +61,16 @@ pub(super) fn by_service<'a>(
     observed: &'a Observed,
 ) -> BTreeMap<ServiceId, Vec<TaskView<'a>>> {
     let down: BTreeSet<_> = state.nodes().filter(|node| !node.up).map(|node| node.id).collect();
-    let mut heard = observed.tasks.iter().peekable();
+    let mut reports = observed.tasks.iter().peekable();
+
     let mut services: BTreeMap<ServiceId, Vec<TaskView<'a>>> = BTreeMap::new();
     for task in state.tasks().filter(|task| !task.slot.is_run()) {
-        while heard.next_if(|(id, _)| **id < task.id).is_some() {}
-        let heard = heard.next_if(|(id, _): &(&TaskId, _)| **id == task.id);
-        let heard = heard.filter(|_| down.is_empty() || !down.contains(&task.node));
-        let seen = TaskView { task, heard: heard.map(|(_, heard)| heard) };
-        services.entry(task.service).or_default().push(seen);
+        while reports.next_if(|(id, _)| **id < task.id).is_some() {}
+        let report = reports.next_if(|(id, _): &(&TaskId, _)| **id == task.id);
+
+        let is_down = down.contains(&task.node);
+        let heard = if is_down { None } else { report.map(|(_, heard)| heard) };
+        services.entry(task.service).or_default().push(TaskView { task, heard });
     }
     services
 }
