@@ -16,7 +16,7 @@ use std::time::Duration;
 const TRIAL_WEIGHT: u16 = 100;
 /// How long the requests to the old revision are counted before its tasks stop, if they may all be gone at once. The
 /// judge needs 10 s of them, and nodes report every 2 s.
-const MEASURE: Duration = Duration::from_secs(14);
+const MEASURE_OLD_FOR: Duration = Duration::from_secs(14);
 /// How often the evidence is stored. A new leader loses whatever came later. Each write costs a log entry of about a
 /// kilobyte.
 pub(crate) const EVIDENCE_EVERY: Duration = Duration::from_secs(10);
@@ -44,27 +44,38 @@ pub(crate) fn watch(
 /// while the new one is watched with all requests, and a rollback doesn't have to start anything. In a larger service,
 /// one old task could not take over the requests of all others.
 pub(crate) fn trial(spec: &ServiceSpec, timings: Timings) -> Vec<Step> {
-    let Some((share, equal)) = trial_weights(spec) else { return Vec::new() };
-    let compares = equal > share && !timings.compare.is_zero();
-    let weight = (spec.mode == Mode::Replicated { replicas: 1 }).then_some(Weight::FULL);
-    let last = Step {
-        weight,
+    let Some(TrialWeights { initial, equal }) = trial_weights(spec) else { return Vec::new() };
+
+    let mut steps = vec![Step::weight(initial, timings.trial)];
+    if equal > initial && !timings.compare.is_zero() {
+        steps.push(Step::weight(equal, Duration::ZERO));
+    }
+
+    let has_one_task = spec.mode == Mode::Replicated { replicas: 1 };
+    steps.push(Step {
+        weight: has_one_task.then_some(Weight::FULL),
         hold: watch(spec, &spec.update, timings).unwrap_or_default(),
         ..Step::default()
-    };
-    let compare = compares.then(|| Step::weight(equal, Duration::ZERO));
-    [Some(Step::weight(share, timings.trial)), compare, Some(last)].into_iter().flatten().collect()
+    });
+    steps
 }
 
-/// The initial weight of the first new task of a rolling update, and the weight that equals an old task's.
-fn trial_weights(spec: &ServiceSpec) -> Option<(Weight, Weight)> {
+/// The traffic weights of the first new task of a rolling update.
+struct TrialWeights {
+    initial: Weight,
+    /// The weight that equals an old task's.
+    equal: Weight,
+}
+
+fn trial_weights(spec: &ServiceSpec) -> Option<TrialWeights> {
     let Mode::Replicated { replicas } = spec.mode else { return None };
     let order = ReplacementLimits::new(&spec.update, &spec.template, replicas).order;
+    let is_rolling = spec.update.strategy == Strategy::Rolling && order == Order::StartFirst;
+
     // In a large service, an equal weight is smaller. One task could not carry more.
     let equal = Weight::carried_by(1, replicas.saturating_add(1));
-    let share = Weight::from_per_mille(TRIAL_WEIGHT).unwrap_or_default().min(equal);
-    let is_rolling = spec.update.strategy == Strategy::Rolling && order == Order::StartFirst;
-    (is_rolling && share > Weight::ZERO).then_some((share, equal))
+    let initial = Weight::from_per_mille(TRIAL_WEIGHT).unwrap_or_default().min(equal);
+    (is_rolling && initial > Weight::ZERO).then_some(TrialWeights { initial, equal })
 }
 
 /// Whether the next step is the one in which a rolling update compares the revisions at equal weights.
@@ -75,7 +86,11 @@ pub(super) fn comparison_follows(rollout: &Rollout) -> bool {
 /// Why a step doesn't end before the verdict on the new revision. Steps and a `monitor` that the user has set take
 /// precedence over waiting for more requests.
 pub(super) fn pending(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
-    let why = facts.pending.clone().filter(|_| rollout.heeds_analysis())?;
+    if !rollout.heeds_analysis() {
+        return None;
+    }
+    let why = facts.pending.clone()?;
+
     let is_timed =
         !rollout.settings.steps.is_empty() || (rollout.is_last_step() && facts.has_own_monitor);
     // The default steps of a canary and of blue-green take longer than the wait for requests.
@@ -105,9 +120,13 @@ pub fn unanalysed(settings: &UpdateSettings) -> &'static str {
 }
 
 /// Waits until there is something to compare the new revision with, if the old one is gone before it gets requests.
-pub(super) fn measures(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
-    let revision = rollout.from.filter(|_| facts.is_analysed && !rollout.is_beside())?;
-    let until = rollout.since.after(MEASURE);
+pub(super) fn await_old_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
+    if !facts.is_analysed || rollout.is_beside() {
+        return None;
+    }
+    let revision = rollout.from?;
+
+    let until = rollout.since.after(MEASURE_OLD_FOR);
     let counts = facts.from.ready > 0 && !facts.is_quiet && until > facts.now;
     counts.then_some(RolloutWait::Measured { revision, until })
 }
@@ -123,20 +142,27 @@ pub(crate) fn needs_requests(settings: &UpdateSettings, weight: Weight) -> bool 
 
 /// Why the gate of a step that asks for an analysis stays closed.
 pub(super) fn too_few_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
-    let asks = rollout.current_step().is_some_and(|step| step.analyze.is_on())
+    let needs_analysis = rollout.current_step().is_some_and(|step| step.analyze.is_on())
         && needs_requests(&rollout.settings, rollout.weight);
-    let (to, have) = (rollout.to, rollout.new_requests());
-    (asks && facts.is_analysed && have < REQUESTS_MIN).then(|| {
-        let why = format!("{to} has had {have} requests, and an analysis needs {REQUESTS_MIN}");
-        RolloutWait::Stopped { why }
-    })
+    let have = rollout.new_requests();
+    if !needs_analysis || !facts.is_analysed || have >= REQUESTS_MIN {
+        return None;
+    }
+
+    let to = rollout.to;
+    let why = format!("{to} has had {have} requests, and an analysis needs {REQUESTS_MIN}");
+    Some(RolloutWait::Stopped { why })
 }
 
 /// Why a step does not end while its requests show signs of a fault. If the new revision has a large weight, a short
 /// step would otherwise end just before the judge is sure. A step takes at most twice as long. After the last one, no
 /// more traffic moves.
 pub(super) fn signs_of_fault(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
-    let step = rollout.current_step().filter(|_| !rollout.is_last_step())?;
+    if rollout.is_last_step() {
+        return None;
+    }
+    let step = rollout.current_step()?;
+
     let begun = if rollout.phase == Phase::Gating { rollout.since } else { facts.now };
     let until = begun.after(step.hold);
     let may_wait = facts.is_analysed && rollout.heeds_analysis() && until > facts.now;

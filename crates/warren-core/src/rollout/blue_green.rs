@@ -11,12 +11,14 @@ const MONITOR: Duration = Duration::from_secs(300);
 /// The steps of a blue-green rollout. Steps without a traffic weight in the settings become gates before the switch.
 pub(super) fn steps(settings: &UpdateSettings) -> Vec<Step> {
     let full = Some(Quantity::Percent(100));
-    let tried = |step: &Step| Step { weight: Some(Weight::ZERO), scale: full, ..step.clone() };
+    let without_traffic =
+        |step: &Step| Step { weight: Some(Weight::ZERO), scale: full, ..step.clone() };
     let mut steps: Vec<_> =
-        settings.steps.iter().filter(|step| step.is_gate()).map(tried).collect();
+        settings.steps.iter().filter(|step| step.is_gate()).map(without_traffic).collect();
     if steps.is_empty() {
-        steps.push(tried(&Step::default()));
+        steps.push(without_traffic(&Step::default()));
     }
+
     // The final monitoring step is also a gate, unless the rollout may continue without any metric.
     let metrics = &settings.analysis.metrics;
     let is_needed = |check: &MetricCheck| {

@@ -8,10 +8,14 @@ impl Rollout {
     /// The maximum traffic weight under `advance`, if that applies. It never holds a first deployment or a rollback.
     #[must_use]
     pub fn ceiling(&self, advance: Advance) -> Option<Weight> {
-        let has_sides = matches!(self.strategy, Strategy::Canary | Strategy::BlueGreen);
-        let moves =
+        let splits_traffic = matches!(self.strategy, Strategy::Canary | Strategy::BlueGreen);
+        let is_advancing =
             self.phase > Phase::Preparing && !self.phase.is_accepted() && !self.phase.is_back();
-        advance.ceiling().filter(|_| has_sides && moves && self.kind == Kind::Update)
+        if splits_traffic && is_advancing && self.kind == Kind::Update {
+            advance.ceiling()
+        } else {
+            None
+        }
     }
 
     /// Whether `advance` keeps it from leaving its current step.
@@ -41,7 +45,9 @@ pub(super) fn retreat(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
     let allowed =
         (0..=rollout.step).zip(rollout.weights()).filter(|(_, weight)| *weight <= ceiling);
     let (step, weight) = allowed.last().unwrap_or_default();
-    let (have, need) = (facts.from.ready, weight.rest().ceil_of(facts.replicas));
+
+    let have = facts.from.ready;
+    let need = weight.rest().ceil_of(facts.replicas);
     if have < need && facts.share.is_some_and(|share| share > weight) {
         let revision = rollout.from.unwrap_or(rollout.to);
         return Some(Next::default().wait(RolloutWait::StableTasks { revision, have, need }));

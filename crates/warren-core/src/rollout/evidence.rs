@@ -105,6 +105,7 @@ impl Evidence {
     #[must_use]
     pub fn summary(&self) -> String {
         let Comparison { new, stable, .. } = self.comparison;
+
         if new.requests + stable.requests == 0 {
             let paths = "a route, a published port or the service's short name";
             return format!("requests not compared: no requests came through {paths}");
@@ -117,26 +118,26 @@ impl Evidence {
             );
         }
         if new.requests.min(stable.requests) < REQUESTS_MIN {
-            let (new, stable) = (counted(new.requests, "request"), stable.requests);
+            let new = counted(new.requests, "request");
+            let stable = stable.requests;
             return format!(
                 "requests not compared: {new} to the new version and {stable} to the old one are too few to compare"
             );
         }
-        let [before, mut after] =
-            [stable, new].map(|it| percent(it.errors as f64 / it.requests as f64));
-        let rejected = [stable, new].map(|it| it.rejected as f64 / it.requests as f64);
-        if (rejected[1] - rejected[0]).abs() >= 0.05 {
-            after +=
-                &format!(", 4xx and redirects {} → {}", percent(rejected[0]), percent(rejected[1]));
+
+        let error_rate = |side: Figures| percent(side.errors as f64 / side.requests as f64);
+        let mut summary = format!("errors {} → {}", error_rate(stable), error_rate(new));
+
+        let before = stable.rejected as f64 / stable.requests as f64;
+        let after = new.rejected as f64 / new.requests as f64;
+        if (after - before).abs() >= 0.05 {
+            summary += &format!(", 4xx and redirects {} → {}", percent(before), percent(after));
         }
-        let p95 = stable.p95.zip(new.p95);
-        let p95 =
-            p95.map(|(before, after)| format!(", p95 {} → {}", latency(before), latency(after)));
-        format!(
-            "errors {before} → {after}{} over {} requests",
-            p95.unwrap_or_default(),
-            new.requests
-        )
+
+        if let (Some(before), Some(after)) = (stable.p95, new.p95) {
+            summary += &format!(", p95 {} → {}", latency(before), latency(after));
+        }
+        format!("{summary} over {} requests", new.requests)
     }
 
     /// The highest evidence of any metric.
@@ -149,16 +150,17 @@ impl Evidence {
     /// full stop. Empty after the end of the rollout.
     #[must_use]
     pub fn outlier_tasks(&self) -> Vec<String> {
-        let judges = self.judges.iter();
-        let outliers =
-            judges.filter_map(|(metric, memory)| Some((*metric, memory.outlier_task()?)));
-        let sentences = outliers.map(|(metric, task)| {
+        let mut sentences = Vec::new();
+        for (metric, memory) in &self.judges {
+            let Some(task) = memory.outlier_task() else { continue };
             let was = match metric {
                 Metric::Errors | Metric::Unsuccessful => "failed more requests",
                 Metric::Stalls | Metric::Latency => "was slower",
             };
-            format!("{task} {was} than the other old tasks before the rollout: see its log")
-        });
-        sentences.collect()
+            sentences.push(format!(
+                "{task} {was} than the other old tasks before the rollout: see its log"
+            ));
+        }
+        sentences
     }
 }

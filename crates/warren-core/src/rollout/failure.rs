@@ -14,7 +14,7 @@ pub(super) fn new_failures(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transiti
 }
 
 /// The first failure of the rollout, if there is one.
-pub(super) fn found(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
+pub(super) fn detect(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
     hook(rollout)
         .or_else(|| pre_start(facts))
         .or_else(|| slots(rollout, facts.replicas))
@@ -43,12 +43,15 @@ fn slots(rollout: &Rollout, replicas: u32) -> Option<RolloutFailure> {
     let allowed = allowed(rollout, replicas) + u64::from(rollout.tolerated);
     let failed = rollout.failed_slots.len() as u64;
     let (slot, why) = rollout.failed_slots.iter().next_back()?;
-    (failed > allowed).then(|| {
-        let what = format!("slot {slot} of {}: {why}", rollout.to);
-        let which =
-            if failed == 1 { what } else { format!("{failed} of {replicas} slots, as {what}") };
-        (Trigger::HealthCheck, which)
-    })
+    if failed <= allowed {
+        return None;
+    }
+
+    let mut reason = format!("slot {slot} of {}: {why}", rollout.to);
+    if failed > 1 {
+        reason = format!("{failed} of {replicas} slots, as {reason}");
+    }
+    Some((Trigger::HealthCheck, reason))
 }
 
 /// How many slots may fail: a percentage of the tasks that this step needs, rounded down. A rolling update does not
@@ -69,7 +72,7 @@ fn allowed(rollout: &Rollout, replicas: u32) -> u64 {
 /// The analysis's finding against the new revision. It's ignored once the rollout has deliberately continued in spite
 /// of one.
 pub(super) fn analysis(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
-    facts.finding.clone().filter(|_| rollout.heeds_analysis())
+    if rollout.heeds_analysis() { facts.finding.clone() } else { None }
 }
 
 /// Records a new finding for a rollout that continues anyway. A rollout that's paused for another reason isn't
@@ -79,19 +82,26 @@ pub(super) fn new_suspicion(
     facts: &Facts<'_>,
     found: Option<&RolloutFailure>,
 ) -> Option<Transition> {
-    let finding = facts.finding.as_ref().filter(|_| rollout.suspicion.is_none())?;
-    let is_paused = rollout.is_paused_by_failure();
-    let reason = finding.1.clone();
-    (!is_paused || found == Some(finding)).then_some(Transition::Suspect { reason })
+    if rollout.suspicion.is_some() {
+        return None;
+    }
+    let finding = facts.finding.as_ref()?;
+    if rollout.is_paused_by_failure() && found != Some(finding) {
+        return None;
+    }
+
+    let (_, reason) = finding;
+    Some(Transition::Suspect { reason: reason.clone() })
 }
 
 fn progress(rollout: &Rollout, frozen: bool, now: ClusterTime) -> Option<RolloutFailure> {
-    let late = deadline(rollout, frozen).is_some_and(|at| at <= now);
+    if now < deadline(rollout, frozen)? {
+        return None;
+    }
+
     let within = rollout.settings.progress_deadline.as_secs();
-    late.then(|| {
-        let why = format!("no progress for {within}s while it was {}", rollout.phase);
-        (Trigger::Deadline, why)
-    })
+    let why = format!("no progress for {within}s while it was {}", rollout.phase);
+    Some((Trigger::Deadline, why))
 }
 
 /// When the rollout exceeds its progress deadline. Time in a hold, in a pause or at a gate does not count.
@@ -100,8 +110,12 @@ pub(super) fn deadline(rollout: &Rollout, frozen: bool) -> Option<ClusterTime> {
         Phase::Updating | Phase::Scaling | Phase::Promoting | Phase::Shifting => true,
         Phase::Holding | Phase::Monitoring => rollout.eligible_since.is_none(),
         Phase::Preparing => {
-            let asked = rollout.called.as_ref().is_some_and(|called| !called.pending.is_empty());
-            rollout.approval_wanted().is_none() && !asked && !frozen && !rollout.awaits_pre_start
+            let awaits_hooks =
+                rollout.called.as_ref().is_some_and(|called| !called.pending.is_empty());
+            rollout.approval_wanted().is_none()
+                && !awaits_hooks
+                && !frozen
+                && !rollout.awaits_pre_start
         }
         Phase::Queued
         | Phase::Gating
@@ -169,7 +183,7 @@ mod tests {
         let (by, since, reason) = (Actor::warren(), rollout.since, String::new());
         rollout.pauses.insert(Pause::FailureAction, Paused { by, since, reason });
         let suspects = |rollout: &Rollout| {
-            new_suspicion(rollout, &facts, found(rollout, &facts).as_ref()).is_some()
+            new_suspicion(rollout, &facts, detect(rollout, &facts).as_ref()).is_some()
         };
         assert!(!suspects(&rollout), "it waits because of its tasks");
         rollout.tolerated = 3;
@@ -197,7 +211,7 @@ mod tests {
                 finding: worse.map(|(_, trigger)| (trigger, "it is worse".to_owned())),
                 ..Facts::default()
             };
-            assert_eq!(found(&rollout, &facts).is_some(), failed != 0, "{failed:b}");
+            assert_eq!(detect(&rollout, &facts).is_some(), failed != 0, "{failed:b}");
         }
     }
 }

@@ -19,7 +19,10 @@ pub(super) enum Gate {
 
 /// The freeze that holds this rollout.
 pub(super) fn frozen(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
-    let freeze = facts.frozen.filter(|_| rollout.freeze_override.is_none())?;
+    if rollout.freeze_override.is_some() {
+        return None;
+    }
+    let freeze = facts.frozen?;
     Some(RolloutWait::Frozen { by: freeze.by.clone(), reason: freeze.reason.clone() })
 }
 
@@ -42,11 +45,14 @@ pub(super) fn hold(
     if eligible && (length.is_zero() || rollout.skip != Skip::None) {
         return Ok(());
     }
+
+    // The hold's clock only runs while there's no obstacle.
     if eligible != rollout.eligible_since.is_some() {
         return Err(Next::one(Transition::Clock { running: eligible }));
     }
-    let past = Duration::from_millis(rollout.eligible_at(facts.now));
-    let left = length.saturating_sub(past);
+
+    let elapsed = Duration::from_millis(rollout.eligible_at(facts.now));
+    let left = length.saturating_sub(elapsed);
     match obstacle {
         None if left.is_zero() => Ok(()),
         None => {
@@ -83,24 +89,39 @@ fn at_step(rollout: &Rollout, facts: &Facts<'_>) -> Gate {
     if let Some(wait) = frozen(rollout, facts) {
         return Gate::Wait(wait);
     }
-    let step = rollout.current_step();
-    let requests = too_few_requests(rollout, facts).or_else(|| signs_of_fault(rollout, facts));
-    let requests =
-        requests.or_else(|| pending(rollout, facts)).filter(|_| rollout.skip == Skip::None);
-    match (metrics::closed(rollout, &facts.metrics, facts.now), requests) {
+
+    match (metrics::closed(rollout, &facts.metrics, facts.now), await_requests(rollout, facts)) {
         // This takes precedence, so that it's reported even if the service gets no requests at all.
         (Some(Closed::Act(to)), _) => return Gate::Act(to),
         (_, Some(wait)) | (Some(Closed::Wait(wait)), None) => return Gate::Wait(wait),
         (None, None) => {}
     }
-    let rule = step.and_then(|step| step.approve.as_ref());
+
+    let rule = rollout.current_step().and_then(|step| step.approve.as_ref());
     if let Some(wait) = approval(rollout, rollout.step + 1, rule) {
         return Gate::Wait(wait);
     }
+
+    hooks(rollout, &hook_points(rollout))
+}
+
+/// Why the analysis of requests keeps the gate closed, unless a user has skipped it.
+fn await_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
+    if rollout.skip != Skip::None {
+        return None;
+    }
+    too_few_requests(rollout, facts)
+        .or_else(|| signs_of_fault(rollout, facts))
+        .or_else(|| pending(rollout, facts))
+}
+
+/// The hook points at the end of the current step, in the order in which they're called.
+fn hook_points(rollout: &Rollout) -> Vec<HookPoint> {
     let last = rollout.is_last_step();
     let next = rollout.steps.get(rollout.step as usize + 1).and_then(|next| next.weight);
     // A rolling update has no user-facing steps, only those of the analysis.
-    let has_steps = step.is_some() && rollout.strategy != Strategy::Rolling;
+    let has_steps = rollout.current_step().is_some() && rollout.strategy != Strategy::Rolling;
+
     let mut points = Vec::new();
     if has_steps {
         points.push(HookPoint::PerStep);
@@ -111,7 +132,7 @@ fn at_step(rollout: &Rollout, facts: &Facts<'_>) -> Gate {
     if last {
         points.push(HookPoint::PostPromote);
     }
-    hooks(rollout, &points)
+    points
 }
 
 fn approval(rollout: &Rollout, step: u32, rule: Option<&ApprovalRule>) -> Option<RolloutWait> {
@@ -125,23 +146,30 @@ fn approval(rollout: &Rollout, step: u32, rule: Option<&ApprovalRule>) -> Option
 
 /// Calls the hooks of each point in order, and waits for their responses before the next point.
 fn hooks(rollout: &Rollout, points: &[HookPoint]) -> Gate {
-    let has = |point: &&HookPoint| {
+    let has_hooks = |point: &&HookPoint| {
         let named = rollout.settings.hooks.iter().any(|hook| hook.on == **point);
         let own = rollout.current_step().is_some_and(|step| step.run.is_some());
         named || (**point == HookPoint::PerStep && own)
     };
-    let mut left = points.iter().filter(has).copied();
+    let mut remaining = points;
+
     if let Some(called) = &rollout.called {
         if !called.pending.is_empty() {
             let pending = u32::try_from(called.pending.len()).unwrap_or(u32::MAX);
             return Gate::Wait(RolloutWait::Hooks { on: called.on, pending });
         }
         // Skip the points up to the one that has responded.
-        if left.clone().any(|point| point == called.on) {
-            left.find(|point| *point == called.on);
+        if let Some(index) =
+            points.iter().position(|point| *point == called.on && has_hooks(&point))
+        {
+            remaining = &points[index + 1..];
         }
     }
-    left.next().map_or(Gate::Open, |point| Gate::Act(Transition::CallHooks(point)))
+
+    match remaining.iter().find(has_hooks) {
+        Some(point) => Gate::Act(Transition::CallHooks(*point)),
+        None => Gate::Open,
+    }
 }
 
 impl Rollout {

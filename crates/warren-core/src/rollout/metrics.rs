@@ -11,13 +11,19 @@ use crate::units::{Weight, span};
 use std::time::Duration;
 
 /// The maximum duration of a step if its gate waits for missing data, as a multiple of its hold.
-const STRETCH: u32 = 3;
+const DATA_WAIT_FACTOR: u32 = 3;
 
 /// The metrics of a rollout, with their results in the current step.
 #[derive(Clone, Debug, Default)]
 pub struct MetricFacts {
     /// The metrics and triggers that can be measured, each with its measurements so far.
-    results: Vec<(Rule, Tally)>,
+    results: Vec<MeasuredRule>,
+}
+
+#[derive(Clone, Debug)]
+struct MeasuredRule {
+    rule: Rule,
+    tally: Tally,
 }
 
 /// Why the metrics fail a rollout.
@@ -81,39 +87,47 @@ impl MetricFacts {
     /// The metrics of `rollout`. `tallies` are its measurements in the current step.
     pub(crate) fn of(rollout: &Rollout, spec: &ServiceSpec, tallies: Option<&Tallies>) -> Self {
         let known = tallies.map(|tallies| &tallies.metrics[..]).unwrap_or_default();
-        let rules = rollout.rules().into_iter().enumerate();
-        let results = rules.filter(|(_, rule)| rule.is_measured(spec));
-        let results = results.map(|(i, rule)| (rule, known.get(i).cloned().unwrap_or_default()));
-        Self { results: results.collect() }
+        let mut results = Vec::new();
+        for (index, rule) in rollout.rules().into_iter().enumerate() {
+            if rule.is_measured(spec) {
+                let tally = known.get(index).cloned().unwrap_or_default();
+                results.push(MeasuredRule { rule, tally });
+            }
+        }
+        Self { results }
     }
 
     /// What fails the rollout. If there are several reasons, the one that returns the traffic faster.
     pub(crate) fn finding(&self, rollout: &Rollout) -> Option<MetricFinding> {
-        let failed = self.results.iter().filter(|(rule, tally)| {
+        let failed = self.results.iter().filter(|MeasuredRule { rule, tally }| {
             tally.result(rule.measuring.failures) == Some(MetricResult::Failed)
         });
-        let failed = failed.map(|(rule, tally)| MetricFinding {
+        let failed = failed.map(|MeasuredRule { rule, tally }| MetricFinding {
             trigger: trigger(rule),
             reason: reason(rule, tally),
             action: rule.trigger.unwrap_or_default(),
         });
         let is_slow = |finding: &MetricFinding| finding.action == TriggerAction::Gradual;
-        failed.min_by_key(is_slow).or_else(|| self.blind(rollout))
+        failed.min_by_key(is_slow).or_else(|| self.source_failure(rollout))
     }
 
     /// Fails the rollout if the source of a gating metric has been failing for too long. Metrics that the rollout may
     /// continue without don't count.
-    fn blind(&self, rollout: &Rollout) -> Option<MetricFinding> {
-        let asks = rollout.current_step().is_some_and(|step| step.analyze.is_on());
+    fn source_failure(&self, rollout: &Rollout) -> Option<MetricFinding> {
+        let step_analyses = rollout.current_step().is_some_and(|step| step.analyze.is_on());
         // Resuming a rollout that's waiting for the metric waives it.
-        let is_gated = asks && rollout.skip == Skip::None && !rollout.phase.is_back();
-        let is_blind = |(rule, tally): &&(Rule, Tally)| {
+        if !step_analyses || rollout.skip != Skip::None || rollout.phase.is_back() {
+            return None;
+        }
+
+        let MeasuredRule { rule, tally } = self.gated().find(|MeasuredRule { rule, tally }| {
             let is_needed = rule.measuring.on_error != FailureAction::Continue;
             is_needed && tally.blind_for() >= rule.measuring.blind_limit
-        };
-        let mut gated = self.gated().filter(|_| is_gated);
-        let (rule, tally) = gated.find(is_blind)?;
-        let (name, why, limit) = (&rule.check.name, text(tally), span(rule.measuring.blind_limit));
+        })?;
+
+        let name = &rule.check.name;
+        let why = last_text(tally);
+        let limit = span(rule.measuring.blind_limit);
         Some(MetricFinding {
             trigger: Trigger::Analysis,
             reason: format!("{name} could not be measured for {limit}: {why}"),
@@ -123,62 +137,68 @@ impl MetricFacts {
 
     /// What the timeline says about metrics without a result if the current step ends now. Nothing if a user skips it.
     pub(crate) fn missing(&self, rollout: &Rollout) -> Vec<String> {
-        let is_missing = |(rule, tally): &&(Rule, Tally)| {
-            match tally.result(rule.measuring.failures) {
+        if rollout.skip != Skip::None {
+            return Vec::new();
+        }
+
+        let mut notes = Vec::new();
+        for MeasuredRule { rule, tally } in self.measurable(rollout) {
+            let is_missing = match tally.result(rule.measuring.failures) {
                 Some(MetricResult::Inconclusive | MetricResult::Errored) => true,
                 // A short step may end before there are enough measurements.
-                None => tally.good == 0 && silence(tally).is_some(),
+                None => tally.good == 0 && why_no_value(tally).is_some(),
                 Some(MetricResult::Passed | MetricResult::Failed) => false,
+            };
+            if is_missing {
+                let why = why_no_value(tally).unwrap_or("too few measurements had a result");
+                notes.push(format!("continued without {}: {why}", rule.check.name));
             }
-        };
-        let missing = self.asked(rollout).filter(|_| rollout.skip == Skip::None);
-        let missing = missing.filter(is_missing).map(|(rule, tally)| {
-            let why = silence(tally).unwrap_or("too few measurements had a result");
-            format!("continued without {}: {why}", rule.check.name)
-        });
-        missing.collect()
+        }
+        notes
     }
 
     /// The metrics for which a gate waits. Triggers are not among them.
-    fn gated(&self) -> impl Iterator<Item = &(Rule, Tally)> {
-        self.results.iter().filter(|(rule, _)| rule.trigger.is_none())
+    fn gated(&self) -> impl Iterator<Item = &MeasuredRule> {
+        self.results.iter().filter(|metric| metric.rule.trigger.is_none())
     }
 
     /// The metrics of a gate that can have a value. At a traffic weight of 0, there are no requests to measure.
-    fn asked(&self, rollout: &Rollout) -> impl Iterator<Item = &(Rule, Tally)> {
+    fn measurable(&self, rollout: &Rollout) -> impl Iterator<Item = &MeasuredRule> {
         let has_requests = rollout.weight > Weight::ZERO;
-        let is_asked = move |rule: &Rule| has_requests || rule.check.source != MetricSource::Proxy;
-        self.gated().filter(move |(rule, _)| is_asked(rule))
+        self.gated()
+            .filter(move |metric| has_requests || metric.rule.check.source != MetricSource::Proxy)
     }
 }
 
 /// Whether `metrics` keep the gate of the current step closed. `None` if it may open.
 pub(super) fn closed(rollout: &Rollout, metrics: &MetricFacts, now: ClusterTime) -> Option<Closed> {
-    let asks = rollout.current_step().is_some_and(|step| step.analyze.is_on());
-    if !(asks || rollout.checks_own_limits())
-        || !rollout.heeds_analysis()
-        || rollout.skip != Skip::None
-    {
+    let step_analyses = rollout.current_step().is_some_and(|step| step.analyze.is_on());
+    let is_gated = step_analyses || rollout.checks_own_limits();
+    if !is_gated || !rollout.heeds_analysis() || rollout.skip != Skip::None {
         return None;
     }
+
     let mut open = Vec::new();
-    for (rule, tally) in
-        metrics.asked(rollout).filter(|(rule, _)| asks || rollout.is_own_limit(rule))
-    {
-        let (name, why) = (&rule.check.name, text(tally));
-        let (pause, then) = match tally.result(rule.measuring.failures) {
+    for MeasuredRule { rule, tally } in metrics.measurable(rollout) {
+        if !step_analyses && !rollout.is_own_limit(rule) {
+            continue;
+        }
+
+        let name = &rule.check.name;
+        let why = last_text(tally);
+        let (pause, action) = match tally.result(rule.measuring.failures) {
             Some(MetricResult::Passed) => continue,
             Some(MetricResult::Errored) => (Pause::Provider, rule.measuring.on_error),
             // An idle service must still be updatable, unless a step has asked for an analysis.
             Some(MetricResult::Inconclusive)
-                if !asks && rule.check.source == MetricSource::Proxy =>
+                if !step_analyses && rule.check.source == MetricSource::Proxy =>
             {
                 continue;
             }
             // There is no reason to wait for data without which the rollout may continue.
             Some(MetricResult::Inconclusive)
                 if rule.measuring.on_no_data == FailureAction::Continue
-                    || is_stretched(rollout, now) =>
+                    || has_waited_for_data(rollout, now) =>
             {
                 (Pause::Inconclusive, rule.measuring.on_no_data)
             }
@@ -189,41 +209,44 @@ pub(super) fn closed(rollout: &Rollout, metrics: &MetricFacts, now: ClusterTime)
                 continue;
             }
         };
+
+        // This metric will have no result, so its failure action decides.
         let reason = format!("{name}: {why}");
-        match then {
+        match action {
             FailureAction::Continue => {}
             FailureAction::Pause => return Some(Closed::Act(Transition::Pause { pause, reason })),
             FailureAction::Rollback => {
-                let trigger = Trigger::Analysis;
                 return Some(Closed::Act(Transition::Abort {
-                    trigger,
+                    trigger: Trigger::Analysis,
                     reason,
                     back: Back::Immediate,
                 }));
             }
         }
     }
+
     (!open.is_empty()).then_some(Closed::Wait(RolloutWait::Metrics { open }))
 }
 
 /// Whether the gate has waited long enough for missing data.
-fn is_stretched(rollout: &Rollout, now: ClusterTime) -> bool {
+fn has_waited_for_data(rollout: &Rollout, now: ClusterTime) -> bool {
     let hold = rollout.current_step().map_or(Duration::ZERO, |step| step.hold);
-    rollout.phase == Phase::Gating && now.since(rollout.since) >= hold * (STRETCH - 1)
+    rollout.phase == Phase::Gating && now.since(rollout.since) >= hold * (DATA_WAIT_FACTOR - 1)
 }
 
 /// Why the last measurement has no value.
-fn silence(tally: &Tally) -> Option<&str> {
+fn why_no_value(tally: &Tally) -> Option<&str> {
     let last = tally.last.as_ref()?;
     matches!(last.verdict, Verdict::NoData | Verdict::Error).then_some(last.text.as_str())
 }
 
-fn text(tally: &Tally) -> String {
+fn last_text(tally: &Tally) -> String {
     tally.last.as_ref().map(|last| last.text.clone()).unwrap_or_default()
 }
 
 fn reason(rule: &Rule, tally: &Tally) -> String {
-    let (name, text) = (&rule.check.name, text(tally));
+    let name = &rule.check.name;
+    let text = last_text(tally);
     match tally.failed {
         1 => format!("{name} was {text}"),
         failed => format!("{name} failed {failed} measurements, and was {text}"),
@@ -232,8 +255,10 @@ fn reason(rule: &Rule, tally: &Tally) -> String {
 
 /// The kind of failure, for `warren_rollbacks_total`.
 fn trigger(rule: &Rule) -> Trigger {
-    let metric = rule.check.query.parse::<RequestMetric>().ok();
-    match metric.filter(|_| rule.check.source == MetricSource::Proxy) {
+    if rule.check.source != MetricSource::Proxy {
+        return Trigger::Analysis;
+    }
+    match rule.check.query.parse::<RequestMetric>().ok() {
         Some(RequestMetric::ErrorRate | RequestMetric::SuccessRate) => Trigger::ErrorRate,
         Some(RequestMetric::LatencyP50 | RequestMetric::LatencyP95 | RequestMetric::LatencyP99) => {
             Trigger::Latency

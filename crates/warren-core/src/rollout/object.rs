@@ -280,7 +280,7 @@ impl Rollout {
     /// The user's reason to ignore a freeze. Freezes never hold rollbacks, so a rollback has no reason.
     #[must_use]
     pub fn overrides_freeze(&self) -> Option<&str> {
-        self.freeze_override.as_deref().filter(|_| self.kind != Kind::Rollback)
+        if self.kind == Kind::Rollback { None } else { self.freeze_override.as_deref() }
     }
 
     /// The current step. Absent for a strategy without steps.

@@ -29,7 +29,7 @@ pub enum Standing {
 pub(crate) struct ProbationFacts<'a> {
     pub(crate) now: ClusterTime,
     pub(crate) timings: Timings,
-    /// Absent until a new leader has had a look.
+    /// Absent until a new leader has judged its first cell.
     pub(crate) standing: Option<&'a Standing>,
     /// Why a page of the app hasn't passed its recheck, if one hasn't.
     pub(crate) page_problem: Option<String>,

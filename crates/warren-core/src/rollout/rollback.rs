@@ -19,15 +19,16 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     let Some(from) = rollout.from else {
         return TaskGoal::Only { revision: rollout.to, fast: true };
     };
+
     // Revisions of an earlier rollout keep their traffic weight until the stable revision is back at its full size.
     if facts.others_have_traffic {
         return TaskGoal::Beside { from, to: rollout.to, count: None };
     }
-    if rollout.is_beside()
-        && (facts.share.is_some_and(|w| w > Weight::ZERO) || keeps(rollout, facts))
-    {
+    let has_traffic = facts.share.is_some_and(|share| share > Weight::ZERO);
+    if rollout.is_beside() && (has_traffic || keeps_failed_tasks(rollout, facts)) {
         return TaskGoal::Beside { from, to: rollout.to, count: None };
     }
+
     match rollout.strategy {
         Strategy::Recreate => TaskGoal::Recreate { revision: from },
         Strategy::Rolling | Strategy::Canary | Strategy::BlueGreen => {
@@ -36,7 +37,7 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     }
 }
 
-fn keeps(rollout: &Rollout, facts: &Facts<'_>) -> bool {
+fn keeps_failed_tasks(rollout: &Rollout, facts: &Facts<'_>) -> bool {
     kept_until(rollout, facts).is_some_and(|until| until > facts.now)
 }
 
@@ -49,7 +50,7 @@ fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<ClusterTime> {
 
     let aborted = rollout.abort.as_ref().map_or(rollout.since, |abort| abort.at);
     let from = facts.settled_at.max(aborted);
-    facts.share.map(|_| from.after(rollout.settings.scale_down_delay))
+    facts.share.is_some().then(|| from.after(rollout.settings.scale_down_delay))
 }
 
 pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
@@ -59,14 +60,20 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if let Some(next) = stalled(rollout, facts) {
         return next;
     }
+
+    // A finding that calls for an immediate rollback ends a gradual one.
     let is_gradual = rollout.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual);
-    let worse = failure::analysis(rollout, facts).filter(|_| is_gradual && !facts.is_gradual);
-    if let Some((_, reason)) = worse {
+    if is_gradual
+        && !facts.is_gradual
+        && let Some((_, reason)) = failure::analysis(rollout, facts)
+    {
         return Next::one(Transition::Hasten { reason });
     }
+
     if facts.others_have_traffic {
         return retire_others(rollout, facts);
     }
+
     let next =
         if rollout.is_beside() { traffic_split(rollout, facts) } else { replace(rollout, facts) };
     let stall_at = (rollout.phase == Phase::RollingBack).then(|| stall_at(rollout));
@@ -104,9 +111,10 @@ fn traffic_split(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if share > Weight::ZERO {
         return cut(rollout, facts, share);
     }
+
     if facts.share.is_some() && !facts.is_settled() {
-        let (nodes, until) = (facts.unacked.clone(), facts.settled_at);
-        return Next::default().wait(RolloutWait::Acks { nodes, until });
+        let wait = RolloutWait::Acks { nodes: facts.unacked.clone(), until: facts.settled_at };
+        return Next::default().wait(wait);
     }
     if let Some(until) = kept_until(rollout, facts).filter(|until| *until > facts.now)
         && facts.to.live + facts.others.live > 0
@@ -134,8 +142,6 @@ pub(super) fn stable_carries_all(rollout: &Rollout, facts: &Facts<'_>) -> bool {
 /// Moves traffic from the failed revision to the stable one. The stable revision gets what its ready tasks can carry,
 /// plus one task's share.
 fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
-    let back = rollout.abort.as_ref().map(|abort| abort.back).unwrap_or_default();
-    let weak = facts.to.ready < share.ceil_of(facts.replicas).max(1);
     let carried = match facts.from.ready {
         // A service without tasks cannot lose traffic.
         _ if facts.replicas == 0 => Weight::FULL,
@@ -146,15 +152,14 @@ fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
         ready => Weight::carried_by(ready + 1, facts.replicas),
     };
     let least = carried.rest();
+
+    // A rollback only stays gradual while the failed revision has enough ready tasks for its weight.
+    let back = rollout.abort.as_ref().map(|abort| abort.back).unwrap_or_default();
+    let has_capacity = facts.to.ready >= share.ceil_of(facts.replicas).max(1);
     let goal = match back {
-        Back::Gradual if !weak => {
+        Back::Gradual if has_capacity => {
             let due = facts.split_since.after(CUT_EVERY);
-            let aborted = rollout.abort.as_ref().map_or(rollout.since, |abort| abort.at);
-            // If the split changed at the same moment as the abort, an unchanged weight means that the split came
-            // first.
-            let at_once = facts.split_since == aborted && share == rollout.weight;
-            let first = facts.split_since < aborted || at_once;
-            if !first && due > facts.now {
+            if !is_first_cut(rollout, facts, share) && due > facts.now {
                 return Next::default().wait(RolloutWait::NextCut { until: due });
             }
             let step = Weight::from_per_mille(CUT).unwrap_or_default();
@@ -162,16 +167,23 @@ fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
         }
         Back::Gradual | Back::Immediate => least,
     };
+
     if goal < share {
         return Next::one(Transition::Shift { weight: goal, next: rollout.phase });
     }
     waits_for_stable(rollout, facts)
 }
 
+/// Whether the traffic split is still the one from before the abort.
+fn is_first_cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> bool {
+    let aborted = rollout.abort.as_ref().map_or(rollout.since, |abort| abort.at);
+    // If the split changed at the same moment as the abort, an unchanged weight means that the split came first.
+    facts.split_since < aborted || (facts.split_since == aborted && share == rollout.weight)
+}
+
 fn waits_for_stable(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     let revision = rollout.from.unwrap_or(rollout.to);
-    let (have, need) = (facts.from.ready, facts.replicas);
-    let wait = RolloutWait::StableTasks { revision, have, need };
+    let wait = RolloutWait::StableTasks { revision, have: facts.from.ready, need: facts.replicas };
     if rollout.phase == Phase::RollbackStalled {
         let why = format!("{wait}, and the rollback has taken too long");
         return Next::default().wait(RolloutWait::Stalled { why });

@@ -62,8 +62,8 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     match rollout.phase {
         Phase::Updating => update(rollout, facts),
         Phase::Monitoring => {
-            let length = rollout.settings.monitor.filter(|_| !facts.is_quiet);
-            let length = length.unwrap_or(Duration::ZERO);
+            let monitor = rollout.settings.monitor.unwrap_or_default();
+            let length = if facts.is_quiet { Duration::ZERO } else { monitor };
             match hold(rollout, facts, length, obstacle(rollout, facts)) {
                 Ok(()) => through_gate(rollout, facts, accept(rollout, facts)),
                 Err(next) => next.waking(facts.to.next),
@@ -90,10 +90,14 @@ fn update(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         if facts.to.available > rollout.available {
             return Next::one(Transition::Available(facts.to.available));
         }
-        let (revision, have, need) = (rollout.to, facts.to.done, facts.replicas);
-        let wait = RolloutWait::NewTasks { revision, have, need };
+        let wait = RolloutWait::NewTasks {
+            revision: rollout.to,
+            have: facts.to.done,
+            need: facts.replicas,
+        };
         return Next::default().wait(wait).waking(facts.to.next);
     }
+
     if rollout.settings.monitor.is_some_and(|span| !span.is_zero()) {
         return Next::one(Transition::Enter(Phase::Monitoring));
     }
@@ -102,9 +106,8 @@ fn update(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 
 fn obstacle(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
     let need = facts.replicas.saturating_sub(missing_allowed(rollout, facts.replicas));
-    let short = facts.to.ready < need;
-    let (ready, tasks) = (facts.to.ready, counted(need, "task"));
-    short.then(|| format!("{ready} of {tasks} of {} ready", rollout.to))
+    let ready = facts.to.ready;
+    (ready < need).then(|| format!("{ready} of {} of {} ready", counted(need, "task"), rollout.to))
 }
 
 #[cfg(test)]

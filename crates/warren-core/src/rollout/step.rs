@@ -1,6 +1,6 @@
 //! Decides the next step of a rollout: its transitions, the tasks that it needs, and what it waits for.
 
-use super::analysis::measures;
+use super::analysis::await_old_requests;
 use super::gate::{self, Gate};
 use super::{
     Back, Facts, Kind, Mounts, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal,
@@ -63,26 +63,32 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if rollout.phase.is_back() {
         return rollback::step(rollout, facts);
     }
-    let (mut wake_at, mut regardless) = (None, None);
+
+    // Failures come first, so that even a paused rollout notices them.
+    let mut wake_at = None;
+    let mut ignored_failure = None;
     if !rollout.phase.is_accepted() && rollout.phase != Phase::Queued {
         let failed = failure::new_failures(rollout, facts);
         if !failed.is_empty() {
             return Next { transitions: failed, ..Next::default() };
         }
-        let deadline = failure::deadline(rollout, facts.frozen.is_some());
-        wake_at = deadline.into_iter().chain(facts.unready_until).min();
-        let found = failure::found(rollout, facts);
+
+        let found = failure::detect(rollout, facts);
         if let Some(to) = await_migration(rollout, facts, found.as_ref()) {
             return Next::one(to);
         }
-        regardless = found.as_ref().and_then(|found| continues(rollout, found));
         if let Some(to) = found.as_ref().and_then(|found| respond(rollout, facts, found)) {
             return Next::one(to);
         }
         if let Some(to) = failure::new_suspicion(rollout, facts, found.as_ref()) {
             return Next::one(to);
         }
+
+        ignored_failure = found.as_ref().and_then(|found| continues(rollout, found));
+        let deadline = failure::deadline(rollout, facts.frozen.is_some());
+        wake_at = [deadline, facts.unready_until].into_iter().flatten().min();
     }
+
     let next = if let Some(next) = ceiling::retreat(rollout, facts) {
         next
     } else if rollout.pauses.is_empty() || rollout.phase.is_accepted() {
@@ -90,11 +96,14 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     } else {
         wait_for_resume(rollout)
     };
+
     let next = next.waking(wake_at);
-    match regardless.filter(|_| next.transitions.is_empty()) {
-        Some(wait) => next.wait(wait),
-        None => next,
+    if next.transitions.is_empty()
+        && let Some(wait) = ignored_failure
+    {
+        return next.wait(wait);
     }
+    next
 }
 
 /// Pauses at a deadline that would otherwise interrupt a migration, and continues after it.
@@ -140,23 +149,27 @@ fn respond(
                 if is_gradual && rollout.is_beside() { Back::Gradual } else { Back::Immediate };
             Some(Transition::Abort { trigger, reason, back })
         }
-
         FailureAction::Pause => Some(Transition::Pause { pause: Pause::FailureAction, reason }),
     }
 }
 
 /// A paused rollout stays as it is. The pause has stopped its hold's clock.
 fn wait_for_resume(rollout: &Rollout) -> Next {
-    rollout.pauses.iter().fold(Next::default(), |next, (pause, paused)| {
-        let (by, reason) = (paused.by.clone(), paused.reason.clone());
-        next.wait(RolloutWait::Paused { pause: *pause, by, reason })
-    })
+    let mut next = Next::default();
+    for (pause, paused) in &rollout.pauses {
+        next = next.wait(RolloutWait::Paused {
+            pause: *pause,
+            by: paused.by.clone(),
+            reason: paused.reason.clone(),
+        });
+    }
+    next
 }
 
 fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    let frozen = gate::frozen(rollout, facts);
     // The superseded rollout loses its traffic weight before this one calls hooks or waits for approvals.
-    if let Some(from) = rollout.from.filter(|_| rollout.phase <= Phase::Preparing)
+    if rollout.phase <= Phase::Preparing
+        && let Some(from) = rollout.from
         && !is_stable_alone(facts)
     {
         return to_stable(rollout, facts, from);
@@ -167,7 +180,7 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return Next::default().wait(RolloutWait::Baseline { revision, until });
     }
 
-    match (rollout.phase, frozen) {
+    match (rollout.phase, gate::frozen(rollout, facts)) {
         (Phase::Queued, Some(wait)) => Next::default().wait(wait),
         (Phase::Queued, None) => Next::one(Transition::Enter(Phase::Preparing)),
         (Phase::Preparing, Some(_)) => Next::one(Transition::Enter(Phase::Queued)),
@@ -205,6 +218,7 @@ fn prepare(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         Gate::Wait(wait) => return Next::default().wait(wait),
         Gate::Act(to) => return Next::one(to),
     }
+
     match facts.pre_start {
         PreStart::Done => {}
         PreStart::Due(step) => return Next::one(Transition::PreStart(step)),
@@ -212,16 +226,20 @@ fn prepare(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         // No `failure_action` starts tasks without their migration.
         PreStart::Failed(_) => return Next::default(),
     }
-    if let Some(wait) = measures(rollout, facts) {
+
+    if let Some(wait) = await_old_requests(rollout, facts) {
         return Next::default().wait(wait);
     }
-    let apart = rollout.is_beside() || facts.share.is_some();
-    let Some(from) = rollout.from.filter(|_| apart) else {
-        return Next::one(Transition::Enter(Phase::Updating));
+
+    let uses_split = rollout.is_beside() || facts.share.is_some();
+    let from = match rollout.from {
+        Some(from) if uses_split => from,
+        Some(_) | None => return Next::one(Transition::Enter(Phase::Updating)),
     };
     if facts.share.is_none() || !is_stable_alone(facts) {
         return to_stable(rollout, facts, from);
     }
+
     let left = facts.others.wanted;
     if left > 0 {
         return Next::default().wait(RolloutWait::Leftovers { left });
@@ -243,8 +261,11 @@ fn to_stable(rollout: &Rollout, facts: &Facts<'_>, from: RevisionNumber) -> Next
     if rollback::stable_carries_all(rollout, facts) {
         return Next::one(Transition::Shift { weight: Weight::ZERO, next: rollout.phase });
     }
-    let (have, need) = (facts.from.ready, facts.replicas);
-    Next::default().wait(RolloutWait::StableTasks { revision: from, have, need })
+    Next::default().wait(RolloutWait::StableTasks {
+        revision: from,
+        have: facts.from.ready,
+        need: facts.replicas,
+    })
 }
 
 /// The new revision is stable, and the remaining tasks of other revisions stop.

@@ -26,6 +26,7 @@ pub(super) fn needed_for(weight: Weight, scale: Option<Quantity>, replicas: u32)
 pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     let to = rollout.to;
     let Some(from) = rollout.from else { return TaskGoal::Only { revision: to, fast: false } };
+
     let full = TaskGoal::Beside { from, to, count: Some(facts.replicas) };
     match rollout.phase {
         Phase::Standby => full,
@@ -65,18 +66,16 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if has_outgrown_its_steps(rollout, facts) && gate::frozen(rollout, facts).is_none() {
         return Next::one(Transition::Unsplit { next: Phase::Updating });
     }
+
     match rollout.phase {
         Phase::Scaling | Phase::Promoting => scale(rollout, facts),
         Phase::Shifting if facts.is_settled() => Next::one(Transition::Enter(hold_phase(rollout))),
         Phase::Shifting => {
-            let (nodes, until) = (facts.unacked.clone(), facts.settled_at);
-            Next::default().wait(RolloutWait::Acks { nodes, until })
+            let wait = RolloutWait::Acks { nodes: facts.unacked.clone(), until: facts.settled_at };
+            Next::default().wait(wait)
         }
         Phase::Holding | Phase::Monitoring => {
-            let is_over = facts.is_quiet && rollout.strategy == Strategy::Rolling;
-            let step =
-                rollout.current_step().filter(|_| !is_over && !rollout.is_before_first_step());
-            let length = step.map_or(Duration::ZERO, |step| step.hold);
+            let length = hold_length(rollout, facts);
             match hold(rollout, facts, length, obstacle(rollout, facts)) {
                 Ok(()) => end_step(rollout, facts),
                 Err(next) => next.waking(facts.to.next),
@@ -100,12 +99,23 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     }
 }
 
-fn end_step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    match (ceiling::wait(rollout, facts), gate::frozen(rollout, facts)) {
-        (Some(next), _) => next,
-        (None, None) if rollout.is_before_first_step() => Next::one(Transition::Step(0)),
-        (None, _) => through_gate(rollout, facts, after_gate(rollout, facts)),
+fn hold_length(rollout: &Rollout, facts: &Facts<'_>) -> Duration {
+    // The steps of a rolling update only exist to collect requests, of which a quiet service has too few.
+    let is_pointless = facts.is_quiet && rollout.strategy == Strategy::Rolling;
+    if is_pointless || rollout.is_before_first_step() {
+        return Duration::ZERO;
     }
+    rollout.current_step().map_or(Duration::ZERO, |step| step.hold)
+}
+
+fn end_step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
+    if let Some(next) = ceiling::wait(rollout, facts) {
+        return next;
+    }
+    if rollout.is_before_first_step() && gate::frozen(rollout, facts).is_none() {
+        return Next::one(Transition::Step(0));
+    }
+    through_gate(rollout, facts, after_gate(rollout, facts))
 }
 
 /// Starts the tasks that the step needs, then changes the traffic split. Each revision gets only as much traffic as its
@@ -117,23 +127,27 @@ fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     {
         return Next::one(Transition::Step(step));
     }
+
     let need = needed(rollout, facts.replicas);
-    let stable = rollout.weight.rest().ceil_of(facts.replicas);
     let mut next = Next::default().waking(facts.to.next);
     if facts.to.available < need {
         if facts.to.available > rollout.available {
             return Next::one(Transition::Available(facts.to.available));
         }
-        let (revision, have) = (rollout.to, facts.to.available);
-        next = next.wait(RolloutWait::NewTasks { revision, have, need });
+        let have = facts.to.available;
+        next = next.wait(RolloutWait::NewTasks { revision: rollout.to, have, need });
     }
+
     // A stable revision without a ready task serves no traffic that could be lost. A rolling update may replace tasks
     // that are broken, and leaves the others nearly all of the traffic.
+    let stable = rollout.weight.rest().ceil_of(facts.replicas);
     let is_rolling = rollout.strategy == Strategy::Rolling;
     if facts.from.ready < stable && facts.from.ready > 0 && !is_rolling {
-        let (revision, have) = (rollout.from.unwrap_or(rollout.to), facts.from.ready);
+        let revision = rollout.from.unwrap_or(rollout.to);
+        let have = facts.from.ready;
         next = next.wait(RolloutWait::StableTasks { revision, have, need: stable });
     }
+
     if !next.waits.is_empty() {
         return next;
     }
@@ -171,19 +185,28 @@ fn after_gate(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     if rollout.is_last_step() {
         return accept(rollout, facts);
     }
+
     let needs_time = facts.pending.is_some() || rollout.has_user_thresholds();
     let is_open = needs_time && rollout.heeds_analysis() && rollout.skip == Skip::None;
     if comparison_follows(rollout) && is_open {
         return vec![Transition::Step(rollout.step + 1)];
     }
+
     let has_share = |step: &Step| step.weight.is_some();
     let stays_beside = rollout.steps.last().is_some_and(has_share) && facts.replicas <= 1;
     if rollout.strategy == Strategy::Rolling && !stays_beside {
         return vec![Transition::Unsplit { next: Phase::Updating }];
     }
-    let next = if rollout.skip == Skip::Full { last_open_step(rollout) } else { None };
-    let following = rollout.step + 1 + u32::from(comparison_follows(rollout));
-    vec![Transition::Step(next.unwrap_or(following))]
+
+    if rollout.skip == Skip::Full
+        && let Some(step) = last_open_step(rollout)
+    {
+        return vec![Transition::Step(step)];
+    }
+
+    // If the comparison is next, it wasn't needed above, so skip it.
+    let stride = if comparison_follows(rollout) { 2 } else { 1 };
+    vec![Transition::Step(rollout.step + stride)]
 }
 
 /// The target of a promotion to the end: the last step, or an earlier one that needs an approval.
@@ -191,10 +214,14 @@ fn last_open_step(rollout: &Rollout) -> Option<u32> {
     if rollout.strategy == Strategy::Rolling {
         return None;
     }
-    let ahead = rollout.steps.iter().enumerate().skip(rollout.step as usize + 1);
+    let has_approval_gate = rollout.current_step().is_some_and(|step| step.approve.is_some());
+    if has_approval_gate && rollout.approval_wanted().is_some() {
+        return None;
+    }
+
     let last = rollout.steps.len().checked_sub(1)?;
-    let stop = ahead.clone().find(|(_, step)| step.approve.is_some()).map_or(last, |(at, _)| at);
-    let here = rollout.current_step().is_some_and(|step| step.approve.is_some());
+    let mut ahead = rollout.steps.iter().enumerate().skip(rollout.step as usize + 1);
+    let stop = ahead.find(|(_, step)| step.approve.is_some()).map_or(last, |(index, _)| index);
     let step = u32::try_from(stop).ok()?;
-    (step > rollout.step && !(here && rollout.approval_wanted().is_some())).then_some(step)
+    (step > rollout.step).then_some(step)
 }

@@ -192,8 +192,8 @@ impl fmt::Display for RolloutWait {
             Self::Hooks { on, pending } => write!(f, "the responses of {pending} hooks at {on}"),
             Self::PreStart { run } => write!(f, "a pre_start step (run {run})"),
             Self::NewTasks { revision, have, need } => {
-                let (tasks, verb) = (counted(*need, "task"), has(*need));
-                write!(f, "{have} of {tasks} of {revision} {verb} been ready long enough")
+                let tasks = counted(*need, "task");
+                write!(f, "{have} of {tasks} of {revision} {} been ready long enough", has(*need))
             }
             Self::StableTasks { revision, have, need } => {
                 write!(f, "{have} of {} of {revision} {} ready", counted(*need, "task"), is(*need))

@@ -46,12 +46,13 @@ impl Detection {
 
     /// Describes how soon a fault is found in a step with the traffic weight `weight` and `tasks` of the new revision.
     /// `None` without requests.
-    pub(super) fn words(self, weight: Weight, tasks: u32) -> Option<String> {
+    pub(super) fn describe(self, weight: Weight, tasks: u32) -> Option<String> {
         if self.is_idle() {
             return None;
         }
         let after = |requests| span(self.time_for(requests, weight, tasks));
-        let (half, few) = (after(REQUESTS_IF_HALF_FAIL), after(REQUESTS_IF_5_PERCENT_FAIL));
+        let half = after(REQUESTS_IF_HALF_FAIL);
+        let few = after(REQUESTS_IF_5_PERCENT_FAIL);
         Some(format!("50% errors are found in about {half}, 5% in {few}"))
     }
 
@@ -62,10 +63,12 @@ impl Detection {
                 "the proxies have seen no recent requests. Without them, only health checks decide";
             return Some(text.to_owned());
         }
+
         let needed = |weight| self.time_for(REQUESTS_IF_HALF_FAIL, weight, tasks);
         if needed(weight) <= step.hold {
             return None;
         }
+
         // With few requests, a larger weight is faster. With many, a smaller one is.
         let shares = SUGGESTED_WEIGHTS.into_iter().filter_map(Weight::from_per_mille);
         let fastest = shares.min_by_key(|share| needed(*share));
@@ -89,6 +92,7 @@ impl Detection {
         let block = seconds_for(REQUESTS_IN_BLOCK.saturating_mul(tasks)).max(CELL.as_secs_f64());
         let blocks = f64::from(blocks_to_find(weight, tasks.min(self.nodes).max(1)));
         let seconds = seconds_for(requests * blocks_to_find(weight, 1)).max(blocks * block);
+
         let unit = if seconds > 120.0 { 60.0 } else { 1.0 };
         let rounded = (seconds / unit).ceil() * unit;
         Duration::from_secs_f64(rounded.clamp(FOUND_AFTER, FOUND_WITHIN))

@@ -10,9 +10,11 @@ use std::collections::BTreeSet;
 /// The metrics that the rollout of a service measures, and those that it cannot measure.
 fn split(spec: &ServiceSpec) -> (Vec<Rule>, Vec<Rule>) {
     let analysis = &spec.update.analysis;
+    if analysis.mode == Analysis::Off {
+        return (Vec::new(), Vec::new());
+    }
     let all = rules(&analysis.metrics, &StepAnalysis::Off);
-    let wanted = all.into_iter().filter(|_| analysis.mode != Analysis::Off);
-    wanted.partition(|rule| rule.is_measured(spec))
+    all.into_iter().partition(|rule| rule.is_measured(spec))
 }
 
 fn names(rules: &[Rule]) -> String {
@@ -32,7 +34,8 @@ fn proofs(spec: &ServiceSpec, new: &str) -> BTreeSet<String> {
     let gated = gates.flat_map(|step| rules(&spec.update.analysis.metrics, &step.analyze));
     let mut notes = BTreeSet::new();
     for rule in gated.filter(|rule| rule.trigger.is_none() && rule.is_measured(spec)) {
-        let (name, window) = (&rule.check.name, span(rule.measuring.window));
+        let name = &rule.check.name;
+        let window = span(rule.measuring.window);
         for (bound, limit, needed) in rule.proofs() {
             notes.insert(format!(
                 "to prove that {name} is not {}, {new} needs at least {needed} requests in {window}, none of them bad",
@@ -49,20 +52,22 @@ pub(super) fn describe(spec: &ServiceSpec, new: &str, preview: &mut Preview) {
     if preview.from.is_none() {
         return;
     }
+
     let (measured, missing) = split(spec);
     let update = &spec.update;
-    if (update.analysis.mode, update.failure_action) == (Analysis::On, FailureAction::Rollback) {
-        let texts = measured.iter().flat_map(|rule| {
-            let limits = rule.check.limits.critical.iter();
-            limits.map(move |(bound, limit)| {
-                format!("{} of {new} is {}", rule.check.name, bound.beyond(*limit))
-            })
-        });
-        preview.triggers.splice(0..0, texts);
+    if update.analysis.mode == Analysis::On && update.failure_action == FailureAction::Rollback {
+        let mut triggers = Vec::new();
+        for Rule { check, .. } in &measured {
+            for (bound, limit) in &check.limits.critical {
+                triggers.push(format!("{} of {new} is {}", check.name, bound.beyond(*limit)));
+            }
+        }
+        preview.triggers.splice(0..0, triggers);
     }
     if update.analysis.mode == Analysis::On {
         preview.notes.extend(proofs(spec, new));
     }
+
     let of_requests = |rule: &Rule| rule.check.source == MetricSource::Proxy;
     let (requests, tasks): (Vec<_>, Vec<_>) = missing.into_iter().partition(of_requests);
     let why_requests = "Warren only sees requests that come through a route, a published port or a virtual address";

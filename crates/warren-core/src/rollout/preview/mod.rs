@@ -22,7 +22,7 @@ use crate::timings::Timings;
 use crate::units::{Weight, counted, span};
 use detection::Detection;
 use std::time::Duration;
-use words::{step_words, triggers};
+use words::{describe_step, triggers};
 
 /// The preview of an update.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,9 +84,10 @@ pub fn preview(
     if spec.name != service.spec.name {
         return Err(Rejection::NameFixed(service.spec.name.clone()));
     }
+
     let known = service.revisions.values().find(|revision| revision.template == spec.template);
     let to = known.map(|revision| revision.number);
-    let (replicas, timings) = (wanted_tasks(state, spec), state.timings());
+    let replicas = wanted_tasks(state, spec);
     let mut preview = Preview {
         changes: false,
         strategy: spec.update.strategy,
@@ -98,57 +99,84 @@ pub fn preview(
         triggers: Vec::new(),
         notes: Vec::new(),
     };
+
     spec.check_strategy()?;
     let update = state.with_templates(spec)?;
     if spec.template == service.spec.template {
         preview.notes.push(unchanged(service, spec));
         return Ok(preview);
     }
+
     spec.check_replacing()?;
     preview.changes = true;
+
+    // An update to the stable revision reverses the rollout in progress.
     let live = service.rollout.as_deref().filter(|live| !live.phase.is_accepted());
     if let Some(live) = live.filter(|live| live.from.is_some() && to == service.stable) {
         return Ok(reverted(live, preview));
     }
-    if let Some(freeze) = state.freeze_of(service.id).filter(|_| !overrides_freeze) {
+
+    if !overrides_freeze && let Some(freeze) = state.freeze_of(service.id) {
         preview.notes.push(format!(
             "rollouts are frozen by {}: {}. This update will wait until the freeze ends",
             freeze.by, freeze.reason
         ));
     }
-    preview.notes.extend(meanwhile(service, &spec.update));
-    let new = new_name(service, to);
-    let old = service.stable.map_or_else(|| "nothing".to_owned(), |stable| stable.to_string());
-    let spec = &ServiceSpec { update, ..spec.clone() };
+    preview.notes.extend(concurrent_updates(service, &spec.update));
+
+    let spec = ServiceSpec { update, ..spec.clone() };
+    describe_rollout(state, service, &spec, per_second, &mut preview);
+    Ok(preview)
+}
+
+/// Adds the steps, triggers and notes of the rollout to `spec`, whose analysis templates are resolved.
+fn describe_rollout(
+    state: &State,
+    service: &Service,
+    spec: &ServiceSpec,
+    per_second: Option<f64>,
+    preview: &mut Preview,
+) {
+    let replicas = preview.replicas;
     let is_analysed = service.stable.is_some() && spec.is_analysed();
-    let detection = Detection::of(state, service, per_second.filter(|_| is_analysed));
-    let course = Course { spec, replicas, old, new, is_analysed, detection, timings };
-    course.start(&mut preview);
+    let describer = Describer {
+        spec,
+        replicas,
+        old: service.stable.map_or_else(|| "nothing".to_owned(), |stable| stable.to_string()),
+        new: new_name(service, preview.to),
+        is_analysed,
+        detection: if is_analysed { Detection::of(state, service, per_second) } else { None },
+        timings: state.timings(),
+    };
+
+    describer.start(preview);
     match service.stable {
-        None => course.first(&mut preview),
-        Some(_) => course.describe(&mut preview),
+        None => describer.first_deployment(preview),
+        Some(_) => describer.describe(preview),
     }
+
     preview.notes.extend(fewer_tasks(service, spec));
-    preview.notes.extend(room::note(state, service, spec, &preview));
+    let room_note = room::note(state, service, spec, preview);
+    preview.notes.extend(room_note);
     if replicas == 0 {
         let note = "the service has 0 replicas, so this version is accepted without ever running";
         preview.notes.push(note.to_owned());
     }
-    preview.triggers = triggers(&spec.update, replicas, &course.new, service);
-    course.analysis(&mut preview);
-    metrics::describe(spec, &course.new, &mut preview);
+
+    preview.triggers = triggers(&spec.update, replicas, &describer.new, service);
+    describer.analysis(preview);
+    metrics::describe(spec, &describer.new, preview);
     preview.notes.extend(words::after_failure(spec.update.failure_action).map(str::to_owned));
-    preview.notes.extend(probation(service, &course));
-    Ok(preview)
+    preview.notes.extend(probation(service, &describer));
 }
 
-fn probation(service: &Service, course: &Course<'_>) -> Option<String> {
-    let update = &course.spec.update;
-    let length = super::probation::length(course.spec, update, course.timings);
+fn probation(service: &Service, describer: &Describer<'_>) -> Option<String> {
+    let update = &describer.spec.update;
+    let length = super::probation::length(describer.spec, update, describer.timings);
     if service.stable.is_none() || length.is_zero() || update.analysis.mode != Analysis::On {
         return None;
     }
-    Some(format!("afterwards, {} is on probation for {}", course.new, span(length)))
+    Some(format!("afterwards, {} is on probation for {}", describer.new, span(length)))
 }
 
 /// Warns if the update also removes tasks. The old version loses them before the new one has proved itself, and gets
@@ -165,10 +193,12 @@ fn fewer_tasks(service: &Service, spec: &ServiceSpec) -> Option<String> {
 }
 
 fn unchanged(service: &Service, spec: &ServiceSpec) -> String {
-    let (current, old) = (service.current, &service.spec);
+    let current = service.current;
+    let old = &service.spec;
     if old == spec {
         return format!("nothing has changed since {current}: no task is replaced");
     }
+
     let rules = |spec: &ServiceSpec| {
         let UpdateSettings { match_rules, sticky, mirror, .. } = spec.update.clone();
         (match_rules, sticky, mirror)
@@ -194,13 +224,15 @@ fn new_name(service: &Service, to: Option<RevisionNumber>) -> String {
 }
 
 fn reverted(live: &Rollout, mut preview: Preview) -> Preview {
-    let (id, to) = (live.id, live.to);
+    let id = live.id;
+    let to = live.to;
     let from = live.from.unwrap_or(live.to);
     if live.phase.is_back() {
         preview.notes.push(format!("rollout {id} is already rolling back to {from}"));
         preview.changes = false;
         return preview;
     }
+
     let text =
         format!("rollout {id} rolls back: traffic to {from} at once, then the tasks of {to} stop");
     preview.steps.push(Planned { text, at_least: Duration::ZERO });
@@ -211,15 +243,17 @@ fn reverted(live: &Rollout, mut preview: Preview) -> Preview {
 }
 
 /// Describes how a rollout in progress and a queued update affect this update.
-fn meanwhile(service: &Service, settings: &UpdateSettings) -> Vec<String> {
+fn concurrent_updates(service: &Service, settings: &UpdateSettings) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(queued) = &service.queued {
         notes.push(format!("this update replaces the queued one by {}", queued.by));
     }
+
     let Some(live) = service.active_rollout() else { return notes };
     let from = live.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string());
-    let (id, to, phase, by) = (live.id, live.to, live.phase, &live.by);
+    let Rollout { id, to, phase, by, .. } = &**live;
     let which = format!("rollout {id} ({from} to {to}, {phase}, started by {by})");
+
     notes.push(match settings.on_update {
         _ if phase.is_accepted() => format!("{which} ends, completed: this one starts from {to}"),
         _ if live.from.is_none() => format!("{which} ends, superseded"),
@@ -233,7 +267,7 @@ fn meanwhile(service: &Service, settings: &UpdateSettings) -> Vec<String> {
 }
 
 /// Describes the rollout from one revision to another.
-struct Course<'a> {
+struct Describer<'a> {
     spec: &'a ServiceSpec,
     replicas: u32,
     old: String,
@@ -245,9 +279,9 @@ struct Course<'a> {
     detection: Option<Detection>,
 }
 
-impl Course<'_> {
+impl Describer<'_> {
     /// Describes a first deployment. It has no steps and no revision to roll back to.
-    fn first(&self, preview: &mut Preview) {
+    fn first_deployment(&self, preview: &mut Preview) {
         let min_ready = self.spec.update.min_ready;
         let tasks = counted(self.replicas, "task");
         let text =
@@ -266,7 +300,7 @@ impl Course<'_> {
         self.hooks(preview, HookPoint::PostPromote);
         let text = format!("{} becomes the stable version", self.new);
         preview.steps.push(Planned { text, at_least: Duration::ZERO });
-        self.leave(preview);
+        self.retire_old(preview);
     }
 
     fn start(&self, preview: &mut Preview) {
@@ -285,8 +319,8 @@ impl Course<'_> {
     fn hooks(&self, preview: &mut Preview, on: HookPoint) {
         let count = self.spec.update.hooks.iter().filter(|hook| hook.on == on).count();
         if count > 0 {
-            let asked = counted(u32::try_from(count).unwrap_or(u32::MAX), "hook");
-            let text = format!("call {asked} at {on}: each must return 2xx");
+            let hooks = counted(u32::try_from(count).unwrap_or(u32::MAX), "hook");
+            let text = format!("call {hooks} at {on}: each must return 2xx");
             preview.steps.push(Planned { text, at_least: Duration::ZERO });
         }
     }
@@ -295,17 +329,28 @@ impl Course<'_> {
         if self.replicas == 0 {
             let text = "the service has 0 replicas, so there are no tasks to replace".to_owned();
             preview.steps.push(Planned { text, at_least: Duration::ZERO });
-            return self.monitor(preview);
+        } else if self.keeps_only_task() {
+            self.trial(preview);
+            preview.tasks_max = 2;
+        } else {
+            self.trial(preview);
+            self.batches(preview);
         }
+        self.monitor(preview);
+    }
+
+    /// Describes the steps in which the first new task of a rolling update is analysed, if there are any.
+    fn trial(&self, preview: &mut Preview) {
         let settings = &self.spec.update;
-        let keeps_only_task = self.keeps_only_task();
         if let Some(first) = self.steps().first() {
-            let share = self.step_words(first, first.weight.unwrap_or_default(), 1);
+            let share = self.describe_step(first, first.weight.unwrap_or_default(), 1);
             let text = format!("1 task of {}, {share}", self.new);
             // A larger service counts this time with its batches.
-            let start = if keeps_only_task { settings.min_ready } else { Duration::ZERO };
+            let start = if self.keeps_only_task() { settings.min_ready } else { Duration::ZERO };
             preview.steps.push(Planned { text, at_least: start.saturating_add(first.hold) });
         }
+
+        // The middle one of three steps compares the versions at equal weights.
         if let [_, Step { weight: Some(weight), .. }, _] = self.steps()[..]
             && settings.analysis.mode == Analysis::On
         {
@@ -316,10 +361,11 @@ impl Course<'_> {
             );
             preview.steps.push(Planned { text, at_least: Duration::ZERO });
         }
-        if keeps_only_task {
-            preview.tasks_max = 2;
-            return self.monitor(preview);
-        }
+    }
+
+    /// Describes how a rolling update replaces the tasks.
+    fn batches(&self, preview: &mut Preview) {
+        let settings = &self.spec.update;
         let limits = ReplacementLimits::new(settings, &self.spec.template, self.replicas);
         let (room, order) = match limits.order {
             Order::StartFirst => (limits.surge, "new before old"),
@@ -331,7 +377,9 @@ impl Course<'_> {
             Order::StartFirst => self.replicas.saturating_add(limits.surge),
             Order::StopFirst => self.replicas,
         };
-        let (tasks, ready) = (counted(self.replicas, "task"), span(settings.min_ready));
+
+        let tasks = counted(self.replicas, "task");
+        let ready = span(settings.min_ready);
         let mut text = format!(
             "{tasks} of {} replace those of {}, {batch} at a time, {order}, watching each for {ready}",
             self.new, self.old
@@ -339,9 +387,11 @@ impl Course<'_> {
         if !settings.delay.is_zero() && batches > 1 {
             text = format!("{text}, {} between batches", span(settings.delay));
         }
+
         let delays = settings.delay.saturating_mul(batches.saturating_sub(1));
         let at_least = settings.min_ready.saturating_mul(batches).saturating_add(delays);
         preview.steps.push(Planned { text, at_least });
+
         if let Some(volume) = self.spec.template.exclusive_volume(self.replicas)
             && settings.order == Order::StartFirst
         {
@@ -349,7 +399,6 @@ impl Course<'_> {
                 "stop-first: each old task stops before its successor starts, because only one may write to volume {volume}"
             ));
         }
-        self.monitor(preview);
     }
 
     /// Whether the only old task of a rolling update keeps running until the new revision is stable.
@@ -358,7 +407,8 @@ impl Course<'_> {
     }
 
     fn recreate(&self, preview: &mut Preview) {
-        let (tasks, ready) = (counted(self.replicas, "task"), span(self.spec.update.min_ready));
+        let tasks = counted(self.replicas, "task");
+        let ready = span(self.spec.update.min_ready);
         let text = format!("all tasks of {} stop", self.old);
         preview.steps.push(Planned { text, at_least: Duration::ZERO });
         let text = format!("{tasks} of {} start, and must be ready for {ready}", self.new);
@@ -388,21 +438,25 @@ impl Course<'_> {
     fn traffic_split(&self, preview: &mut Preview) {
         preview.tasks_max = self.replicas.saturating_mul(2);
         let steps = self.steps();
-        let (mut weight, mut tasks) = (Weight::ZERO, 0);
+
+        let mut weight = Weight::ZERO;
+        let mut tasks = 0;
         for (i, step) in steps.iter().enumerate() {
             weight = step.weight.unwrap_or(weight).max(weight);
             let need = needed_for(weight, step.scale, self.replicas);
             let start = if need > tasks { self.spec.update.min_ready } else { Duration::ZERO };
             tasks = tasks.max(need);
+
             let text = format!(
                 "step {} of {}: {} of {}, {}",
                 i + 1,
                 steps.len(),
                 counted(need, "task"),
                 self.new,
-                self.step_words(step, weight, need)
+                self.describe_step(step, weight, need)
             );
             preview.steps.push(Planned { text, at_least: start.saturating_add(step.hold) });
+
             if i + 1 < steps.len() {
                 self.hooks(preview, HookPoint::PerStep);
             }
@@ -422,53 +476,62 @@ impl Course<'_> {
     /// Describes what the analysis of requests does, and how much traffic it needs for that.
     fn analysis(&self, preview: &mut Preview) {
         if !self.is_analysed {
-            let compares = preview.from.is_some() && !self.spec.is_one_off() && self.replicas > 0;
-            let note = || unanalysed(&self.spec.update).to_owned();
-            return preview.notes.extend(compares.then(note));
+            if preview.from.is_some() && !self.spec.is_one_off() && self.replicas > 0 {
+                preview.notes.push(unanalysed(&self.spec.update).to_owned());
+            }
+            return;
         }
+
         let UpdateSettings { analysis, failure_action, .. } = &self.spec.update;
-        if (analysis.mode, *failure_action) == (Analysis::On, FailureAction::Rollback) {
-            let (old, new) = (&self.old, &self.new);
+        if analysis.mode == Analysis::On && *failure_action == FailureAction::Rollback {
+            let Self { old, new, .. } = self;
             let text =
                 format!("requests to {new} fail more often than those to {old}, or take longer");
             preview.triggers.insert(0, text);
         }
-        let steps = self.steps();
-        let parts = steps.iter().filter_map(|step| Some((step, step.weight?)));
-        let mut parts = parts.filter(|(_, weight)| ![Weight::ZERO, Weight::FULL].contains(weight));
-        let first = parts.find(|(step, _)| !step.hold.is_zero());
-        // A rolling update waits for more requests in its next step, if there are any.
-        let first = first.filter(|_| {
-            self.spec.update.strategy != Strategy::Rolling
-                || steps.len() < 3
-                || self.detection.is_some_and(Detection::is_idle)
-        });
-        let note = first.and_then(|(step, weight)| {
-            let tasks = needed_for(weight, step.scale, self.replicas);
-            match self.detection {
-                None => Some(words::traffic(step, weight, tasks)),
-                Some(detection) => detection.too_short(step, weight, tasks),
-            }
-        });
-        preview.notes.extend(note);
+        preview.notes.extend(self.traffic_note());
     }
 
-    /// Describes a step for which `tasks` of the new revision are needed, and how soon its requests show a fault.
-    fn step_words(&self, step: &Step, weight: Weight, tasks: u32) -> String {
-        let match_rules = [&self.spec.update.match_rules[..], &step.match_rules].concat();
-        let step = Step { match_rules, ..step.clone() };
-        let waits = self.is_analysed && needs_requests(&self.spec.update, weight);
-        let text = step_words(&step, weight, waits, &metrics::gated(self.spec));
-        let is_shared = weight != Weight::ZERO && weight != Weight::FULL;
-        let detection = self.detection.filter(|_| is_shared);
-        match detection.and_then(|detection| detection.words(weight, tasks)) {
-            Some(found) => format!("{text}; {found}"),
-            None => text,
+    /// Says how much traffic the first step that compares the versions needs, or that it's too short.
+    fn traffic_note(&self) -> Option<String> {
+        let steps = self.steps();
+
+        // A rolling update waits for more requests in its next step, if there are any.
+        let compares_later = self.spec.update.strategy == Strategy::Rolling && steps.len() >= 3;
+        if compares_later && !self.detection.is_some_and(Detection::is_idle) {
+            return None;
+        }
+
+        let is_split = |weight: Weight| weight != Weight::ZERO && weight != Weight::FULL;
+        let step =
+            steps.iter().find(|step| step.weight.is_some_and(is_split) && !step.hold.is_zero())?;
+        let weight = step.weight?;
+        let tasks = needed_for(weight, step.scale, self.replicas);
+        match self.detection {
+            None => Some(words::traffic(step, weight, tasks)),
+            Some(detection) => detection.too_short(step, weight, tasks),
         }
     }
 
+    /// Describes a step for which `tasks` of the new revision are needed, and how soon its requests show a fault.
+    fn describe_step(&self, step: &Step, weight: Weight, tasks: u32) -> String {
+        let match_rules = [&self.spec.update.match_rules[..], &step.match_rules].concat();
+        let step = Step { match_rules, ..step.clone() };
+        let waits = self.is_analysed && needs_requests(&self.spec.update, weight);
+        let text = describe_step(&step, weight, waits, &metrics::gated(self.spec));
+
+        let is_shared = weight != Weight::ZERO && weight != Weight::FULL;
+        if is_shared
+            && let Some(detection) = self.detection
+            && let Some(estimate) = detection.describe(weight, tasks)
+        {
+            return format!("{text}; {estimate}");
+        }
+        text
+    }
+
     /// Describes what happens to the old revision after the new one is stable.
-    fn leave(&self, preview: &mut Preview) {
+    fn retire_old(&self, preview: &mut Preview) {
         let settings = &self.spec.update;
         let old = &self.old;
         let (kept, how) = match settings.strategy {

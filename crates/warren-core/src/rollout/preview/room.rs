@@ -20,7 +20,7 @@ pub(super) fn note(
     preview: &Preview,
 ) -> Option<String> {
     let replicas = preview.replicas;
-    let (beside, instead) = match spec.update.strategy {
+    let (extra_tasks, instead) = match spec.update.strategy {
         Strategy::Canary | Strategy::BlueGreen => {
             (replicas, "--strategy rolling --order stop-first")
         }
@@ -28,8 +28,12 @@ pub(super) fn note(
         Strategy::Rolling => (u32::from(preview.tasks_max > replicas), "--order stop-first"),
         Strategy::Recreate => return None,
     };
-    let most = spec.placement.max_per_node?;
-    let stable = service.stable.filter(|_| beside > 0)?;
+    let limit = spec.placement.max_per_node?;
+    let stable = service.stable?;
+    if extra_tasks == 0 {
+        return None;
+    }
+
     let group = Group {
         service: service.id,
         revision: stable,
@@ -38,6 +42,7 @@ pub(super) fn note(
         image: ImageFit::new(state, &spec.template, &spec.placement),
         near: BTreeSet::new(),
     };
+
     let node = |id| state.node(id).map(Arc::as_ref);
     let stays = |task: &&Task| {
         let is_wanted = task.is_wanted() && task.slot.0 <= replicas;
@@ -47,21 +52,24 @@ pub(super) fn note(
     let presence = Presence::of(&group, old.iter().copied(), node);
     let nodes = NodeSet::empty(state.nodes().map(Arc::as_ref));
     let free = scheduler::room_per_limit(&group, &nodes, &presence);
+
     let room = u32::try_from(old.len()).unwrap_or(u32::MAX).saturating_add(free);
-    let needed = replicas.saturating_add(beside);
-    (needed > room).then(|| {
-        let advice = if replicas > room {
-            "Add nodes or raise --max-per-node".to_owned()
-        } else {
-            format!(
-                "Add nodes, raise --max-per-node, or use {instead}, which stops each old task before its successor \
-                 starts"
-            )
-        };
+    let needed = replicas.saturating_add(extra_tasks);
+    if needed <= room {
+        return None;
+    }
+
+    let advice = if replicas > room {
+        "Add nodes or raise --max-per-node".to_owned()
+    } else {
         format!(
-            "the rollout will get stuck: both versions together need {}, and --max-per-node {most} leaves room for \
-             {room}. {advice}",
-            counted(needed, "task")
+            "Add nodes, raise --max-per-node, or use {instead}, which stops each old task before its successor \
+             starts"
         )
-    })
+    };
+    Some(format!(
+        "the rollout will get stuck: both versions together need {}, and --max-per-node {limit} leaves room for \
+         {room}. {advice}",
+        counted(needed, "task")
+    ))
 }

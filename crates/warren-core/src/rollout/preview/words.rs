@@ -23,7 +23,7 @@ pub(super) fn traffic(step: &Step, weight: Weight, tasks: u32) -> String {
 
 /// Describes a step: its traffic weight, its duration and the gate at its end, which may wait for requests and for
 /// `metrics`.
-pub(super) fn step_words(step: &Step, weight: Weight, waits: bool, metrics: &str) -> String {
+pub(super) fn describe_step(step: &Step, weight: Weight, waits: bool, metrics: &str) -> String {
     let rules: Vec<_> = step.match_rules.iter().map(ToString::to_string).collect();
     let mut text = if weight == Weight::FULL || (weight > Weight::ZERO && rules.is_empty()) {
         format!("{weight} of the traffic")
@@ -35,6 +35,7 @@ pub(super) fn step_words(step: &Step, weight: Weight, waits: bool, metrics: &str
     if !step.hold.is_zero() {
         text = format!("{text}, kept for {}", span(step.hold));
     }
+
     if step.analyze.is_on() && waits {
         text = format!("{text}, then {REQUESTS_MIN} requests for the analysis");
     } else if step.analyze.is_on() && metrics.is_empty() {
@@ -43,6 +44,7 @@ pub(super) fn step_words(step: &Step, weight: Weight, waits: bool, metrics: &str
     if step.analyze.is_on() && !metrics.is_empty() {
         text = format!("{text}, until these metrics are good: {metrics}");
     }
+
     if let Some(rule) = &step.approve {
         text = format!("{text}, then {}", approvals(rule));
     }
@@ -94,19 +96,20 @@ fn failures(settings: &UpdateSettings, replicas: u32, new: &str) -> Vec<String> 
     if replicas == 0 {
         return Vec::new();
     }
+
     let progress = span(settings.progress_deadline);
     let mut failures = vec![
         failed_tasks(settings, replicas, new),
         format!("there is no progress for {progress} while waiting for tasks"),
     ];
+
     let mut gates: Vec<_> =
         settings.hooks.iter().map(|hook| hook.on).filter(|on| on.is_gate()).collect();
     gates.dedup();
-    let own = settings.steps.iter().any(|step| step.run.is_some());
     for on in gates {
         failures.push(format!("a hook at {on} times out or doesn't return 2xx"));
     }
-    if own {
+    if settings.steps.iter().any(|step| step.run.is_some()) {
         failures.push("the hook of a step times out or doesn't return 2xx".to_owned());
     }
     failures
@@ -114,11 +117,13 @@ fn failures(settings: &UpdateSettings, replicas: u32, new: &str) -> Vec<String> 
 
 /// Describes how many tasks must fail.
 fn failed_tasks(settings: &UpdateSettings, replicas: u32, new: &str) -> String {
-    let (percent, deadline) = (settings.max_failure_percent, span(settings.healthy_deadline));
+    let percent = settings.max_failure_percent;
+    let deadline = span(settings.healthy_deadline);
     let allowed = u64::from(replicas) * u64::from(percent) / 100;
     if allowed == 0 {
         return format!("a task of {new} exits or is not ready within {deadline}");
     }
+
     let some = format!("{allowed} of {} of {new}", counted(replicas, "task"));
     let (some, at_start) = match settings.strategy {
         Strategy::Canary => (format!("{percent}% of the tasks of {new} in a step"), ""),
