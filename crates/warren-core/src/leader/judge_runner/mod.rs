@@ -3,15 +3,17 @@
 //!
 //! [`crate::analysis::judge`] is the statistical test. This module decides which requests it sees (`endpoints`), when
 //! slowness counts (`warm_up`), what a late outage means (`outage`), when failures are too many to count (`successes`),
-//! and when there's enough evidence to accept a version (`case`). `probation` and then `aftercare` watch it afterwards.
+//! and when there's enough evidence to accept a version (`rollout_analysis`). `probation` and then `release_monitor`
+//! watch it afterwards.
 
-mod aftercare;
-mod case;
+mod context;
 mod endpoints;
 mod error_series;
 mod outage;
 mod probation;
 mod rate;
+mod release_monitor;
+mod rollout_analysis;
 mod shared_fault;
 mod successes;
 mod warm_up;
@@ -28,12 +30,13 @@ use crate::rollout::{Rollout, Standing};
 use crate::spec::ServiceName;
 use crate::time::ClusterTime;
 use crate::units::Weight;
-use aftercare::ReleaseMonitor;
-use case::{Context, RolloutAnalysis};
+use context::Context;
 use endpoints::Report;
 use imbl::OrdMap;
 use probation::Probation;
 use rate::RequestRate;
+use release_monitor::ReleaseMonitor;
+use rollout_analysis::RolloutAnalysis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

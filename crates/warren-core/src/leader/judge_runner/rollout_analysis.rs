@@ -1,5 +1,6 @@
 //! The judges of one rollout: what they see, and what follows from their findings.
 
+use super::context::Context;
 use super::endpoints::{Endpoints, Pair, Report};
 use super::error_series::{ErrorSeries, exceeds, tolerated_rate};
 use super::outage::Outage;
@@ -13,22 +14,15 @@ use crate::analysis::judge::{
 use crate::analysis::request_counts::{Counts, RequestOutcome, TaskCounts};
 use crate::id::TaskId;
 use crate::objects::baseline::ErrorCount;
-use crate::objects::service::Service;
 use crate::observed::Judgement;
-use crate::rollout::{
-    Comparison, Evidence, Figures, Kind, Pending, REQUESTS_MIN, Rollout, Trigger,
-};
-use crate::spec::{Sticky, Strategy};
+use crate::rollout::{Comparison, Evidence, Figures, Kind, Pending, REQUESTS_MIN, Trigger};
 use crate::time::{ClusterTime, millis};
-use crate::timings::Timings;
-use crate::units::{Weight, counted, percent};
+use crate::units::{counted, percent};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strum::EnumCount as _;
 use strum::IntoEnumIterator as _;
 
-/// The lower bound on [`Context::cold_start`], even with a short `min_ready`.
-const COLD_MIN: Duration = Duration::from_secs(10);
 /// How many requests to the new version are enough to accept it. If 2% of them fail, 99.9% of rollouts have seen three
 /// errors by then, and go on until the judge is sure.
 const REQUESTS_TO_ACCEPT: u64 = 600;
@@ -36,7 +30,7 @@ const REQUESTS_TO_ACCEPT: u64 = 600;
 /// count, and by at least this fraction of all requests.
 const SUSPICIOUS_COUNT: f64 = 2.5;
 const SUSPICIOUS_FRACTION: f64 = 0.004;
-/// How many times [`Timings::compare`] a rollout waits while the new version looks worse, and for a silent node.
+/// How many times `Timings::compare` a rollout waits while the new version looks worse, and for a silent node.
 const WAIT_FACTOR_IF_WORSE: u32 = 9;
 const WAIT_FACTOR_IF_SILENT: u32 = 15;
 /// How long a version has had traffic before a lack of successful responses counts. Its first ones may fail.
@@ -52,20 +46,6 @@ const WITHOUT_CONTROL: &str =
 
 /// The index of the unsuccessful requests in what [`tally`] returns.
 const UNSUCCESSFUL: usize = 1;
-
-/// What the analysis needs to know about a rollout at the end of a cell.
-pub(super) struct Context<'a> {
-    pub(super) service: &'a Service,
-    pub(super) live: &'a Rollout,
-    /// The tasks of both revisions that get requests.
-    pub(super) tasks: &'a BTreeMap<TaskId, JudgedTask>,
-    pub(super) now: ClusterTime,
-    pub(super) timings: Timings,
-    /// The name of a node that is up but doesn't report its requests.
-    pub(super) silent: Option<&'a str>,
-    /// Whether the service has too few requests to wait for.
-    pub(super) is_quiet: bool,
-}
 
 /// The judges of one rollout, and what they have found.
 #[derive(Clone, Debug, Default)]
@@ -100,41 +80,6 @@ pub(super) struct RolloutAnalysis {
     advisory_judges: BTreeMap<Metric, Judge>,
     /// The advisory judges' first finding.
     warning: Option<String>,
-}
-
-impl<'a> Context<'a> {
-    /// How long the latency of a new task is ignored altogether.
-    fn cold_start(&self) -> Duration {
-        self.live.settings.min_ready.max(COLD_MIN)
-    }
-
-    fn has_control(&self) -> bool {
-        self.tasks.values().any(|judged| !judged.is_new)
-    }
-
-    /// Whether certain users get the new revision. They may fail more often than others for reasons of their own, so
-    /// the requests to both revisions cannot be compared.
-    fn has_selection_bias(&self) -> bool {
-        let update = &self.service.spec.update;
-        let has_rules = self.live.current_step().is_some_and(|step| !step.match_rules.is_empty());
-        let chooses = has_rules || !update.match_rules.is_empty() || update.sticky != Sticky::Off;
-
-        // If the new version is the only one left, all users get it.
-        chooses && self.has_control()
-    }
-
-    fn traffic(&self) -> Traffic<'a> {
-        let Self { service, live, tasks, .. } = *self;
-        let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let new = tasks.values().filter(|judged| judged.is_new).count();
-        let equal = || Weight::carried_by(count(new), count(tasks.len()));
-        Traffic {
-            epoch: service.split.epoch,
-            new_share: service.split.weight_of(live.to).unwrap_or_else(equal),
-            tasks,
-            is_trial: live.strategy == Strategy::Rolling && live.step == 0 && !live.is_last_step(),
-        }
-    }
 }
 
 impl RolloutAnalysis {
