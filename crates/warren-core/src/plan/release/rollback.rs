@@ -1,0 +1,183 @@
+//! Rolls back a failed release, dependents first. A member keeps its new spec if going back could harm data.
+
+use super::ReleasePlanner;
+use crate::objects::app::{Outcome, Progress, Step, Transition};
+use crate::objects::service::Service;
+use crate::plan::task_view::TaskView;
+use crate::rollout::{Pause, Phase};
+use crate::spec::{FailureAction, Mode, OnChangedData, ServiceName};
+
+const STOPPED_WITH_CHANGES: &str = "it's stopped, and may have converted its data; deploy a fix, or roll back if the old image can use that data";
+
+impl ReleasePlanner<'_, '_> {
+    /// Returns the changed members to their old specs, after the member named `failed` has failed.
+    pub(super) fn roll_back(&mut self, failed: &ServiceName) -> Vec<Transition> {
+        let steps = &self.release.steps;
+        let failed = self.release.step(failed).map(|(_, step)| step);
+        if !self.may_roll_back(failed) {
+            return vec![Transition::End(Outcome::Failed)];
+        }
+
+        // Whether each step, or anything that depends on it, still has to go back. Dependents come later in `steps`.
+        let mut is_busy = vec![false; steps.len()];
+        let mut transitions = Vec::new();
+        for (index, step) in steps.iter().enumerate().rev() {
+            let name = &step.member.spec.name;
+            let goes_first = |other: &Step| {
+                other.member.depends_on(name) || other.member.is_peer_of(&step.member)
+            };
+            let is_blocked =
+                steps.iter().zip(&is_busy).any(|(other, busy)| *busy && goes_first(other));
+            let must_revert =
+                step.is_applied && !matches!(step.progress, Progress::Reverted | Progress::Kept);
+            is_busy[index] = is_blocked || must_revert;
+
+            if !must_revert {
+                continue;
+            }
+            if is_blocked {
+                self.wait(step, "waiting for the rollback of its dependents and peers".to_owned());
+            } else if let Some(transition) = self.revert(index, failed) {
+                transitions.push(transition);
+            }
+        }
+
+        if !is_busy.contains(&true) {
+            let is_partial = steps.iter().any(|step| step.progress == Progress::Kept);
+            let outcome = if is_partial { Outcome::PartlyRolledBack } else { Outcome::RolledBack };
+            transitions.push(Transition::End(outcome));
+        }
+        transitions
+    }
+
+    /// Whether the release is undone, rather than left as it is.
+    fn may_roll_back(&self, failed: Option<&Step>) -> bool {
+        let has_good_release = self.app.succeeded().next().is_some();
+        let job_pauses = failed.is_some_and(|step| {
+            step.run.is_some() && step.member.spec.update.failure_action == FailureAction::Pause
+        });
+        has_good_release && !job_pauses && !self.release.steps.iter().any(Step::is_stranded)
+    }
+
+    /// Starts or follows the rollback of one member.
+    fn revert(&mut self, index: usize, failed: Option<&Step>) -> Option<Transition> {
+        let step = &self.release.steps[index];
+        let Some(service) = self.service(step).filter(|service| !service.deleting) else {
+            return Some(Transition::Step(index, Progress::Reverted));
+        };
+        if step.progress == Progress::Reverting {
+            return Self::check_revert(index, step, &service);
+        }
+
+        if let Some(why) = self.reason_to_keep(step, &service, failed) {
+            return Some(Transition::Keep(index, why));
+        }
+        if let Some(name) = self.migrating_with_image_of(step) {
+            let why = format!("waiting until {name} has started, because it may be migrating data");
+            return self.wait(step, why);
+        }
+        Some(Transition::Step(index, Progress::Reverting))
+    }
+
+    /// How a member's rollback has ended. `None` while it's in progress.
+    fn check_revert(index: usize, step: &Step, service: &Service) -> Option<Transition> {
+        if service.has_changed_mounts() {
+            return Some(Transition::Keep(index, STOPPED_WITH_CHANGES.to_owned()));
+        }
+
+        let is_back = step.before.as_ref().is_none_or(|old| old.template == service.spec.template);
+        let has_succeeded = match &service.rollout {
+            Some(live) if live.phase == Phase::RollbackStalled || !live.pauses.is_empty() => false,
+            Some(live) if live.phase == Phase::Standby && is_back => true,
+            Some(_) => return None,
+            None => is_back,
+        };
+
+        if has_succeeded {
+            Some(Transition::Step(index, Progress::Reverted))
+        } else {
+            Some(Transition::Keep(index, "its rollback failed".to_owned()))
+        }
+    }
+
+    /// Why a service stays as it is although the release has failed, if it does.
+    fn reason_to_keep(
+        &self,
+        step: &Step,
+        service: &Service,
+        failed: Option<&Step>,
+    ) -> Option<String> {
+        let live = service.rollout.as_ref();
+        if live.is_some_and(|live| live.pauses.contains_key(&Pause::Migration)) {
+            return Some("it's still starting, and may be migrating data".to_owned());
+        }
+        if live.is_some_and(|live| live.phase.is_back()) && service.has_changed_mounts() {
+            return Some(STOPPED_WITH_CHANGES.to_owned());
+        }
+        if service.forbids_undoing(step) || self.is_upgraded_store(step, service, failed) {
+            return Some(
+                "it has started with a new image, which may have converted its data".to_owned(),
+            );
+        }
+
+        if step.revision != Some(service.current) {
+            return None;
+        }
+
+        if let Some(name) = self.kept_backend(service, failed) {
+            return Some(format!("it has taken over a port of {name}, which keeps its new image"));
+        }
+
+        // A worker has to match the web server whose image it shares.
+        let template = &service.spec.template;
+        let is_tied = |other: &&Step| {
+            self.service(other).is_some_and(|kept| {
+                kept.forbids_undoing(other) && kept.spec.template.has_image_of(template)
+            })
+        };
+        let tied = self.release.steps.iter().find(is_tied)?;
+        Some(format!("it runs the same image as {}", tied.member.spec.name))
+    }
+
+    /// A service that gave a published port to `front` and won't roll back. Its new image may not serve that port.
+    fn kept_backend(&self, front: &Service, failed: Option<&Step>) -> Option<&ServiceName> {
+        for moved in &self.release.moved_ports {
+            let Some((_, step)) = self.release.step(&moved.from) else { continue };
+            let Some(backend) = self.service(step) else { continue };
+
+            let has_port = front.spec.publish.iter().any(|own| own.port == moved.port.port);
+            let is_kept =
+                backend.forbids_undoing(step) || self.is_upgraded_store(step, &backend, failed);
+            if has_port && is_kept && front.stable == Some(front.current) {
+                return Some(&moved.from);
+            }
+        }
+        None
+    }
+
+    /// Whether a service with data has started with a new image that isn't to blame, like an upgraded database.
+    fn is_upgraded_store(&self, step: &Step, service: &Service, failed: Option<&Step>) -> bool {
+        let new = &step.member.spec.template;
+        let is_blamed = failed.is_some_and(|failed| failed.member.spec.template.has_image_of(new));
+        let may_return = service.spec.update.on_changed_data == OnChangedData::Rollback;
+
+        // Its files may be converted as soon as the new image has started, whether it became ready or not.
+        let has_started = |task: &TaskView<'_>| task.revision == service.current && task.serves();
+        let has_run = service.spec.template.has_image_of(new)
+            && service.spec.mode != Mode::Job
+            && (service.is_settled() || self.tasks(service).iter().any(has_started));
+        step.changes_image_of_data() && has_run && !is_blamed && !may_return
+    }
+
+    /// A service with the step's new image that may be migrating, within its deadline. It may be the step's own.
+    fn migrating_with_image_of(&self, step: &Step) -> Option<ServiceName> {
+        let mut services = self.release.steps.iter().filter_map(|other| self.service(other));
+        let migrating = services.find(|service| {
+            let is_overdue = service.rollout.as_ref().is_some_and(|live| !live.pauses.is_empty());
+            !is_overdue
+                && service.spec.template.has_image_of(&step.member.spec.template)
+                && self.planner.state.may_be_migrating(service)
+        })?;
+        Some(migrating.spec.name.clone())
+    }
+}
