@@ -65,26 +65,33 @@ impl FromStr for Target {
     type Err = InvalidTarget;
 
     fn from_str(text: &str) -> Result<Self, InvalidTarget> {
-        let refuse = || InvalidTarget(text.to_owned());
+        let invalid = || InvalidTarget(text.to_owned());
         if let Some(path) = text.strip_prefix("unix:") {
             let path = path.strip_prefix("//").unwrap_or(path);
             return if path.starts_with('/') {
                 Ok(Self::Unix(PathBuf::from(path)))
             } else {
-                Err(refuse())
+                Err(invalid())
             };
         }
+
         let address = text.strip_prefix("http://").unwrap_or(text);
-        let (host, port) = address.rsplit_once(':').ok_or_else(refuse)?;
-        let port_fits = port.parse::<u16>().is_ok_and(|port| port > 0);
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let host_fits = bracketed.map_or_else(
-            || !host.is_empty() && host.chars().all(plain),
-            |host| host.parse::<std::net::Ipv6Addr>().is_ok(),
-        );
-        if port_fits && host_fits { Ok(Self::Tcp(address.to_owned())) } else { Err(refuse()) }
+        let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+        let is_valid_port = port.parse::<u16>().is_ok_and(|port| port > 0);
+        if !is_valid_port || !is_valid_host(host) {
+            return Err(invalid());
+        }
+        Ok(Self::Tcp(address.to_owned()))
     }
+}
+
+/// Whether `host` looks like a hostname, an IPv4 address, or an IPv6 address in brackets.
+fn is_valid_host(host: &str) -> bool {
+    if let Some(address) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        return address.parse::<std::net::Ipv6Addr>().is_ok();
+    }
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    !host.is_empty() && host.chars().all(is_allowed)
 }
 
 impl fmt::Display for Target {
@@ -118,10 +125,10 @@ pub fn endpoint(target: &Target) -> Result<Endpoint, ConnectError> {
     };
     let endpoint = Endpoint::try_from(uri)
         .map_err(|source| ConnectError { target: target.clone(), source })?;
-    Ok(timed(endpoint))
+    Ok(configure(endpoint))
 }
 
-fn timed(endpoint: Endpoint) -> Endpoint {
+fn configure(endpoint: Endpoint) -> Endpoint {
     endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
@@ -178,7 +185,8 @@ impl Dialer {
         if keys.is_empty() {
             return Err(DialError::NoManager);
         }
-        Ok(open(address, keys, self.credentials.clone()).await?.1)
+        let (_, channel) = open(address, keys, self.credentials.clone()).await?;
+        Ok(channel)
     }
 
     /// Returns a lazy channel to the manager `node`, which reconnects if the connection breaks.
@@ -199,11 +207,15 @@ impl Dialer {
         node: NodeId,
         address: &str,
     ) -> Result<(Channel, HangUp), DialError> {
-        let (key, own) = (self.key_of(node)?, self.credentials.borrow().clone());
+        let key = self.key_of(node)?;
+        let own = self.credentials.borrow().clone();
         let (_, stream) = connect_by_key(address, [key].into(), own.as_ref()).await?;
+
         let socket = stream.get_ref().0.as_fd().try_clone_to_owned();
         let socket = socket.map_err(|error| TrustError::Handshake(error.to_string()))?;
-        let (address, credentials) = (address.to_owned(), self.credentials.clone());
+
+        let address = address.to_owned();
+        let credentials = self.credentials.clone();
         let channel = reconnecting(address, [key].into(), credentials, Some(stream));
         Ok((channel, HangUp(socket.into())))
     }
@@ -298,20 +310,23 @@ fn reconnecting(
 ) -> Channel {
     let first = Mutex::new(first);
     let connector = tower::service_fn(move |_| {
-        let (address, keys, own) = (address.clone(), keys.clone(), credentials.borrow().clone());
+        let address = address.clone();
+        let keys = keys.clone();
+        let own = credentials.borrow().clone();
         let first = first.lock().unwrap_or_else(PoisonError::into_inner).take();
         async move {
             match first {
                 Some(stream) => Ok(TokioIo::new(stream)),
                 None => {
-                    let made = connect_by_key(&address, keys, own.as_ref()).await;
-                    made.map(|(_, stream)| TokioIo::new(stream))
+                    let connected = connect_by_key(&address, keys, own.as_ref()).await;
+                    connected.map(|(_, stream)| TokioIo::new(stream))
                 }
             }
         }
     });
+
     // This address is not used, since the connector knows the real one.
-    let endpoint = timed(Endpoint::from_static("http://warren"));
+    let endpoint = configure(Endpoint::from_static("http://warren"));
     endpoint.connect_timeout(HANDSHAKE_TIMEOUT).connect_with_connector_lazy(connector)
 }
 
@@ -327,10 +342,10 @@ pub async fn connect_by_ca(address: &str, ca: &str) -> Result<Channel, ConnectEr
         .domain_name(MANAGER_NAME)
         .timeout(HANDSHAKE_TIMEOUT);
     // The URI is only the address. The certificate has another name, which is set above.
-    let refused = |source| ConnectError { target: target.clone(), source };
-    let endpoint = Endpoint::try_from(format!("https://{address}")).map_err(refused)?;
-    let endpoint = endpoint.tls_config(tls).map_err(refused)?;
-    timed(endpoint).connect().await.map_err(refused)
+    let connect_error = |source| ConnectError { target: target.clone(), source };
+    let endpoint = Endpoint::try_from(format!("https://{address}")).map_err(connect_error)?;
+    let endpoint = endpoint.tls_config(tls).map_err(connect_error)?;
+    configure(endpoint).connect().await.map_err(connect_error)
 }
 
 /// A failed connection attempt of a node.
@@ -358,7 +373,7 @@ pub enum DialError {
 /// Otherwise the error of the file system.
 pub async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
     if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-        return Err(refused(format!(
+        return Err(invalid_input(format!(
             "{} is longer than {SOCKET_PATH_BYTES_MAX} bytes, the limit for the path of a socket: \
              choose a shorter data directory",
             path.display()
@@ -371,15 +386,20 @@ pub async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
 }
 
 async fn clear_stale(path: &Path) -> io::Result<()> {
-    let found = match std::fs::symlink_metadata(path) {
+    let metadata = match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found?,
+        metadata => metadata?,
     };
-    if !found.file_type().is_socket() {
-        return Err(refused(format!("{} is not a socket: delete or rename it", path.display())));
+    if !metadata.file_type().is_socket() {
+        return Err(invalid_input(format!(
+            "{} is not a socket: delete or rename it",
+            path.display()
+        )));
     }
-    let response = tokio::time::timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
-    match response {
+
+    // Only a refused connection shows that the socket's process is gone.
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
+    match connected {
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
             std::fs::remove_file(path)
         }
@@ -391,7 +411,7 @@ async fn clear_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-fn refused(problem: String) -> io::Error {
+fn invalid_input(problem: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, problem)
 }
 

@@ -34,45 +34,61 @@ pub struct Discovery {
     pub failures: Vec<String>,
 }
 
+/// One manager's response, and the connection that it came over.
+struct ManagerResponse {
+    /// The key that the manager proved in the TLS handshake.
+    key: Fingerprint,
+    report: ManagerReport,
+    /// The certificate of its CA, DER.
+    ca: Vec<u8>,
+    channel: Channel,
+}
+
 /// Asks all `known` managers at the same time. `ca` is the known certificate of the CA, DER. `credentials` are those of
-/// the caller, if it is a node. `elsewhere` has other addresses where the managers may be.
+/// the caller, if it is a node. `extra_addresses` has other addresses where the managers may be.
 pub async fn ask_managers(
     known: &[KnownManager],
     ca: &[u8],
     credentials: &CurrentCredentials,
-    elsewhere: &[String],
+    extra_addresses: &[String],
 ) -> Discovery {
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
     let mut addresses: BTreeSet<String> = known.iter().map(|known| known.address.clone()).collect();
-    addresses.extend(elsewhere.iter().cloned());
-    let ask = |address: String| timeout_at(deadline, ask(address, known, credentials));
-    let mut asked: FuturesUnordered<_> = addresses.iter().cloned().map(ask).collect();
+    addresses.extend(extra_addresses.iter().cloned());
+    let start_query = |address: String| timeout_at(deadline, query(address, known, credentials));
+    let mut queries: FuturesUnordered<_> = addresses.iter().cloned().map(start_query).collect();
+
     let mut discovery = Discovery {
         conclusion: Conclusion::Unchanged,
         ca: None,
         channels: vec![],
         failures: vec![],
     };
-    let (mut responses, mut cas, known_ca) = (Vec::new(), Vec::new(), sha256(ca));
-    while let Some(done) = asked.next().await {
-        match done {
-            Ok(Ok((key, response, ca, channel))) => {
-                discovery.channels.push((key, channel));
+    let known_ca = sha256(ca);
+    let mut reports = Vec::new();
+    let mut cas = Vec::new();
+    while let Some(result) = queries.next().await {
+        match result {
+            Ok(Ok(ManagerResponse { key, report, ca, channel })) => {
                 // A known manager may have a new address.
-                for moved in response.managers.iter().filter(|now| is_known(known, now)) {
-                    if addresses.len() < ADDRESSES_MAX && addresses.insert(moved.address.clone()) {
-                        asked.push(ask(moved.address.clone()));
+                for manager in report.managers.iter().filter(|manager| is_known(known, manager)) {
+                    if addresses.len() < ADDRESSES_MAX && addresses.insert(manager.address.clone())
+                    {
+                        queries.push(start_query(manager.address.clone()));
                     }
                 }
+
+                discovery.channels.push((key, channel));
                 cas.push(ca);
-                responses.push(response);
+                reports.push(report);
             }
             Ok(Err(why)) => discovery.failures.push(why),
             Err(_) => discovery.failures.push(format!("no response within {RESPONSE_TIMEOUT:?}")),
         }
-        discovery.conclusion = conclude(known, &known_ca, &responses);
+
+        discovery.conclusion = conclude(known, &known_ca, &reports);
         if let Conclusion::Changed { ca, .. } = &discovery.conclusion {
-            discovery.ca = cas.into_iter().find(|shown| sha256(shown) == *ca);
+            discovery.ca = cas.into_iter().find(|certificate| sha256(certificate) == *ca);
             break;
         }
     }
@@ -84,19 +100,22 @@ fn is_known(known: &[KnownManager], manager: &KnownManager) -> bool {
 }
 
 /// Queries the manager at `address`, if it's a known one. The TLS handshake proves which one it is.
-async fn ask(
+async fn query(
     address: String,
     known: &[KnownManager],
     credentials: &CurrentCredentials,
-) -> Result<(Fingerprint, ManagerReport, Vec<u8>, Channel), String> {
+) -> Result<ManagerResponse, String> {
     let connected = connect_known(&address, known, credentials.clone()).await;
-    let (from, channel) = connected.map_err(|error| error.to_string())?;
+    let (key, channel) = connected.map_err(|error| error.to_string())?;
+
     let mut client = MembershipClient::new(channel.clone());
     let response = client.get_managers(internal::GetManagersRequest {}).await;
     let response =
         response.map_err(|status| format!("{address}: {}", status.message()))?.into_inner();
-    let wrong = |error: warren_core::spec::FieldError| format!("{address}: {error}");
-    let managers = parse(&response.managers).map_err(wrong)?;
-    let ca = ca_hash(&response.ca).map_err(wrong)?;
-    Ok((from, ManagerReport { from: from.to_string(), managers, ca }, response.ca, channel))
+
+    let invalid = |error: warren_core::spec::FieldError| format!("{address}: {error}");
+    let managers = parse(&response.managers).map_err(invalid)?;
+    let ca = ca_hash(&response.ca).map_err(invalid)?;
+    let report = ManagerReport { from: key.to_string(), managers, ca };
+    Ok(ManagerResponse { key, report, ca: response.ca, channel })
 }

@@ -32,17 +32,21 @@ impl RequestId {
     /// What the cluster stores about a request: hashes, which reveal neither the ID nor the content.
     #[must_use]
     pub fn request(&self, by: &str, method: &str, message: &impl Message) -> Request {
-        let mut asked = Zeroizing::new(Vec::with_capacity(64 + message.encoded_len()));
-        asked.extend_from_slice(&self.0);
-        asked.extend_from_slice(method.as_bytes());
-        asked.push(0);
-        asked.extend_from_slice(&Zeroizing::new(message.encode_to_vec()));
-        Request { key: RequestKey(half(&self.0)), by: by.to_owned(), digest: half(&asked) }
+        let mut content = Zeroizing::new(Vec::with_capacity(64 + message.encoded_len()));
+        content.extend_from_slice(&self.0);
+        content.extend_from_slice(method.as_bytes());
+        content.push(0);
+        content.extend_from_slice(&Zeroizing::new(message.encode_to_vec()));
+        Request {
+            key: RequestKey(truncated_hash(&self.0)),
+            by: by.to_owned(),
+            digest: truncated_hash(&content),
+        }
     }
 }
 
 /// A SHA-256 hash truncated to 128 bits, which is enough to distinguish requests.
-fn half(bytes: &[u8]) -> [u8; 16] {
+fn truncated_hash(bytes: &[u8]) -> [u8; 16] {
     let hash = sha256(bytes);
     std::array::from_fn(|at| hash[at])
 }
@@ -51,8 +55,10 @@ impl FromStr for RequestId {
     type Err = InvalidRequestId;
 
     fn from_str(text: &str) -> Result<Self, InvalidRequestId> {
-        let is_lower = !text.bytes().any(|byte| byte.is_ascii_uppercase());
-        unhex(text).filter(|_| is_lower).map(Self).ok_or(InvalidRequestId)
+        if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return Err(InvalidRequestId);
+        }
+        unhex(text).map(Self).ok_or(InvalidRequestId)
     }
 }
 

@@ -24,8 +24,10 @@ impl FromStr for WebAddress {
             "https" => true,
             _ => return Err(format!("{scheme}:// has no routes: write http:// or https://")),
         };
-        let (place, _) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-        let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+
+        let (without_query, _) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
+        let (host, path) =
+            without_query.split_at(without_query.find('/').unwrap_or(without_query.len()));
         let (host, port) = host.split_once(':').unwrap_or((host, ""));
         if host.is_empty() {
             let why = "the hostname is missing: write it as in https://shop.example/cart";
@@ -36,6 +38,7 @@ impl FromStr for WebAddress {
                 "port {port} has no routes, which are on 80 and 443: `warren service ls` shows who publishes it"
             ));
         }
+
         let path = if path.is_empty() { "/" } else { path };
         Ok(Self { is_secure, host: host.to_ascii_lowercase(), path: path.to_owned() })
     }

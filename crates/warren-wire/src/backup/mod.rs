@@ -98,26 +98,31 @@ impl Kdf {
     /// The OS random number generator failed.
     pub fn generate() -> Result<Self, BackupError> {
         let salt = random::<16>().map_err(|error| BackupError::Seal(error.to_string()))?;
-        let name = "argon2id".to_owned();
-        let (memory_kib, passes, lanes) = (MEMORY_KIB, PASSES, LANES);
-        Ok(Self { name, memory_kib, passes, lanes, salt: hex(&salt) })
+        Ok(Self {
+            name: "argon2id".to_owned(),
+            memory_kib: MEMORY_KIB,
+            passes: PASSES,
+            lanes: LANES,
+            salt: hex(&salt),
+        })
     }
 
     fn key(&self, passphrase: &[u8]) -> Result<SealKey, BackupError> {
-        let unfit = |what: &str| BackupError::Header(format!("kdf.{what} is out of range"));
+        let out_of_range = |what: &str| BackupError::Header(format!("kdf.{what} is out of range"));
         if self.name != "argon2id" {
             return Err(BackupError::Header(format!("kdf.name {:?} is not known", self.name)));
         }
-        let salt = unhex::<16>(&self.salt).ok_or_else(|| unfit("salt"))?;
+        let salt = unhex::<16>(&self.salt).ok_or_else(|| out_of_range("salt"))?;
         if self.memory_kib > MEMORY_KIB_MAX {
-            return Err(unfit("memory_kib"));
+            return Err(out_of_range("memory_kib"));
         }
         if self.passes > PASSES_MAX {
-            return Err(unfit("passes"));
+            return Err(out_of_range("passes"));
         }
         if self.lanes > LANES_MAX {
-            return Err(unfit("lanes"));
+            return Err(out_of_range("lanes"));
         }
+
         let params = Params::new(self.memory_kib, self.passes, self.lanes, Some(32));
         let params = params.map_err(|error| BackupError::Header(format!("kdf: {error}")))?;
         let mut key = Zeroizing::new([0; 32]);
@@ -207,37 +212,44 @@ pub fn seal(
     passphrase: &[u8],
 ) -> Result<Vec<u8>, BackupError> {
     check_passphrase(passphrase)?;
+
     let node_key = contents.node_key.as_bytes();
     let node_key_bytes = u16::try_from(node_key.len());
     let node_key_bytes = node_key_bytes.map_err(|error| BackupError::Seal(error.to_string()))?;
     let plain_bytes = KEY_BYTES + 2 + node_key.len() + contents.state.len();
     header.sealed_bytes = (plain_bytes + SEAL_BYTES) as u64;
-    let head = serde_json::to_vec(&header).map_err(|e| BackupError::Header(e.to_string()))?;
-    let head_bytes = u32::try_from(head.len()).map_err(|e| BackupError::Header(e.to_string()))?;
+    let header_json =
+        serde_json::to_vec(&header).map_err(|e| BackupError::Header(e.to_string()))?;
+    let header_bytes =
+        u32::try_from(header_json.len()).map_err(|e| BackupError::Header(e.to_string()))?;
     let bytes_max = FILE_BYTES_MAX - HEADER_BYTES_MAX - PREFIX_BYTES - DIGEST_BYTES;
     if header.sealed_bytes > bytes_max as u64 {
         return Err(BackupError::TooLarge(header.sealed_bytes));
     }
-    let mut file = Vec::with_capacity(plain_bytes + SEAL_BYTES + head.len() + PREFIX_BYTES + 32);
+
+    let mut file =
+        Vec::with_capacity(plain_bytes + SEAL_BYTES + header_json.len() + PREFIX_BYTES + 32);
     file.extend_from_slice(MAGIC);
     file.extend_from_slice(&FORMAT.to_le_bytes());
-    file.extend_from_slice(&head_bytes.to_le_bytes());
-    file.extend_from_slice(&head);
+    file.extend_from_slice(&header_bytes.to_le_bytes());
+    file.extend_from_slice(&header_json);
+
     let mut plain = Zeroizing::new(Vec::with_capacity(plain_bytes));
     plain.extend_from_slice(contents.seal_key.to_text().as_bytes());
     plain.extend_from_slice(&node_key_bytes.to_le_bytes());
     plain.extend_from_slice(node_key);
     plain.extend_from_slice(&contents.state);
-    let sealed = header.kdf.key(passphrase)?.seal(&purpose(&file), &plain);
+    let sealed = header.kdf.key(passphrase)?.seal(&associated_data(&file), &plain);
     file.extend(sealed.map_err(|error| BackupError::Seal(error.to_string()))?);
+
     let digest = sha256(&file);
     file.extend_from_slice(&digest);
     Ok(file)
 }
 
 /// The associated data for the encryption, which binds the contents to this header.
-fn purpose(before: &[u8]) -> String {
-    format!("backup {}", hex(&sha256(before)))
+fn associated_data(preamble: &[u8]) -> String {
+    format!("backup {}", hex(&sha256(preamble)))
 }
 
 /// A complete and undamaged backup file.
@@ -245,7 +257,8 @@ fn purpose(before: &[u8]) -> String {
 pub struct Backup<'a> {
     /// The header of the file. Only [`Self::open`] proves that it is authentic.
     pub header: Header,
-    before: &'a [u8],
+    /// Everything before the sealed part: the prefix and the header.
+    preamble: &'a [u8],
     sealed: &'a [u8],
 }
 
@@ -261,6 +274,7 @@ impl<'a> Backup<'a> {
         if !file.starts_with(&MAGIC[..file.len().min(MAGIC.len())]) || file.is_empty() {
             return Err(BackupError::Foreign);
         }
+
         let short = |wanted| BackupError::Short { found: file.len(), wanted };
         let prefix = file.first_chunk::<PREFIX_BYTES>().ok_or_else(|| short(PREFIX_BYTES))?;
         let [_, _, _, _, _, _, _, _, f0, f1, h0, h1, h2, h3] = *prefix;
@@ -268,32 +282,37 @@ impl<'a> Backup<'a> {
         if found > FORMAT || found == 0 {
             return Err(BackupError::TooNew { found });
         }
-        let head_bytes = u32::from_le_bytes([h0, h1, h2, h3]) as usize;
-        if head_bytes > HEADER_BYTES_MAX {
-            let why = format!("{head_bytes} bytes are more than {HEADER_BYTES_MAX}");
+
+        let header_bytes = u32::from_le_bytes([h0, h1, h2, h3]) as usize;
+        if header_bytes > HEADER_BYTES_MAX {
+            let why = format!("{header_bytes} bytes are more than {HEADER_BYTES_MAX}");
             return Err(BackupError::Header(why));
         }
-        let at = PREFIX_BYTES + head_bytes;
-        let head = file.get(PREFIX_BYTES..at).ok_or_else(|| short(at))?;
+        let sealed_start = PREFIX_BYTES + header_bytes;
+        let header_json =
+            file.get(PREFIX_BYTES..sealed_start).ok_or_else(|| short(sealed_start))?;
         let header: Header =
-            serde_json::from_slice(head).map_err(|e| BackupError::Header(e.to_string()))?;
+            serde_json::from_slice(header_json).map_err(|e| BackupError::Header(e.to_string()))?;
+
         let sealed = usize::try_from(header.sealed_bytes).unwrap_or(usize::MAX);
-        let end = at.saturating_add(sealed);
-        let wanted = end.saturating_add(DIGEST_BYTES);
+        let sealed_end = sealed_start.saturating_add(sealed);
+        let wanted = sealed_end.saturating_add(DIGEST_BYTES);
         if wanted > FILE_BYTES_MAX {
             return Err(BackupError::TooLarge(header.sealed_bytes));
         }
-        let (Some(covered), Some(digest)) = (file.get(..end), file.get(end..wanted)) else {
+        let (Some(covered), Some(digest)) = (file.get(..sealed_end), file.get(sealed_end..wanted))
+        else {
             return Err(short(wanted));
         };
         if file.len() > wanted {
             return Err(BackupError::Long(file.len() - wanted));
         }
+
         if sha256(covered) != *digest {
             return Err(BackupError::Damaged);
         }
-        let (before, sealed) = covered.split_at(at);
-        Ok(Self { header, before, sealed })
+        let (preamble, sealed) = covered.split_at(sealed_start);
+        Ok(Self { header, preamble, sealed })
     }
 
     /// Decrypts the contents.
@@ -303,12 +322,14 @@ impl<'a> Backup<'a> {
     pub fn open(&self, passphrase: &[u8]) -> Result<Contents, BackupError> {
         check_passphrase(passphrase)?;
         let key = self.header.kdf.key(passphrase)?;
-        let plain = key.open(&purpose(self.before), self.sealed);
+        let plain = key.open(&associated_data(self.preamble), self.sealed);
         let plain = plain.map_err(|_: TrustError| BackupError::Passphrase)?;
+
         let (key, rest) = plain.split_at_checked(KEY_BYTES).ok_or(BackupError::Damaged)?;
         let (length, rest) = rest.split_first_chunk().ok_or(BackupError::Damaged)?;
         let length = usize::from(u16::from_le_bytes(*length));
         let (node_key, state) = rest.split_at_checked(length).ok_or(BackupError::Damaged)?;
+
         let node_key = std::str::from_utf8(node_key).map_err(|_| BackupError::Damaged)?;
         let key = std::str::from_utf8(key).ok().and_then(SealKey::parse);
         let seal_key = key.ok_or(BackupError::Damaged)?;

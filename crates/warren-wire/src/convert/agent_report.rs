@@ -25,7 +25,7 @@ pub const STATUSES_MAX: usize = 256;
 pub const DRAINED_MAX: usize = 1_000;
 /// The maximum number of tasks whose usage a heartbeat reports. No node has addresses for more.
 const USAGES_MAX: usize = 1_024;
-/// The maximum size of a piece of a task's output in one reply.
+/// The maximum size of a chunk of a task's output in one reply.
 pub const PIECE_BYTES_MAX: usize = 64 * 1024;
 
 /// The length of a SHA-256 hash.
@@ -35,7 +35,7 @@ pub const PROBLEMS_MAX: usize = 16;
 /// The cost of a history, in task statuses. The leader needs about a millisecond for one.
 const HISTORY_COST: u32 = 20;
 /// The maximum length of a problem's text, or of another reason from a node.
-const SENTENCE_BYTES_MAX: usize = 512;
+const REASON_BYTES_MAX: usize = 512;
 /// The maximum length of the error message for a request to a node. It may quote a registry's response.
 pub const ERROR_BYTES_MAX: usize = 4096;
 
@@ -139,27 +139,15 @@ pub fn parse(message: Message) -> Result<AgentReport, FieldError> {
         Message::Hello(_) => return Err(FieldError::new("hello", "it came a second time")),
         Message::Applied(internal::Assigned { revision, digest, held }) => AgentReport::Applied {
             revision,
-            digest: known_digest(digest)?,
-            held: sanitize(&held, SENTENCE_BYTES_MAX),
+            digest: validate_digest(digest)?,
+            held: sanitize(&held, REASON_BYTES_MAX),
         },
         Message::Status(internal::Status { seq, tasks }) => {
             at_most("tasks", tasks.len(), "statuses in one message", STATUSES_MAX)?;
             let tasks = tasks.into_iter().map(task::parse).collect::<Result<_, _>>();
             AgentReport::Status { seq, tasks: tasks.map_err(|error| error.within("tasks"))? }
         }
-        Message::Heartbeat(beat) => AgentReport::Heartbeat {
-            revision: beat.revision,
-            digest: known_digest(beat.digest)?,
-            traffic_epoch: beat.traffic_epoch,
-            problems: sentences(&beat.problems),
-            runtime_down: beat.runtime_down,
-            paths: beat.paths.map(Paths::from),
-            signer: known_digest(beat.signer)?,
-            usage: beat.usage.unwrap_or_default().into(),
-            task_usage: (beat.task_usage.into_iter().take(USAGES_MAX))
-                .map(|(task, usage)| (TaskId(task), usage.into()))
-                .collect(),
-        },
+        Message::Heartbeat(heartbeat) => parse_heartbeat(heartbeat)?,
         Message::TrafficApplied(internal::TrafficApplied { epoch, drained_steps }) => {
             let count = drained_steps.len();
             at_most("drained_steps", count, "tasks in one message", DRAINED_MAX)?;
@@ -175,7 +163,7 @@ pub fn parse(message: Message) -> Result<AgentReport, FieldError> {
         },
         Message::TaskMetrics(metrics) => AgentReport::Metrics(task_metrics::parse(metrics)?),
         Message::CertificatesApplied(internal::CertificatesApplied { digest }) => {
-            AgentReport::CertificatesApplied(known_digest(digest)?)
+            AgentReport::CertificatesApplied(validate_digest(digest)?)
         }
         Message::Probed(internal::Probed { node_id, asked_ms, reached }) => AgentReport::Probed {
             suspect: text("node_id", &node_id)?,
@@ -185,7 +173,22 @@ pub fn parse(message: Message) -> Result<AgentReport, FieldError> {
     })
 }
 
-fn known_digest(digest: Vec<u8>) -> Result<Vec<u8>, FieldError> {
+fn parse_heartbeat(heartbeat: internal::Heartbeat) -> Result<AgentReport, FieldError> {
+    let task_usage = heartbeat.task_usage.into_iter().take(USAGES_MAX);
+    Ok(AgentReport::Heartbeat {
+        revision: heartbeat.revision,
+        digest: validate_digest(heartbeat.digest)?,
+        traffic_epoch: heartbeat.traffic_epoch,
+        problems: sentences(&heartbeat.problems),
+        runtime_down: heartbeat.runtime_down,
+        paths: heartbeat.paths.map(Paths::from),
+        signer: validate_digest(heartbeat.signer)?,
+        usage: heartbeat.usage.unwrap_or_default().into(),
+        task_usage: task_usage.map(|(task, usage)| (TaskId(task), usage.into())).collect(),
+    })
+}
+
+fn validate_digest(digest: Vec<u8>) -> Result<Vec<u8>, FieldError> {
     if digest.len() > DIGEST_BYTES {
         return Err(FieldError::new("digest", format!("{} bytes are no SHA-256", digest.len())));
     }
@@ -196,7 +199,7 @@ fn known_digest(digest: Vec<u8>) -> Result<Vec<u8>, FieldError> {
 #[must_use]
 pub fn sentences<'a>(problems: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     let first = problems.into_iter().take(PROBLEMS_MAX);
-    first.map(|problem| sanitize(problem, SENTENCE_BYTES_MAX)).collect()
+    first.map(|problem| sanitize(problem, REASON_BYTES_MAX)).collect()
 }
 
 impl From<&Paths> for internal::Paths {
@@ -214,9 +217,9 @@ impl From<internal::Paths> for Paths {
     fn from(paths: internal::Paths) -> Self {
         let broken = paths.broken.iter().take(PROBLEMS_MAX);
         Self {
-            local: paths.local.map(|why| sanitize(&why, SENTENCE_BYTES_MAX)),
+            local: paths.local.map(|why| sanitize(&why, REASON_BYTES_MAX)),
             broken: broken
-                .map(|(peer, why)| (NodeId(*peer), sanitize(why, SENTENCE_BYTES_MAX)))
+                .map(|(peer, why)| (NodeId(*peer), sanitize(why, REASON_BYTES_MAX)))
                 .collect(),
             reaches_peers: paths.reaches_peers,
         }
@@ -230,17 +233,17 @@ impl From<internal::Paths> for Paths {
 pub fn parse_reply(reply: Reply) -> Result<Reply, FieldError> {
     Ok(match reply {
         Reply::Log(line) => Reply::Log(v1::LogsResponse {
-            task_id: sanitize(&line.task_id, SENTENCE_BYTES_MAX),
-            task: sanitize(&line.task, SENTENCE_BYTES_MAX),
-            line: one_line(line.line)?,
-            problem: sanitize(&line.problem, SENTENCE_BYTES_MAX),
+            task_id: sanitize(&line.task_id, REASON_BYTES_MAX),
+            task: sanitize(&line.task, REASON_BYTES_MAX),
+            line: validate_log_line(line.line)?,
+            problem: sanitize(&line.problem, REASON_BYTES_MAX),
             ..line
         }),
         Reply::Exec(v1::ExecResponse { message: Some(output) }) => {
             use exec_response::Message::{ExitCode, Stderr, Stdout};
             let output = match output {
-                Stdout(bytes) => Stdout(piece(bytes)?),
-                Stderr(bytes) => Stderr(piece(bytes)?),
+                Stdout(bytes) => Stdout(validate_chunk(bytes)?),
+                Stderr(bytes) => Stderr(validate_chunk(bytes)?),
                 code @ ExitCode(_) => code,
             };
             Reply::Exec(v1::ExecResponse { message: Some(output) })
@@ -271,14 +274,14 @@ pub fn parse_reply(reply: Reply) -> Result<Reply, FieldError> {
 }
 
 /// Checks a log line. With a line break in it, a part could be mistaken for a line of another task.
-fn one_line(bytes: Vec<u8>) -> Result<Vec<u8>, FieldError> {
+fn validate_log_line(bytes: Vec<u8>) -> Result<Vec<u8>, FieldError> {
     if bytes.contains(&b'\n') {
         return Err(FieldError::new("line", "it has a line break"));
     }
-    piece(bytes)
+    validate_chunk(bytes)
 }
 
-fn piece(bytes: Vec<u8>) -> Result<Vec<u8>, FieldError> {
+fn validate_chunk(bytes: Vec<u8>) -> Result<Vec<u8>, FieldError> {
     at_most("output", bytes.len(), "bytes of output at once", PIECE_BYTES_MAX)?;
     Ok(bytes)
 }
@@ -356,7 +359,7 @@ mod tests {
 
     #[test]
     fn texts_are_truncated_and_sanitized() {
-        let problem = format!("\u{1b}[2Jall is well\nFAKE {}", "é".repeat(SENTENCE_BYTES_MAX));
+        let problem = format!("\u{1b}[2Jall is well\nFAKE {}", "é".repeat(REASON_BYTES_MAX));
         let beat =
             internal::Heartbeat { problems: vec![problem; PROBLEMS_MAX + 1], ..Default::default() };
         let Ok(AgentReport::Heartbeat { problems, .. }) = parse(Message::Heartbeat(beat)) else {
@@ -364,7 +367,7 @@ mod tests {
         };
         assert_eq!(problems.len(), PROBLEMS_MAX);
         assert!(problems[0].starts_with(" [2Jall is well FAKE é"), "{}", problems[0]);
-        assert!(problems[0].len() <= SENTENCE_BYTES_MAX);
+        assert!(problems[0].len() <= REASON_BYTES_MAX);
         let error = |code, message: &str| {
             Reply::Error(internal::RelayError { code, message: message.to_owned() })
         };

@@ -47,7 +47,20 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
             ("analysis-template", name.to_string(), change.to_string())
         }
     };
-    let service = match &event.kind {
+
+    v1::Event {
+        at_unix_ms: event.wall.0,
+        subject: subject.to_owned(),
+        subject_id,
+        action,
+        text: event.kind.text(host),
+        service: service_name(&event.kind),
+    }
+}
+
+/// The service that an event is about. Empty if there is none.
+fn service_name(kind: &EventKind) -> String {
+    match kind {
         EventKind::Service { name, .. }
         | EventKind::Task { name, .. }
         | EventKind::Rollout { name, .. } => name.to_string(),
@@ -63,19 +76,11 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
         | EventKind::Certificate { .. }
         | EventKind::App { .. }
         | EventKind::AnalysisTemplate { .. } => String::new(),
-    };
-    v1::Event {
-        at_unix_ms: event.wall.0,
-        subject: subject.to_owned(),
-        subject_id,
-        action,
-        text: event.kind.text(host),
-        service,
     }
 }
 
 fn service_action(change: &ServiceChange) -> String {
-    let word = match change {
+    let action = match change {
         ServiceChange::Run { what: RunEvent::Ended(end), .. } => {
             return format!("run-{}", end.outcome);
         }
@@ -99,7 +104,7 @@ fn service_action(change: &ServiceChange) -> String {
         ServiceChange::Queued => "queued",
         ServiceChange::Unqueued { .. } => "unqueued",
     };
-    word.to_owned()
+    action.to_owned()
 }
 
 const fn file_action(change: FileChange) -> &'static str {

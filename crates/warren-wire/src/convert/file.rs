@@ -19,18 +19,18 @@ pub fn kind(field: &str, number: i32) -> Result<FileKind, FieldError> {
 /// The information about a secret or a config that users can see. It does not include the content.
 #[must_use]
 pub fn info(state: &State, item: &StoredFile) -> v1::FileInfo {
-    let versions = item.versions.iter().map(|(version, content)| shown(*version, content));
+    let versions = item.versions.iter().map(|(version, content)| render_version(*version, content));
     v1::FileInfo {
         kind: v1::FileKind::from(item.kind).into(),
         name: item.name.to_string(),
         labels: labels_text(&item.labels),
         newest: item.newest.0,
         versions: versions.collect(),
-        uses: state.uses(item.kind, &item.name).iter().map(used).collect(),
+        uses: state.uses(item.kind, &item.name).iter().map(render_use).collect(),
     }
 }
 
-fn shown(version: FileVersion, content: &StoredVersion) -> v1::FileVersionInfo {
+fn render_version(version: FileVersion, content: &StoredVersion) -> v1::FileVersionInfo {
     v1::FileVersionInfo {
         number: version.0,
         bytes: content.bytes,
@@ -39,12 +39,12 @@ fn shown(version: FileVersion, content: &StoredVersion) -> v1::FileVersionInfo {
     }
 }
 
-fn used(one: &FileUse) -> v1::FileUse {
+fn render_use(file_use: &FileUse) -> v1::FileUse {
     v1::FileUse {
-        service: one.service.to_string(),
-        revision: one.revision.map_or(0, |revision| revision.0),
-        version: one.version.0,
-        current: one.current,
+        service: file_use.service.to_string(),
+        revision: file_use.revision.map_or(0, |revision| revision.0),
+        version: file_use.version.0,
+        current: file_use.current,
     }
 }
 

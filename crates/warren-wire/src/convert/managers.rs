@@ -31,19 +31,21 @@ pub fn parse(managers: &[v1::Manager]) -> Result<Vec<KnownManager>, FieldError> 
         let problem = format!("{} managers, and the limit is {KNOWN_MANAGERS_MAX}", managers.len());
         return Err(FieldError::new("managers", problem));
     }
-    let parsed = managers.iter().map(|manager| {
-        let key: Fingerprint = text("managers.key", &manager.key)?;
-        match text("managers.address", &manager.address)? {
-            Target::Tcp(address) => Ok(KnownManager {
-                node: text("managers.node_id", &manager.node_id)?,
-                address,
-                key: key.to_string(),
-                votes: manager.votes,
-            }),
-            Target::Unix(_) => Err(FieldError::new("managers.address", "write HOST:PORT")),
-        }
-    });
-    parsed.collect()
+    managers.iter().map(parse_manager).collect()
+}
+
+fn parse_manager(manager: &v1::Manager) -> Result<KnownManager, FieldError> {
+    let key: Fingerprint = text("managers.key", &manager.key)?;
+    let target: Target = text("managers.address", &manager.address)?;
+    let Target::Tcp(address) = target else {
+        return Err(FieldError::new("managers.address", "write HOST:PORT"));
+    };
+    Ok(KnownManager {
+        node: text("managers.node_id", &manager.node_id)?,
+        address,
+        key: key.to_string(),
+        votes: manager.votes,
+    })
 }
 
 /// The hash of the CA's certificate in a message.

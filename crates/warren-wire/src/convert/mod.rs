@@ -38,13 +38,13 @@ where
     text.parse().map_err(|error| FieldError::new(field, error))
 }
 
-/// Like [`text`], but `None` if `word` is empty.
-pub(crate) fn optional<T>(field: &str, word: &str) -> Result<Option<T>, FieldError>
+/// Like [`text`], but `None` if `value` is empty.
+pub(crate) fn optional<T>(field: &str, value: &str) -> Result<Option<T>, FieldError>
 where
     T: FromStr,
     T::Err: Display,
 {
-    if word.is_empty() { Ok(None) } else { text(field, word).map(Some) }
+    if value.is_empty() { Ok(None) } else { text(field, value).map(Some) }
 }
 
 /// Parses each item of the list `field`. An error names the item by its position, as in `ports[0].container`.
@@ -57,15 +57,10 @@ pub(crate) fn each<M, T, C: FromIterator<T>>(
     items.map(|(i, item)| parse(item).map_err(|e| e.within(&format!("{field}[{i}]")))).collect()
 }
 
-/// Refuses a list that has more than `most` items.
-pub(crate) fn at_most(
-    field: &str,
-    count: usize,
-    what: &str,
-    most: usize,
-) -> Result<(), FieldError> {
-    if count > most {
-        return Err(FieldError::new(field, format!("{count} {what}, and the limit is {most}")));
+/// Refuses a list that has more than `max` items.
+pub(crate) fn at_most(field: &str, count: usize, what: &str, max: usize) -> Result<(), FieldError> {
+    if count > max {
+        return Err(FieldError::new(field, format!("{count} {what}, and the limit is {max}")));
     }
     Ok(())
 }
@@ -118,21 +113,21 @@ pub(crate) fn port(field: &str, number: u32) -> Result<u16, FieldError> {
     }
 }
 
-/// Sanitizes human-readable text from a node, and truncates it to `most` bytes. Invisible characters become spaces,
+/// Sanitizes human-readable text from a node, and truncates it to `max` bytes. Invisible characters become spaces,
 /// since they could forge log lines or control an administrator's terminal.
 #[must_use]
-pub fn sanitize(text: &str, most: usize) -> String {
-    let start = &text[..text.floor_char_boundary(most)];
+pub fn sanitize(text: &str, max: usize) -> String {
+    let start = &text[..text.floor_char_boundary(max)];
     start.chars().map(|c| if safe_text::is_hidden(c) { ' ' } else { c }).collect()
 }
 
 /// Validates a single line of human-readable text, for example a reason or a comment.
 ///
 /// # Errors
-/// It has more than `most` bytes, or an invisible character.
-pub fn words(field: &str, text: &str, most: usize) -> Result<(), FieldError> {
-    if text.len() > most {
-        return Err(FieldError::new(field, format!("is longer than {most} bytes")));
+/// It has more than `max` bytes, or an invisible character.
+pub fn words(field: &str, text: &str, max: usize) -> Result<(), FieldError> {
+    if text.len() > max {
+        return Err(FieldError::new(field, format!("is longer than {max} bytes")));
     }
     safe_text::check(text).map_err(|hidden| FieldError::new(field, hidden))
 }

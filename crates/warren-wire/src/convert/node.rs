@@ -29,13 +29,12 @@ const HELLO_BYTES_MAX: usize = 16 * 1024;
 /// # Errors
 /// The Hello is too large.
 pub fn check_size(hello: &internal::Hello) -> Result<(), FieldError> {
-    match hello.encoded_len() {
-        bytes if bytes > HELLO_BYTES_MAX => {
-            let problem = format!("it has {bytes} bytes, and the limit is {HELLO_BYTES_MAX}");
-            Err(FieldError::new("hello", problem))
-        }
-        _ => Ok(()),
+    let bytes = hello.encoded_len();
+    if bytes > HELLO_BYTES_MAX {
+        let problem = format!("it has {bytes} bytes, and the limit is {HELLO_BYTES_MAX}");
+        return Err(FieldError::new("hello", problem));
     }
+    Ok(())
 }
 
 /// Converts a Hello to the command that registers the node.
@@ -44,7 +43,7 @@ pub fn check_size(hello: &internal::Hello) -> Result<(), FieldError> {
 /// The first invalid field.
 pub fn registration(hello: internal::Hello) -> Result<Command, FieldError> {
     Ok(Command::RegisterNode {
-        key: filled("key", hello.key.clone())?,
+        key: required_text("key", hello.key.clone())?,
         role: if hello.manager { Role::Manager } else { Role::Worker },
         facts: Box::new(facts(&hello)?),
         subnet: optional("subnet", &hello.subnet)?,
@@ -80,23 +79,24 @@ pub fn facts(hello: &internal::Hello) -> Result<NodeFacts, FieldError> {
         let problem = "no machine has so many processors or so much memory";
         return Err(FieldError::new("cpu_milli, memory_bytes", problem));
     }
+
     Ok(NodeFacts {
         hostname: text("hostname", &hello.hostname)?,
         address,
         port: port("port", hello.port)?,
-        platform: filled("platform", hello.platform.clone())?,
+        platform: required_text("platform", hello.platform.clone())?,
         cpu: MilliCpu(hello.cpu_milli),
         memory: Bytes(hello.memory_bytes),
-        runtime: filled("runtime", hello.runtime.clone())?,
-        version: filled("version", hello.version.clone())?,
+        runtime: required_text("runtime", hello.runtime.clone())?,
+        version: required_text("version", hello.version.clone())?,
         level: FeatureLevel(hello.feature_level),
         encryption: encryption(hello.encryption.as_ref())?,
         probe_port: port("probe_port", hello.probe_port)?,
     })
 }
 
-fn port(field: &str, said: u32) -> Result<u16, FieldError> {
-    u16::try_from(said)
+fn port(field: &str, number: u32) -> Result<u16, FieldError> {
+    u16::try_from(number)
         .map_err(|_| FieldError::new(field, "write a TCP port, or 0 if the node serves none"))
 }
 
@@ -104,28 +104,33 @@ fn port(field: &str, said: u32) -> Result<u16, FieldError> {
 ///
 /// # Errors
 /// The key or the port is invalid.
-pub fn encryption(said: Option<&internal::Encryption>) -> Result<Encryption, FieldError> {
-    let Some(said) = said else { return Ok(Encryption::default()) };
-    let key = &said.wireguard_key;
+pub fn encryption(message: Option<&internal::Encryption>) -> Result<Encryption, FieldError> {
+    let Some(message) = message else { return Ok(Encryption::default()) };
+    let key = &message.wireguard_key;
     if key.is_empty() {
-        return Ok(Encryption { wireguard: None, only: said.only });
+        return Ok(Encryption { wireguard: None, only: message.only });
     }
-    let field = |name: &str, problem| FieldError::new(format!("encryption.{name}"), problem);
+
+    let invalid = |name: &str, problem| FieldError::new(format!("encryption.{name}"), problem);
     let key = key.as_slice().try_into();
-    let key = key.map_err(|_| field("wireguard_key", "write the 32 bytes of a key, or none"))?;
-    let port = u16::try_from(said.wireguard_port).ok().filter(|port| *port > 0);
-    let port = port.ok_or_else(|| field("wireguard_port", "write a UDP port, 1 to 65535"))?;
+    let key = key.map_err(|_| invalid("wireguard_key", "write the 32 bytes of a key, or none"))?;
+    let port = u16::try_from(message.wireguard_port).ok().filter(|port| *port > 0);
+    let port = port.ok_or_else(|| invalid("wireguard_port", "write a UDP port, 1 to 65535"))?;
+
     let wireguard = Some(WireGuard { key: WireGuardKey(key), port });
-    Ok(Encryption { wireguard, only: said.only })
+    Ok(Encryption { wireguard, only: message.only })
 }
 
 /// Converts encryption data to a message. `None` for a machine that does not encrypt.
 #[must_use]
-pub fn render_encryption(said: Encryption) -> Option<internal::Encryption> {
-    let Encryption { wireguard, only } = said;
-    (said != Encryption::default()).then(|| internal::Encryption {
-        wireguard_key: wireguard.map(|known| known.key.0.to_vec()).unwrap_or_default(),
-        wireguard_port: wireguard.map_or(0, |known| known.port.into()),
+pub fn render_encryption(encryption: Encryption) -> Option<internal::Encryption> {
+    if encryption == Encryption::default() {
+        return None;
+    }
+    let Encryption { wireguard, only } = encryption;
+    Some(internal::Encryption {
+        wireguard_key: wireguard.map(|wireguard| wireguard.key.0.to_vec()).unwrap_or_default(),
+        wireguard_port: wireguard.map_or(0, |wireguard| wireguard.port.into()),
         only,
     })
 }
@@ -149,7 +154,7 @@ pub fn hello(facts: &NodeFacts) -> internal::Hello {
     }
 }
 
-fn filled(field: &str, text: String) -> Result<String, FieldError> {
+fn required_text(field: &str, text: String) -> Result<String, FieldError> {
     if text.is_empty() || text.len() > TEXT_BYTES_MAX || text.contains(is_hidden) {
         let problem = format!("write 1 to {TEXT_BYTES_MAX} bytes without invisible characters");
         return Err(FieldError::new(field, problem));

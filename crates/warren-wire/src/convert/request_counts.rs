@@ -34,13 +34,14 @@ const HISTORY_NUMBERS: usize = 1 + size_of::<TaskNumbers>() / size_of::<u32>();
 /// Converts the counts of a task to their message.
 #[must_use]
 pub fn render(counted: &TaskCounts) -> internal::TaskRequests {
-    let endpoints = counted.endpoints.iter().map(|one| internal::EndpointRequests {
-        endpoint: one.endpoint.to_string(),
-        status: one.status.into(),
-        ..render_counts(&one.counts)
+    let endpoints = counted.endpoints.iter().map(|endpoint| internal::EndpointRequests {
+        endpoint: endpoint.endpoint.to_string(),
+        status: endpoint.status.into(),
+        ..render_counts(&endpoint.counts)
     });
     let internal::EndpointRequests { outcomes, buckets, counts, .. } =
         render_counts(&counted.counts);
+
     internal::TaskRequests {
         task: counted.task.0,
         revision: counted.revision.0,
@@ -84,8 +85,11 @@ pub fn split(mut counts: internal::RequestCounts) -> Vec<internal::RequestCounts
         counts.tasks.clear();
         return vec![counts];
     }
+
     let tasks = std::mem::take(&mut counts.tasks);
-    let (mut parts, mut part, mut size) = (Vec::new(), counts.clone(), 0);
+    let mut parts = Vec::new();
+    let mut part = counts.clone();
+    let mut size = 0;
     for task in tasks {
         let entries = 1 + task.endpoints.len() + usize::from(task.repeats.is_some());
         size += entries;
@@ -135,18 +139,23 @@ pub fn parse(message: internal::RequestCounts) -> Result<ServiceCounts, FieldErr
 /// # Errors
 /// The first field that breaks a rule.
 pub fn parse_history(message: &internal::RequestHistory) -> Result<History, FieldError> {
-    let (count, most) = (message.cells.len() as u64, HISTORY_SPAN.as_secs() / CELL.as_secs());
-    if count > most {
-        return Err(FieldError::new("cells", format!("{count} cells, and the limit is {most}")));
+    let count = message.cells.len() as u64;
+    let max = HISTORY_SPAN.as_secs() / CELL.as_secs();
+    if count > max {
+        return Err(FieldError::new("cells", format!("{count} cells, and the limit is {max}")));
     }
+
     let latencies = &message.latencies;
     if latencies.len() > BUCKETS || latencies.iter().any(|count| !COUNTS.contains(count)) {
         return Err(FieldError::new("latencies", "these are not response counts"));
     }
+
     let mut history = History::default();
     history.add_latencies(latencies);
     let cells: Vec<_> = each("cells", &message.cells, parse_cell)?;
-    cells.into_iter().for_each(|cell| history.push(cell));
+    for cell in cells {
+        history.push(cell);
+    }
     Ok(history)
 }
 
@@ -157,10 +166,11 @@ fn parse_cell(message: &internal::HistoryCell) -> Result<HistoryCell, FieldError
         let count = message.tasks.len();
         return refuse(format!("{count} numbers are not those of up to {HISTORY_TASKS} tasks"));
     }
+
     let mut cell = HistoryCell { requests: message.requests, tasks: Vec::new() };
-    for [task, all @ ..] in tasks {
+    for [task, values @ ..] in tasks {
         let mut numbers = TaskNumbers::default();
-        for (number, value) in numbers.iter_mut().zip(all) {
+        for (number, value) in numbers.iter_mut().zip(values) {
             let Ok(value) = u32::try_from(*value) else {
                 return refuse(format!("{value} requests are too many"));
             };
@@ -178,14 +188,22 @@ fn parse_task(message: &internal::TaskRequests) -> Result<TaskCounts, FieldError
         return Err(FieldError::new("hanging", problem));
     }
     counts.hanging = message.hanging;
+
     at_most("endpoints", message.endpoints.len(), "endpoints of a task", ENDPOINTS_MAX)?;
     let endpoints = each("endpoints", &message.endpoints, parse_endpoint)?;
-    let (task, revision) = (TaskId(message.task), RevisionNumber(message.revision));
     let repeats = match &message.repeats {
         Some(repeats) => parse_counts(&repeats.outcomes, &repeats.buckets, &repeats.counts)?,
         None => Counts::default(),
     };
-    Ok(TaskCounts { task, revision, in_flight: message.in_flight, counts, endpoints, repeats })
+
+    Ok(TaskCounts {
+        task: TaskId(message.task),
+        revision: RevisionNumber(message.revision),
+        in_flight: message.in_flight,
+        counts,
+        endpoints,
+        repeats,
+    })
 }
 
 fn parse_endpoint(message: &internal::EndpointRequests) -> Result<EndpointCounts, FieldError> {
@@ -200,6 +218,7 @@ fn parse_endpoint(message: &internal::EndpointRequests) -> Result<EndpointCounts
 fn parse_counts(outcomes: &[u64], buckets: &[u32], numbers: &[u32]) -> Result<Counts, FieldError> {
     let refuse = |field: &str, problem: String| Err(FieldError::new(field, problem));
     let mut counts = Counts::default();
+
     if outcomes.len() > RequestOutcome::COUNT {
         return refuse("outcomes", format!("{} values are too many", outcomes.len()));
     }
@@ -209,16 +228,17 @@ fn parse_counts(outcomes: &[u64], buckets: &[u32], numbers: &[u32]) -> Result<Co
         }
         counts.add(outcome, *count);
     }
+
     if buckets.len() != numbers.len() || buckets.len() > BUCKETS {
         let lengths = (buckets.len(), numbers.len());
         return refuse("buckets", format!("they have {lengths:?} values"));
     }
     for (bucket, count) in buckets.iter().zip(numbers) {
-        let known = usize::try_from(*bucket).ok().filter(|bucket| *bucket < BUCKETS);
-        let Some(known) = known else {
+        let index = usize::try_from(*bucket).ok().filter(|bucket| *bucket < BUCKETS);
+        let Some(index) = index else {
             return refuse("buckets", format!("there is no bucket {bucket}"));
         };
-        counts.latency.add(known, *count);
+        counts.latency.add(index, *count);
     }
     Ok(counts)
 }

@@ -6,8 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use warren_core::State;
 use warren_core::spec::{
-    AnalysisTemplate, FieldError, HookKey, HookUrl, MetricCheck, MetricSource, REDACTED,
-    ServiceSpec,
+    AnalysisTemplate, FieldError, HookKey, MetricCheck, MetricSource, REDACTED, ServiceSpec,
 };
 
 /// Converts a part of a spec, or a document, to its message.
@@ -31,20 +30,31 @@ pub fn read<T: DeserializeOwned>(message: &impl Serialize) -> Result<T, FieldErr
 
 /// The spec in a response, without the keys of hooks. Callers who may not deploy don't see the paths of URLs either.
 #[must_use]
-pub fn redacted(spec: &ServiceSpec, deploys: bool) -> v1::ServiceSpec {
+pub fn redacted(spec: &ServiceSpec, may_deploy: bool) -> v1::ServiceSpec {
     let mut spec = spec.clone();
-    let update = &mut spec.update;
-    for key in update.hooks.iter_mut().filter_map(|hook| hook.key.as_mut()) {
+    for key in spec.update.hooks.iter_mut().filter_map(|hook| hook.key.as_mut()) {
         *key = HookKey(REDACTED.to_owned());
     }
-    if !deploys {
-        update.hooks.iter_mut().for_each(|hook| hook.url.redact());
-        update.steps.iter_mut().filter_map(|step| step.run.as_mut()).for_each(HookUrl::redact);
-        redact_sources(&mut update.analysis.metrics.checks);
-        let metrics = spec.autoscale.iter_mut().flat_map(|autoscale| &mut autoscale.metric);
-        metrics.for_each(|metric| redact_source(&mut metric.source));
+    if !may_deploy {
+        redact_urls(&mut spec);
     }
     render(&spec)
+}
+
+fn redact_urls(spec: &mut ServiceSpec) {
+    for hook in &mut spec.update.hooks {
+        hook.url.redact();
+    }
+    for url in spec.update.steps.iter_mut().filter_map(|step| step.run.as_mut()) {
+        url.redact();
+    }
+
+    redact_sources(&mut spec.update.analysis.metrics.checks);
+    if let Some(autoscale) = &mut spec.autoscale
+        && let Some(metric) = &mut autoscale.metric
+    {
+        redact_source(&mut metric.source);
+    }
 }
 
 /// An analysis template in a response, with the services that use it.
@@ -52,19 +62,21 @@ pub fn redacted(spec: &ServiceSpec, deploys: bool) -> v1::ServiceSpec {
 pub fn analysis_template(
     state: &State,
     template: &AnalysisTemplate,
-    deploys: bool,
+    may_deploy: bool,
 ) -> v1::AnalysisTemplate {
     let users = state.users_of_template(&template.name);
     let services = users.into_iter().map(|spec| spec.name.to_string()).collect();
     let mut template = template.clone();
-    if !deploys {
+    if !may_deploy {
         redact_sources(&mut template.checks);
     }
     v1::AnalysisTemplate { services, ..render(&template) }
 }
 
 fn redact_sources(checks: &mut [MetricCheck]) {
-    checks.iter_mut().for_each(|check| redact_source(&mut check.source));
+    for check in checks {
+        redact_source(&mut check.source);
+    }
 }
 
 fn redact_source(source: &mut MetricSource) {

@@ -16,26 +16,20 @@ pub const DETAIL_BYTES_MAX: usize = 512;
 /// Parses the status that a node reports for a task. Texts that are too long are truncated.
 ///
 /// # Errors
-/// A word is unknown, or there is an end in a phase that is not final.
+/// The phase or health is unknown, or there is an end in a phase that is not final.
 pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), FieldError> {
     let phase: TaskPhase = text("phase", &status.phase)?;
-    let end = status.end.map(|end| TaskEnd {
-        code: end.code,
-        out_of_memory: end.out_of_memory,
-        timed_out: end.timed_out,
-        mounts_unchanged: end.mounts_unchanged,
-        missing_volume: end.missing_volume.parse().ok(),
-        message: sanitize(&end.message, END_MESSAGE_BYTES_MAX),
-    });
+    let end = status.end.as_ref().map(parse_end);
     if end.is_some() && !phase.is_final() {
         return Err(FieldError::new("end", format!("a task that is {phase} has not ended")));
     }
+
     let task = text("task_id", &status.task_id)?;
     let smoke = status.smoke.map(|bytes| decode::<SmokeStatus>("smoke", &bytes)).transpose()?;
     let status = TaskStatus {
         phase,
         ready: status.ready,
-        healthy: health("health", &status.health)?,
+        healthy: parse_health("health", &status.health)?,
         smoke: smoke.unwrap_or_default().bounded(),
         restarts: status.restarts,
         crashes: status.crashes,
@@ -50,6 +44,17 @@ pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), Field
     Ok((task, status))
 }
 
+fn parse_end(end: &internal::TaskEnd) -> TaskEnd {
+    TaskEnd {
+        code: end.code,
+        out_of_memory: end.out_of_memory,
+        timed_out: end.timed_out,
+        mounts_unchanged: end.mounts_unchanged,
+        missing_volume: end.missing_volume.parse().ok(),
+        message: sanitize(&end.message, END_MESSAGE_BYTES_MAX),
+    }
+}
+
 /// Converts the `status` of `task` to its message.
 #[must_use]
 pub fn render(task: TaskId, status: &TaskStatus) -> internal::TaskStatus {
@@ -57,7 +62,7 @@ pub fn render(task: TaskId, status: &TaskStatus) -> internal::TaskStatus {
         task_id: task.to_string(),
         phase: status.phase.to_string(),
         ready: status.ready,
-        health: health_word(status.healthy).to_owned(),
+        health: render_health(status.healthy).to_owned(),
         smoke: Some(encode(&status.smoke.bounded())),
         restarts: status.restarts,
         crashes: status.crashes,
@@ -67,18 +72,18 @@ pub fn render(task: TaskId, status: &TaskStatus) -> internal::TaskStatus {
         oom_kills: status.oom_kills,
         has_changed_mounts: status.has_changed_mounts,
         detail: sanitize(&status.detail, DETAIL_BYTES_MAX),
-        end: status.end.as_ref().map(|end| internal::TaskEnd {
-            code: end.code,
-            out_of_memory: end.out_of_memory,
-            timed_out: end.timed_out,
-            mounts_unchanged: end.mounts_unchanged,
-            missing_volume: end
-                .missing_volume
-                .as_ref()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
-            message: sanitize(&end.message, END_MESSAGE_BYTES_MAX),
-        }),
+        end: status.end.as_ref().map(render_end),
+    }
+}
+
+fn render_end(end: &TaskEnd) -> internal::TaskEnd {
+    internal::TaskEnd {
+        code: end.code,
+        out_of_memory: end.out_of_memory,
+        timed_out: end.timed_out,
+        mounts_unchanged: end.mounts_unchanged,
+        missing_volume: end.missing_volume.as_ref().map(ToString::to_string).unwrap_or_default(),
+        message: sanitize(&end.message, END_MESSAGE_BYTES_MAX),
     }
 }
 
@@ -94,9 +99,9 @@ impl From<v1::Usage> for Usage {
     }
 }
 
-/// The word for the result of health checks.
+/// The API's name for the result of health checks.
 #[must_use]
-pub const fn health_word(healthy: Option<bool>) -> &'static str {
+pub const fn render_health(healthy: Option<bool>) -> &'static str {
     match healthy {
         Some(true) => "healthy",
         Some(false) => "unhealthy",
@@ -104,7 +109,7 @@ pub const fn health_word(healthy: Option<bool>) -> &'static str {
     }
 }
 
-fn health(field: &str, text: &str) -> Result<Option<bool>, FieldError> {
+fn parse_health(field: &str, text: &str) -> Result<Option<bool>, FieldError> {
     match text {
         "healthy" => Ok(Some(true)),
         "unhealthy" => Ok(Some(false)),

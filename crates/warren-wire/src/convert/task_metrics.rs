@@ -75,28 +75,35 @@ pub fn parse_scrapes(scrapes: &[internal::Scrape]) -> Result<Vec<Scrape>, FieldE
 /// the leader would refuse one of them, because a sum of the others would be wrong. The problem then names the metric.
 #[must_use]
 pub fn render(metrics: &TaskMetrics) -> internal::TaskMetrics {
-    let mut named: BTreeMap<&str, internal::TaskMetrics> = BTreeMap::new();
+    let mut by_name: BTreeMap<&str, internal::TaskMetrics> = BTreeMap::new();
     for (series, value) in &metrics.values {
-        let (name, labels) = (series.name.clone(), series.labels.clone());
+        let name = series.name.clone();
+        let labels = series.labels.clone();
         let message = internal::MetricSeries { name, labels, value: *value };
-        named.entry(&series.name).or_default().series.push(message);
+        by_name.entry(&series.name).or_default().series.push(message);
     }
-    let sized = named.into_iter().map(|(name, part)| (part.encoded_len(), name, part.series));
-    let mut sized: Vec<_> = sized.collect();
-    // A metric with many series must not crowd out those with a few.
-    sized.sort_by_key(|(bytes, ..)| *bytes);
-    let (mut kept, mut room) = (Vec::new(), SERIES_BYTES_MAX);
+
+    // Smallest first, so that a metric with many series doesn't crowd out those with a few.
+    let mut smallest_first: Vec<_> = by_name.into_iter().collect();
+    smallest_first.sort_by_cached_key(|(_, metric)| metric.encoded_len());
+
     let SourceProblems { container, gpu, scrape } = &metrics.problems;
     let mut problem = sanitize(scrape, PROBLEM_BYTES_MAX);
-    for (bytes, name, series) in sized {
-        let is_legal = series.iter().all(|one| check(&one.name, &one.labels).is_ok());
-        if is_legal && bytes <= room && kept.len() + series.len() <= SERIES_MAX {
-            room -= bytes;
-            kept.extend(series);
+    let mut kept = Vec::new();
+    let mut bytes_left = SERIES_BYTES_MAX;
+    for (name, metric) in smallest_first {
+        let bytes = metric.encoded_len();
+        let is_valid =
+            metric.series.iter().all(|series| check(&series.name, &series.labels).is_ok());
+        let fits = bytes <= bytes_left && kept.len() + metric.series.len() <= SERIES_MAX;
+        if is_valid && fits {
+            bytes_left -= bytes;
+            kept.extend(metric.series);
         } else if problem.is_empty() {
             problem = sanitize(&too_large(name), PROBLEM_BYTES_MAX);
         }
     }
+
     internal::TaskMetrics {
         task: metrics.task.0,
         series: kept,
@@ -119,9 +126,9 @@ fn too_large(name: &str) -> String {
 /// The first field that breaks a rule.
 pub fn parse(message: internal::TaskMetrics) -> Result<TaskMetrics, FieldError> {
     at_most("series", message.series.len(), "series of one task", SERIES_MAX)?;
-    let values = each("series", message.series, |one| {
-        check(&one.name, &one.labels)?;
-        Ok((Series { name: one.name, labels: one.labels }, one.value))
+    let values = each("series", message.series, |series| {
+        check(&series.name, &series.labels)?;
+        Ok((Series { name: series.name, labels: series.labels }, series.value))
     });
     let problems = SourceProblems {
         container: sanitize(&message.container_problem, PROBLEM_BYTES_MAX),

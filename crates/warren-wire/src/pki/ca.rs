@@ -18,7 +18,7 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 pub const CERTIFICATE_LIFE: Duration = DAY.saturating_mul(90);
 
 /// The CA's lifetime. It outlives every machine, and an operator rotates it manually.
-const AUTHORITY_LIFE: Duration = DAY.saturating_mul(365 * 20);
+const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(365 * 20);
 
 /// Maximum size of a CSR. One with a 4,096-bit RSA key is 1.7 KiB.
 const REQUEST_BYTES_MAX: usize = 4 * 1024;
@@ -80,15 +80,16 @@ impl Authority {
     /// No key can be generated.
     pub fn generate(cluster: &str, now: SystemTime) -> Result<Self, TrustError> {
         let key = NodeKey::generate()?;
-        let mut params = params(now, AUTHORITY_LIFE);
+        let mut params = params(now, AUTHORITY_LIFETIME);
         params.distinguished_name = common_name(&format!("Warren cluster {cluster}"));
         // Path length 0: it signs node certificates, but no intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial()?);
-        let made = params.self_signed(key.pair());
-        let made = made.map_err(|error| TrustError::certificate("make an authority", error))?;
-        let certificate = made.der().clone();
+
+        let signed = params.self_signed(key.pair());
+        let signed = signed.map_err(|error| TrustError::certificate("make an authority", error))?;
+        let certificate = signed.der().clone();
         Self::open(certificate.as_ref(), &key.to_pem())
     }
 
@@ -121,7 +122,7 @@ impl Authority {
         &self.key
     }
 
-    /// Signs a certificate (PEM) for the key in the CSR `request`, valid for `life`. Everything else in the CSR is
+    /// Signs a certificate (PEM) for the key in the CSR `request`, valid for `lifetime`. Everything else in the CSR is
     /// ignored.
     ///
     /// # Errors
@@ -131,7 +132,7 @@ impl Authority {
         request: &CertificateRequest,
         subject: &Subject,
         now: SystemTime,
-        life: Duration,
+        lifetime: Duration,
     ) -> Result<String, TrustError> {
         let mut names = vec![node_name(&subject.node)];
         if subject.manager {
@@ -140,7 +141,8 @@ impl Authority {
         let what = "sign a certificate";
         let named =
             CertificateParams::new(names).map_err(|error| TrustError::certificate(what, error))?;
-        let mut params = params(now, life);
+
+        let mut params = params(now, lifetime);
         params.subject_alt_names = named.subject_alt_names;
         params.distinguished_name = common_name(&subject.node);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -148,16 +150,17 @@ impl Authority {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial()?);
-        let made = params.signed_by(&request.params.public_key, &self.issuer);
-        let made = made.map_err(|error| TrustError::certificate(what, error))?;
-        Ok(made.pem())
+
+        let signed = params.signed_by(&request.params.public_key, &self.issuer);
+        let signed = signed.map_err(|error| TrustError::certificate(what, error))?;
+        Ok(signed.pem())
     }
 }
 
-fn params(now: SystemTime, life: Duration) -> CertificateParams {
+fn params(now: SystemTime, lifetime: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = (now - CLOCK_SKEW).into();
-    params.not_after = (now + life).into();
+    params.not_after = (now + lifetime).into();
     params
 }
 

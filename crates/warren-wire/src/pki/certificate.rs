@@ -38,7 +38,7 @@ pub struct Validity {
 
 impl Validity {
     /// When the certificate was created, by the signer's clock.
-    fn made(&self) -> SystemTime {
+    fn issued_at(&self) -> SystemTime {
         (self.from + CLOCK_SKEW).min(self.to)
     }
 
@@ -46,8 +46,8 @@ impl Validity {
     /// `spread` sets the jitter, so that nodes that joined together don't renew together.
     #[must_use]
     pub fn renewal(&self, spread: u8) -> SystemTime {
-        let life = self.to.duration_since(self.made()).unwrap_or_default();
-        self.made() + life / 2 + life * 3 / 10 * u32::from(spread) / 255
+        let lifetime = self.to.duration_since(self.issued_at()).unwrap_or_default();
+        self.issued_at() + lifetime / 2 + lifetime * 3 / 10 * u32::from(spread) / 255
     }
 
     /// The time until the renewal. It is zero if the certificate is not valid yet, because a clock was ahead when it
@@ -89,7 +89,7 @@ pub fn peer_of(certificate: &[u8]) -> Result<Peer, TrustError> {
 /// # Errors
 /// It cannot be read.
 pub fn made_at(certificate: &[u8]) -> Result<SystemTime, TrustError> {
-    validity_of(certificate).map(|validity| validity.made())
+    validity_of(certificate).map(|validity| validity.issued_at())
 }
 
 /// The validity period of a certificate (DER).
@@ -116,18 +116,20 @@ pub fn is_signed_by(certificate: &[u8], ca: &[u8]) -> bool {
 /// The key identifier of the CA that signed a certificate (DER).
 #[must_use]
 pub fn signer_of(certificate: &[u8]) -> Option<Vec<u8>> {
-    parse(certificate).ok()?.iter_extensions().find_map(|one| match one.parsed_extension() {
-        ParsedExtension::AuthorityKeyIdentifier(signer) => {
-            signer.key_identifier.as_ref().map(|key| key.0.to_vec())
+    parse(certificate).ok()?.iter_extensions().find_map(|extension| {
+        match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(signer) => {
+                signer.key_identifier.as_ref().map(|key| key.0.to_vec())
+            }
+            _ => None,
         }
-        _ => None,
     })
 }
 
 /// The key identifier of a CA, from its certificate (DER).
 #[must_use]
 pub fn ca_key(ca: &[u8]) -> Option<Vec<u8>> {
-    parse(ca).ok()?.iter_extensions().find_map(|one| match one.parsed_extension() {
+    parse(ca).ok()?.iter_extensions().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::SubjectKeyIdentifier(own) => Some(own.0.to_vec()),
         _ => None,
     })

@@ -31,8 +31,8 @@ pub async fn connect_by_key(
     own: Option<&Credentials>,
 ) -> Result<(Fingerprint, TlsStream<TcpStream>), TrustError> {
     let stream = handshake(address, accept_servers(keys), own).await?;
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let key = key_of(shown.ok_or_else(|| no_certificate(address))?)?;
+    let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let key = key_of(leaf.ok_or_else(|| no_certificate(address))?)?;
     Ok((key, stream))
 }
 
@@ -72,6 +72,7 @@ async fn handshake(
     let config = Arc::new(config(verifier, own)?);
     // A server sends the same certificate for every name.
     let name = ServerName::try_from(MANAGER_NAME).map_err(|error| failed(error.to_string()))?;
+
     let connect = async {
         let stream = TcpStream::connect(address)
             .await
@@ -94,6 +95,7 @@ fn config(
         .map_err(|error| TrustError::certificate("set up TLS", error))?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
+
     let mut config = match own {
         None => config.with_no_client_auth(),
         Some(own) => {

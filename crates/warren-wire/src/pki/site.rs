@@ -53,24 +53,26 @@ impl SiteCertificate {
             ));
         }
 
-        let site = chain.first().ok_or_else(|| refuse(&"there is none in the text (PEM)"))?;
-        let (names, validity) = (names_of(site.contents())?, validity_of(site.contents())?);
-        let issuer = issuer_of(site.contents());
-        let lacks_intermediate = chain.len() == 1 && !is_self_issued(site.contents());
+        let leaf = chain.first().ok_or_else(|| refuse(&"there is none in the text (PEM)"))?;
+        let names = names_of(leaf.contents())?;
+        let validity = validity_of(leaf.contents())?;
+        let issuer = issuer_of(leaf.contents());
+        let lacks_intermediate = chain.len() == 1 && !is_self_issued(leaf.contents());
 
         let key = Zeroizing::new(pem::encode(key));
-        let read = PrivateKeyDer::from_pem_slice(key.as_bytes());
-        let read = read.map_err(|error| refuse(&format!("its private key: {error}")))?;
-        let shown = chain.iter().map(|part| CertificateDer::from(part.contents().to_vec()));
-        CertifiedKey::from_der(shown.collect(), read, &provider()).map_err(
-            |error| match error {
+        let key_der = PrivateKeyDer::from_pem_slice(key.as_bytes());
+        let key_der = key_der.map_err(|error| refuse(&format!("its private key: {error}")))?;
+        let chain_der = chain.iter().map(|part| CertificateDer::from(part.contents().to_vec()));
+        CertifiedKey::from_der(chain_der.collect(), key_der, &provider()).map_err(|error| {
+            match error {
                 rustls::Error::InconsistentKeys(_) => {
                     refuse(&"the private key does not belong to the first certificate in the text")
                 }
                 rustls::Error::General(_) => refuse(&UNSUPPORTED_KEY),
                 error => refuse(&error),
-            },
-        )?;
+            }
+        })?;
+
         Ok(Self {
             chain: pem::encode_many(&chain),
             key,
@@ -85,11 +87,9 @@ impl SiteCertificate {
     #[must_use]
     pub fn covers(&self, host: &str) -> bool {
         let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        let accepted = [Some(host), wildcard.as_deref()];
-        accepted
-            .into_iter()
-            .flatten()
-            .any(|host| self.names.iter().any(|name| name.eq_ignore_ascii_case(host)))
+        let has_name =
+            |wanted: &str| self.names.iter().any(|name| name.eq_ignore_ascii_case(wanted));
+        has_name(host) || wildcard.as_deref().is_some_and(has_name)
     }
 
     /// The DNS names, for display.

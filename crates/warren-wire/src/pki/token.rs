@@ -100,7 +100,8 @@ macro_rules! tokens {
             type Err = TokenError;
 
             fn from_str(text: &str) -> Result<Self, TokenError> {
-                let (prefix, command) = ($prefix, $command);
+                let prefix = $prefix;
+                let command = $command;
                 let missing = TokenError::Parts { prefix, command };
                 let parts = text.trim().strip_prefix(prefix);
                 let parts = parts.ok_or(TokenError::Prefix { prefix, command })?;

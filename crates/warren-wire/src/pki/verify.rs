@@ -31,8 +31,8 @@ impl fmt::Debug for ServerVerifier {
 
 /// Accepts servers with one of these keys, whatever else their certificate says.
 pub(super) fn accept_servers(keys: BTreeSet<Fingerprint>) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(ServerVerifier(Box::new(move |shown, _, _| {
-        let key = key_of(shown).map_err(|error| Error::General(error.to_string()))?;
+    Arc::new(ServerVerifier(Box::new(move |leaf, _, _| {
+        let key = key_of(leaf).map_err(|error| Error::General(error.to_string()))?;
         if keys.contains(&key) {
             return Ok(());
         }
@@ -48,7 +48,7 @@ pub(super) fn accept_managers(
     hash: [u8; 32],
     seen: Arc<Mutex<Option<CertificateDer<'static>>>>,
 ) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(ServerVerifier(Box::new(move |shown, chain, now| {
+    Arc::new(ServerVerifier(Box::new(move |leaf, chain, now| {
         let general = |error: &dyn fmt::Display| Error::General(error.to_string());
         let Some(ca) = chain.iter().find(|ca| sha256(ca) == hash) else {
             return Err(Error::General(format!(
@@ -57,13 +57,15 @@ pub(super) fn accept_managers(
                 hex(&hash[..4])
             )));
         };
+
         let ca = ca.clone().into_owned();
         let roots = Arc::new(roots(ca.clone()).map_err(|error| general(&error))?);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider())
             .build()
             .map_err(|error| general(&error))?;
         let name = ServerName::try_from(MANAGER_NAME).map_err(|error| general(&error))?;
-        verifier.verify_server_cert(shown, &[], &name, &[], now)?;
+        verifier.verify_server_cert(leaf, &[], &name, &[], now)?;
+
         *seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(ca);
         Ok(())
     })))

@@ -21,9 +21,11 @@ impl Sources<'_> {
         let routes: Vec<_> = services.iter().flat_map(|service| &service.spec.routes).collect();
         let url = |route: &&IngressRoute| {
             let mut of_host = routes.iter().filter(|other| other.host == route.host);
-            let is_plain = of_host.all(|it| matches!(it.tls, RouteTls::Inherit | RouteTls::Off));
+            let is_plain =
+                of_host.all(|other| matches!(other.tls, RouteTls::Inherit | RouteTls::Off));
             format!("http{}://{}", if is_plain { "" } else { "s" }, route.place())
         };
+
         let stopped = services.iter().filter(|service| service.stopped);
         let skipped = app.releases.len().saturating_sub(releases);
         v1::App {
@@ -70,10 +72,37 @@ impl Sources<'_> {
     }
 
     fn release(&self, release: &Release) -> v1::Release {
+        let (failed_service, failure) = release.failure.clone().unzip();
+        v1::Release {
+            number: release.number,
+            by: release.by.to_string(),
+            reason: release.reason.clone(),
+            restores: release.restores,
+            status: self.release_status(release),
+            failed_service: failed_service.map(String::from).unwrap_or_default(),
+            failure: failure.unwrap_or_default(),
+            started_unix_ms: release.started.0,
+            ended_unix_ms: release.end.map_or(0, |(_, at)| at.0),
+            steps: release.steps.iter().map(|step| self.release_step(release, step)).collect(),
+            removed: release.removed.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    fn release_status(&self, release: &Release) -> String {
+        match release.outcome() {
+            Some(outcome) => outcome.to_string(),
+            None if release.failure.is_some() => "rolling-back".to_owned(),
+            None if self.is_waiting_for_advance(release) => "waiting".to_owned(),
+            None => "deploying".to_owned(),
+        }
+    }
+
+    /// Whether one of the release's rollouts is waiting to be advanced, and no other step is making progress.
+    fn is_waiting_for_advance(&self, release: &Release) -> bool {
         let is_held = |step: &Step| {
             let service = self.state.service_named(&step.member.spec.name);
             step.progress == Progress::Updating
-                && service.is_some_and(|it| self.action_needed(it) == "advance")
+                && service.is_some_and(|service| self.action_needed(service) == "advance")
         };
         let is_idle = |step: &Step| match step.progress {
             Progress::Pending | Progress::Stopped => {
@@ -81,49 +110,34 @@ impl Sources<'_> {
             }
             progress => matches!(progress, Progress::Unchanged | Progress::Done) || is_held(step),
         };
-        let waits = release.steps.iter().any(is_held) && release.steps.iter().all(is_idle);
-        let going = match (&release.failure, waits) {
-            (Some(_), _) => "rolling-back",
-            (None, true) => "waiting",
-            (None, false) => "deploying",
+        release.steps.iter().any(is_held) && release.steps.iter().all(is_idle)
+    }
+
+    fn release_step(&self, release: &Release, step: &Step) -> v1::ReleaseStep {
+        let spec = &step.member.spec;
+        let detail = match self.report.releases.get(&spec.name) {
+            Some(wait) if release.end.is_none() && step.progress != Progress::Kept => wait,
+            Some(_) | None => &step.detail,
         };
-        let (failed, failure) = release.failure.clone().unzip();
-        let step = |step: &Step| {
-            let spec = &step.member.spec;
-            let wait = self.report.releases.get(&spec.name);
-            let wait = wait.filter(|_| release.end.is_none() && step.progress != Progress::Kept);
-            let required =
-                step.member.after.iter().filter(|(name, _)| !step.member.optional.contains(name));
-            v1::ReleaseStep {
-                service: spec.name.to_string(),
-                progress: step.progress.to_string(),
-                detail: wait.unwrap_or(&step.detail).clone(),
-                old_image: step
-                    .before
-                    .as_ref()
-                    .map(|old| image_name(&old.template.image, old.template.pinned.as_ref()))
-                    .unwrap_or_default(),
-                image: image_name(&spec.template.image, spec.template.pinned.as_ref()),
-                revision: step.revision.map_or(0, |number| number.0),
-                rollout_id: step.rollout.map(|id| id.to_string()).unwrap_or_default(),
-                run: step.run.unwrap_or_default(),
-                after: required
-                    .map(|(name, condition)| (name.to_string(), condition.to_string()))
-                    .collect(),
-            }
+        let old_image = match &step.before {
+            Some(old) => image_name(&old.template.image, old.template.pinned.as_ref()),
+            None => String::new(),
         };
-        v1::Release {
-            number: release.number,
-            by: release.by.to_string(),
-            reason: release.reason.clone(),
-            restores: release.restores,
-            status: release.outcome().map_or_else(|| going.to_owned(), |end| end.to_string()),
-            failed_service: failed.map(String::from).unwrap_or_default(),
-            failure: failure.unwrap_or_default(),
-            started_unix_ms: release.started.0,
-            ended_unix_ms: release.end.map_or(0, |(_, at)| at.0),
-            steps: release.steps.iter().map(step).collect(),
-            removed: release.removed.iter().map(ToString::to_string).collect(),
+        let required =
+            step.member.after.iter().filter(|(name, _)| !step.member.optional.contains(name));
+
+        v1::ReleaseStep {
+            service: spec.name.to_string(),
+            progress: step.progress.to_string(),
+            detail: detail.clone(),
+            old_image,
+            image: image_name(&spec.template.image, spec.template.pinned.as_ref()),
+            revision: step.revision.map_or(0, |number| number.0),
+            rollout_id: step.rollout.map(|id| id.to_string()).unwrap_or_default(),
+            run: step.run.unwrap_or_default(),
+            after: required
+                .map(|(name, condition)| (name.to_string(), condition.to_string()))
+                .collect(),
         }
     }
 }

@@ -5,8 +5,9 @@ mod rollout;
 
 pub use rollout::freeze;
 
+use crate::convert::task::render_health;
 use crate::convert::traffic::render_weights;
-use crate::convert::{event, labels_text, spec, task as words};
+use crate::convert::{event, labels_text, spec};
 use crate::v1;
 use warren_core::State;
 use warren_core::closed_ports::closed_ports;
@@ -50,6 +51,14 @@ impl Sources<'_> {
             // The last change may replace tasks.
             report.status = ServiceStatus::Updating;
         }
+
+        let virtual_address = match service.virtual_address {
+            Some(address) if service.spec.address != AddressMode::Tasks => address.to_string(),
+            Some(_) | None => String::new(),
+        };
+        let alert = service.latest_rollout().and_then(|latest| latest.alert.clone());
+        let advice = self.observed.advice.get(&service.id);
+
         v1::Service {
             id: service.id.to_string(),
             app: service.app.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -68,25 +77,13 @@ impl Sources<'_> {
             rollout: self.brief(service),
             queued: service.queued.is_some(),
             freeze: self.freeze_of(service),
-            virtual_address: service
-                .virtual_address
-                .filter(|_| service.spec.address != AddressMode::Tasks)
-                .map(|address| address.to_string())
-                .unwrap_or_default(),
-            alert: service
-                .latest_rollout()
-                .and_then(|latest| latest.alert.clone())
-                .unwrap_or_default(),
+            virtual_address,
+            alert: alert.unwrap_or_default(),
             closed_ports: closed_ports(self.state, self.observed, &service.spec),
             deployment_labels: service.deployment_labels(service.current).into_iter().collect(),
             traffic: None,
             usage: Some(self.observed.total_usage(self.state.all_tasks_of(service.id)).into()),
-            autoscaling: self
-                .observed
-                .advice
-                .get(&service.id)
-                .map(|it| it.summary.clone())
-                .unwrap_or_default(),
+            autoscaling: advice.map(|advice| advice.summary.clone()).unwrap_or_default(),
         }
     }
 
@@ -101,12 +98,13 @@ impl Sources<'_> {
             return ServiceStatus::Stopped.to_string();
         }
         if service.spec.mode == Mode::Job && report.status == ServiceStatus::Running {
-            return if service.runs.live().next().is_some() { "running" } else { "idle" }
-                .to_owned();
+            let status = if service.runs.live().next().is_some() { "running" } else { "idle" };
+            return status.to_owned();
         }
         if self.leads || service.deleting {
             return report.status.to_string();
         }
+
         if service.active_rollout().is_some_and(|live| live.from.is_some()) {
             return ServiceStatus::Updating.to_string();
         }
@@ -121,6 +119,7 @@ impl Sources<'_> {
         };
         let desired = service.spec.mode.replicas().unwrap_or_else(|| count(&Task::is_wanted));
         let ready = count(&|task| task.serves() && self.observed.is_ready(task.id));
+
         ServiceReport {
             status: if service.deleting {
                 ServiceStatus::Deleting
@@ -149,14 +148,17 @@ impl Sources<'_> {
     pub fn task(&self, task: &Task) -> v1::Task {
         let service = self.state.service(task.service);
         let revision = service.and_then(|service| service.revisions.get(&task.revision));
+        let template = revision.map(|revision| &revision.template);
         let node = self.state.node(task.node);
-        let heard = self.observed.tasks.get(&task.id);
-        let phase = match heard {
-            Some(heard) if task.is_live() => task.phase.max(heard.phase),
+
+        let reported = self.observed.tasks.get(&task.id);
+        let phase = match reported {
+            Some(reported) if task.is_live() => task.phase.max(reported.phase),
             Some(_) | None => task.phase,
         };
-        let run = self.observed.runs.get(&task.id).filter(|_| task.is_live());
+        let run = if task.is_live() { self.observed.runs.get(&task.id) } else { None };
         let crash = service.and_then(|service| crash(service, task));
+
         v1::Task {
             id: task.id.to_string(),
             service_id: task.service.to_string(),
@@ -167,19 +169,19 @@ impl Sources<'_> {
             node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
             address: task.address.to_string(),
             phase: phase.to_string(),
-            desired: desired_word(task).to_owned(),
+            desired: desired_state(task).to_owned(),
             ready: self.leads.then(|| task.serves() && self.observed.is_ready(task.id)),
-            health: words::health_word(heard.and_then(|heard| heard.healthy)).to_owned(),
-            restarts: self.leads.then(|| heard.map_or(0, |heard| heard.restarts)),
-            oom_kills: self.leads.then(|| heard.map_or(0, |heard| heard.oom_kills)),
+            health: render_health(reported.and_then(|reported| reported.healthy)).to_owned(),
+            restarts: self.leads.then(|| reported.map_or(0, |reported| reported.restarts)),
+            oom_kills: self.leads.then(|| reported.map_or(0, |reported| reported.oom_kills)),
             detail: crash.map_or_else(|| self.detail(task), str::to_owned),
             exit_code: task.end.as_ref().and_then(|end| end.code),
             phase_age_ms: millis(self.now.since(run.map_or(task.changed, |run| run.since))),
             restarting: run.is_some_and(|run| run.waiting),
-            image: revision
-                .map(|r| image_name(&r.template.image, r.template.pinned.as_ref()))
+            image: template
+                .map(|template| image_name(&template.image, template.pinned.as_ref()))
                 .unwrap_or_default(),
-            host_ports: revision.map(|r| host_ports(&r.template)).unwrap_or_default(),
+            host_ports: template.map(host_ports).unwrap_or_default(),
             crashed: crash.is_some(),
             usage: Some(self.observed.usage(task).into()),
         }
@@ -189,8 +191,8 @@ impl Sources<'_> {
         if let Some(end) = &task.end {
             return end.message.clone();
         }
-        let heard = self.observed.tasks.get(&task.id).map(|heard| heard.detail.clone());
-        match (heard.filter(|detail| !detail.is_empty()), task.desired) {
+        let reported = self.observed.tasks.get(&task.id).map(|reported| reported.detail.clone());
+        match (reported.filter(|detail| !detail.is_empty()), task.desired) {
             (Some(detail), _) => detail,
             (None, Desired::Run) => String::new(),
             (None, Desired::Drain { reason, .. } | Desired::Stop { reason }) => reason.to_string(),
@@ -214,9 +216,12 @@ impl Sources<'_> {
     }
 
     fn wait(&self, service: &Service, wait: &Wait) -> v1::Wait {
-        let (name, now) = (&service.spec.name, self.now);
+        let name = &service.spec.name;
+        let now = self.now;
         let reason = match &wait.reason {
-            WaitReason::Rollout(of) => format!("rollout: {}", self.now_words(service, of)),
+            WaitReason::Rollout(reason) => {
+                format!("rollout: {}", self.describe_wait(service, reason))
+            }
             other => other.to_string(),
         };
         v1::Wait {
@@ -235,13 +240,18 @@ impl Sources<'_> {
             let service = self.state.service(task.service)?;
             Some(service.revisions.get(&task.revision)?.template.resources)
         });
-        // The problems that a node without a session last reported may be solved by now.
-        let heard = self.observed.nodes.get(&node.id).filter(|heard| heard.connected);
-        let (mut cpu, mut memory) = (0_u32, 0_u64);
+        let mut cpu = 0_u32;
+        let mut memory = 0_u64;
         for resources in reserved {
             cpu = cpu.saturating_add(resources.cpu_reserved().0);
             memory = memory.saturating_add(resources.memory_reserved().0);
         }
+
+        // The problems that a node without a session last reported may be solved by now.
+        let reported = self.observed.nodes.get(&node.id).filter(|reported| reported.connected);
+        let mut problems = reported.map(|reported| reported.problems.clone()).unwrap_or_default();
+        problems.extend(self.observed.path_problems(node.id));
+
         v1::Node {
             id: node.id.to_string(),
             hostname: node.facts.hostname.to_string(),
@@ -264,12 +274,8 @@ impl Sources<'_> {
             leader: leader == Some(node.id),
             drain_left_ms: node.drain_until.map(|until| millis(until.since(self.now))),
             traffic: None,
-            usage: Some(heard.map(|heard| heard.usage).unwrap_or_default().into()),
-            problems: [
-                heard.map(|heard| heard.problems.clone()).unwrap_or_default(),
-                self.observed.path_problems(node.id),
-            ]
-            .concat(),
+            usage: Some(reported.map(|reported| reported.usage).unwrap_or_default().into()),
+            problems,
         }
     }
 
@@ -282,6 +288,7 @@ impl Sources<'_> {
             Some(format!("{}.{}", service.spec.name, task.slot))
         });
         let size = volume.size;
+
         v1::Volume {
             name: volume.name.to_string(),
             node_id: volume.node.map(|node| node.to_string()).unwrap_or_default(),
@@ -296,9 +303,9 @@ impl Sources<'_> {
                 }
                 Some(_) | None => String::new(),
             },
-            size_bytes: size.map(|known| known.size.bytes.0),
-            size_partial: size.is_some_and(|known| known.size.is_partial),
-            size_unix_ms: size.map_or(0, |known| known.at.0),
+            size_bytes: size.map(|measured| measured.size.bytes.0),
+            size_partial: size.is_some_and(|measured| measured.size.is_partial),
+            size_unix_ms: size.map_or(0, |measured| measured.at.0),
         }
     }
 
@@ -325,39 +332,58 @@ impl Sources<'_> {
     }
 }
 
-fn host_ports(of: &Template) -> Vec<v1::Port> {
-    of.ports.iter().filter(|port| port.host.is_some()).map(spec::render).collect()
+fn host_ports(template: &Template) -> Vec<v1::Port> {
+    template.ports.iter().filter(|port| port.host.is_some()).map(spec::render).collect()
 }
 
 /// The failure of a task that Warren then stopped in a rollback. Its node would have restarted it and only reports it
 /// as stopped, but the rollout recorded its slot's failure. The exit code alone proves nothing, because many processes
 /// also exit with an error when asked to stop.
 fn crash<'a>(service: &'a Service, task: &Task) -> Option<&'a str> {
-    let end = task.end.as_ref().filter(|_| task.phase == TaskPhase::Stopped)?;
+    if task.phase != TaskPhase::Stopped {
+        return None;
+    }
+
+    let end = task.end.as_ref()?;
     let revision = service.revisions.get(&task.revision);
     let signal = revision.and_then(|revision| revision.template.stop.signal);
-    // The exit codes for a clean exit, the stop signal, and the SIGKILL that follows it. Only the node knows the
-    // image's stop signal, which is usually SIGINT or SIGQUIT if it has one.
-    let signals = signal.map_or([2, 3, Signal::TERM.number()], |signal| [signal.number(); 3]);
-    let asked: Vec<i32> =
-        signals.iter().chain(&[9]).map(|one| 128 + i32::from(*one)).chain([0]).collect();
-    let has_failed = end.out_of_memory || end.code.is_some_and(|code| !asked.contains(&code));
+    let has_failed =
+        end.out_of_memory || end.code.is_some_and(|code| !is_normal_stop(code, signal));
+
     let mut newest_first = service.rollout.iter().chain(service.past.iter().rev());
     let rollout = newest_first
-        .find(|rollout| rollout.to == task.revision && rollout.started <= task.created)
-        .filter(|rollout| has_failed && rollout.abort.is_some())?;
+        .find(|rollout| rollout.to == task.revision && rollout.started <= task.created)?;
+    if !has_failed || rollout.abort.is_none() {
+        return None;
+    }
     rollout.failed_slots.get(&task.slot).map(String::as_str)
+}
+
+/// Whether `code` is that of a clean exit, of the stop signal, or of the SIGKILL that follows it.
+fn is_normal_stop(code: i32, stop_signal: Option<Signal>) -> bool {
+    const SIGINT: u8 = 2;
+    const SIGQUIT: u8 = 3;
+    const SIGKILL: u8 = 9;
+
+    let died_of = |signal: u8| code == 128 + i32::from(signal);
+    let died_of_stop_signal = match stop_signal {
+        Some(signal) => died_of(signal.number()),
+        // Only the node knows the image's stop signal, which is usually SIGINT or SIGQUIT if it has one.
+        None => died_of(SIGINT) || died_of(SIGQUIT) || died_of(Signal::TERM.number()),
+    };
+    code == 0 || died_of_stop_signal || died_of(SIGKILL)
 }
 
 /// The outcome of the last rollout to a revision, or its phase if it is in progress.
 fn outcome(service: &Service, revision: RevisionNumber) -> String {
     let mut newest_first = service.rollout.iter().chain(service.past.iter().rev());
-    let last = newest_first.find(|rollout| rollout.to == revision);
-    let words = last.map(|last| match &last.end {
+    let Some(last) = newest_first.find(|rollout| rollout.to == revision) else {
+        return String::new();
+    };
+    match &last.end {
         Some(end) => end.outcome.to_string(),
         None => last.phase.to_string(),
-    });
-    words.unwrap_or_default()
+    }
 }
 
 /// The message with the events of one log entry, oldest first.
@@ -367,7 +393,7 @@ pub fn events(state: &State, revision: u64, events: &[&Event]) -> v1::WatchEvent
     v1::WatchEventsResponse { revision, events }
 }
 
-const fn desired_word(task: &Task) -> &'static str {
+const fn desired_state(task: &Task) -> &'static str {
     match task.desired {
         Desired::Run => "run",
         Desired::Drain { .. } => "drain",
@@ -377,9 +403,10 @@ const fn desired_word(task: &Task) -> &'static str {
 
 /// An image's name. Each build of a project is pushed under the same one, so those include their digest.
 fn image_name(image: &Image, pinned: Option<&PinnedImage>) -> String {
-    pinned
-        .filter(|_| image.is_pushed())
-        .map_or_else(|| image.to_string(), |it| format!("{image}@{it}"))
+    match pinned {
+        Some(digest) if image.is_pushed() => format!("{image}@{digest}"),
+        Some(_) | None => image.to_string(),
+    }
 }
 
 #[cfg(test)]

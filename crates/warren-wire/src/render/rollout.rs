@@ -15,8 +15,7 @@ use warren_core::rollout::{
     Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
     RolloutWait, Standing, paused, unanalysed,
 };
-use warren_core::spec::{Bound, FailureAction, Mode};
-use warren_core::spec::{HookUrl, Step};
+use warren_core::spec::{Bound, FailureAction, Mode, Step};
 use warren_core::time::{ClusterTime, millis};
 use warren_core::traffic::unacked;
 use warren_core::units::Weight;
@@ -28,7 +27,12 @@ const COMMANDS: [&str; 5] =
 impl Sources<'_> {
     fn step(&self, step: &Step) -> v1::RolloutStep {
         let mut run = step.run.clone();
-        run.iter_mut().filter(|_| !self.deploys).for_each(HookUrl::redact);
+        if !self.deploys
+            && let Some(url) = &mut run
+        {
+            url.redact();
+        }
+
         v1::RolloutStep {
             weight_per_mille: step.weight.map(|weight| weight.per_mille().into()),
             scale: step.scale.map(|scale| scale.to_string()),
@@ -79,15 +83,17 @@ impl Sources<'_> {
         let live = end.is_none();
         let abort = rollout.abort.as_ref();
         let evidence = self.evidence(rollout);
-        let why = end.map(|end| end.reason.clone()).filter(|reason| !reason.is_empty());
+
         let hold = if live { hold_of(rollout) } else { Duration::ZERO };
         let held = held(rollout, until).min(hold);
-        let (from_image, _) = images(rollout.from_image.as_ref());
-        let (to_image, to_digest) = images(rollout.to_image.as_ref());
+
+        let to_digest = rollout.to_image.as_ref().and_then(|image| image.pinned.as_ref());
+        let weight = self.weight(service, rollout);
         let plan = rollout.steps.iter().map(|step| self.step(step)).collect();
-        let numbered = !rollout.steps.is_empty()
+        let is_in_step = !rollout.steps.is_empty()
             && rollout.phase > Phase::Preparing
             && rollout.phase != Phase::Probation;
+
         v1::Rollout {
             id: rollout.id.to_string(),
             service_id: service.id.to_string(),
@@ -97,17 +103,17 @@ impl Sources<'_> {
             strategy: rollout.strategy.to_string(),
             phase: rollout.phase.to_string(),
             attempt: rollout.attempt,
-            step: if numbered { rollout.step + 1 } else { 0 },
+            step: if is_in_step { rollout.step + 1 } else { 0 },
             steps: u32::try_from(rollout.steps.len()).unwrap_or(u32::MAX),
             progress_percent: rollout.progress(self.replicas(service)),
             outcome: end.map(|end| end.outcome.to_string()).unwrap_or_default(),
-            reason: why.or_else(|| abort.map(|abort| abort.reason.clone())).unwrap_or_default(),
+            reason: end_reason(rollout),
             started_by: rollout.by.to_string(),
             started_unix_ms: rollout.started_wall.0,
             ended_unix_ms: end.map_or(0, |end| end.wall.0),
             waits: if live { self.rollout_waits(service) } else { Vec::new() },
             kind: rollout.kind.to_string(),
-            weight_per_mille: self.share(service, rollout).map(|share| share.per_mille().into()),
+            weight_per_mille: weight.map(|weight| weight.per_mille().into()),
             pauses: pauses(rollout),
             phase_for_ms: millis(until.since(rollout.since)),
             held_ms: millis(held),
@@ -121,9 +127,9 @@ impl Sources<'_> {
             timeline: timeline(rollout),
             trigger: abort.map(|abort| abort.trigger.to_string()).unwrap_or_default(),
             duration_ms: millis(until.since(rollout.started)),
-            from_image,
-            to_image,
-            to_digest,
+            from_image: image_name(rollout.from_image.as_ref()),
+            to_image: image_name(rollout.to_image.as_ref()),
+            to_digest: to_digest.map(ToString::to_string).unwrap_or_default(),
             queued: None,
             hook_responses: if self.deploys { rollout.hook_responses.clone() } else { Vec::new() },
             freeze_override: rollout.overrides_freeze().unwrap_or_default().to_owned(),
@@ -167,27 +173,30 @@ impl Sources<'_> {
                     | RolloutWait::Paused { pause: Pause::ChangedData | Pause::Migration, .. }
             )
         };
-        Some(self.now_words(service, self.live_waits(service).find(is_cause)?))
+        Some(self.describe_wait(service, self.live_waits(service).find(is_cause)?))
     }
 
     fn smoke_problem(&self, service: &Service, rollout: &Rollout) -> Option<String> {
         if rollout.end.is_some() || rollout.abort.is_some() {
             return None;
         }
-        let new = self
+
+        let new_tasks = self
             .state
             .tasks_of(service.id)
             .filter(|task| task.revision == rollout.to && task.serves());
-        let mut reports = new.filter_map(|task| self.observed.tasks.get(&task.id));
-        Some(reports.find(|heard| !heard.smoke.is_clear())?.detail.clone())
+        let mut reports = new_tasks.filter_map(|task| self.observed.tasks.get(&task.id));
+        Some(reports.find(|report| !report.smoke.is_clear())?.detail.clone())
     }
 
     /// The evidence from requests to the new revision so far. The leader's in-memory evidence is newer than what's
     /// stored.
     fn evidence<'r>(&'r self, rollout: &'r Rollout) -> Option<&'r Evidence> {
-        let judgement = self.observed.judgements.get(&rollout.id);
-        let newest = judgement.filter(|_| rollout.end.is_none() && rollout.abort.is_none());
-        newest.map(|judgement| &judgement.evidence).or(rollout.evidence.as_ref())
+        let is_active = rollout.end.is_none() && rollout.abort.is_none();
+        match self.observed.judgements.get(&rollout.id) {
+            Some(judgement) if is_active => Some(&judgement.evidence),
+            Some(_) | None => rollout.evidence.as_ref(),
+        }
     }
 
     /// The metrics of a rollout that can be measured, with their measurements in its current step.
@@ -196,6 +205,7 @@ impl Sources<'_> {
         let tallies = tallies.unwrap_or_default();
         let rules = rollout.rules().into_iter().enumerate();
         let rules = rules.filter(|(_, rule)| rule.is_measured(&service.spec));
+
         let status = |(i, rule): (usize, Rule)| {
             let tally = tallies.get(i).cloned().unwrap_or_default();
             let result = tally.result(rule.measuring.failures);
@@ -249,7 +259,7 @@ impl Sources<'_> {
     }
 
     fn rollout_waits(&self, service: &Service) -> Vec<String> {
-        self.live_waits(service).map(|wait| self.now_words(service, wait)).collect()
+        self.live_waits(service).map(|wait| self.describe_wait(service, wait)).collect()
     }
 
     pub(super) fn action_needed(&self, service: &Service) -> String {
@@ -259,12 +269,14 @@ impl Sources<'_> {
 
     /// The nodes that do not use the current traffic split yet. Only the leader knows them.
     fn nodes_behind(&self, service: &Service) -> Vec<String> {
-        let behind = unacked(self.observed, service.split.epoch).filter(|_| self.leads);
-        behind.map(|node| self.state.host(node)).collect()
+        if !self.leads {
+            return Vec::new();
+        }
+        unacked(self.observed, service.split.epoch).map(|node| self.state.host(node)).collect()
     }
 
     /// The text of a wait at this moment. The remaining hold time also shrinks between two runs of the planner.
-    pub(super) fn now_words(&self, service: &Service, wait: &RolloutWait) -> String {
+    pub(super) fn describe_wait(&self, service: &Service, wait: &RolloutWait) -> String {
         match (wait, service.rollout.as_deref()) {
             (RolloutWait::Hold { phase, .. }, Some(live)) if live.phase == *phase => {
                 let held = Duration::from_millis(live.eligible_at(self.now));
@@ -280,22 +292,27 @@ impl Sources<'_> {
 
     /// The new revision's current traffic weight. Without a traffic split, it's the revision's share of the ready
     /// tasks, which only the leader knows.
-    fn share(&self, service: &Service, rollout: &Rollout) -> Option<Weight> {
+    fn weight(&self, service: &Service, rollout: &Rollout) -> Option<Weight> {
         if let Some(end) = &rollout.end {
-            let all = end.outcome == Outcome::Completed;
-            return Some(if all { Weight::FULL } else { Weight::ZERO });
+            let is_completed = end.outcome == Outcome::Completed;
+            return Some(if is_completed { Weight::FULL } else { Weight::ZERO });
         }
-        let of_ready = || match self.ready(service, |_| true) {
-            0 => Weight::ZERO,
-            all => Weight::carried_by(self.ready(service, |revision| revision == rollout.to), all),
-        };
-        service.split.weight_of(rollout.to).or_else(|| self.leads.then(of_ready))
+        if let Some(weight) = service.split.weight_of(rollout.to) {
+            return Some(weight);
+        }
+        if !self.leads {
+            return None;
+        }
+
+        let all_ready = self.ready(service, |_| true);
+        let new_ready = self.ready(service, |revision| revision == rollout.to);
+        Some(if all_ready == 0 { Weight::ZERO } else { Weight::carried_by(new_ready, all_ready) })
     }
 
-    fn ready(&self, service: &Service, of: impl Fn(RevisionNumber) -> bool) -> u32 {
+    fn ready(&self, service: &Service, includes: impl Fn(RevisionNumber) -> bool) -> u32 {
         let serves = |task: &Task| task.serves() && self.observed.is_ready(task.id);
         let tasks = self.state.tasks_of(service.id);
-        let ready = tasks.filter(|task| of(task.revision) && serves(task)).count();
+        let ready = tasks.filter(|task| includes(task.revision) && serves(task)).count();
         u32::try_from(ready).unwrap_or(u32::MAX)
     }
 
@@ -306,14 +323,15 @@ impl Sources<'_> {
         revisions.push(rollout.to);
         revisions.sort_unstable();
         revisions.dedup();
+
         let count = |revision| live.iter().filter(|task| task.revision == revision).count();
-        let of = |revision: RevisionNumber| v1::RevisionTasks {
+        let render = |revision: RevisionNumber| v1::RevisionTasks {
             revision: revision.0,
             live: u32::try_from(count(revision)).unwrap_or(u32::MAX),
-            ready: self.leads.then(|| self.ready(service, |one| one == revision)),
+            ready: self.leads.then(|| self.ready(service, |other| other == revision)),
             per_mille: service.split.weight_of(revision).map(|share| share.per_mille().into()),
         };
-        revisions.into_iter().map(of).collect()
+        revisions.into_iter().map(render).collect()
     }
 }
 
@@ -393,19 +411,27 @@ fn held(rollout: &Rollout, now: ClusterTime) -> Duration {
     }
 }
 
-/// An image and the digest that it resolved to. Either is empty if unknown.
-fn images(resolved: Option<&ResolvedImage>) -> (String, String) {
-    let Some(ResolvedImage { image, pinned }) = resolved else {
-        return (String::new(), String::new());
-    };
-    let digest = pinned.as_ref().map(ToString::to_string).unwrap_or_default();
-    (super::image_name(image, pinned.as_ref()), digest)
+/// Why a rollout has ended, or else why it was aborted. Empty if there's no reason.
+fn end_reason(rollout: &Rollout) -> String {
+    if let Some(end) = &rollout.end
+        && !end.reason.is_empty()
+    {
+        return end.reason.clone();
+    }
+    rollout.abort.as_ref().map(|abort| abort.reason.clone()).unwrap_or_default()
+}
+
+/// The name of a rollout's image. Empty if unknown.
+fn image_name(resolved: Option<&ResolvedImage>) -> String {
+    let Some(ResolvedImage { image, pinned }) = resolved else { return String::new() };
+    super::image_name(image, pinned.as_ref())
 }
 
 fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::RequestAnalysis {
     let Sides { new, stable } = evidence.requests;
     let judgement = observed.judgements.get(&rollout.id);
     let warning = judgement.and_then(|judgement| judgement.warning.clone());
+
     let (endpoint, comparison) =
         evidence.culprit.clone().unwrap_or((String::new(), evidence.comparison));
     let endpoints = judgement.iter().flat_map(|judgement| &judgement.endpoints);
@@ -414,6 +440,7 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
         new_figures: Some(figures(comparison.new)),
         stable_figures: Some(figures(comparison.stable)),
     });
+
     // During a warm-up, the judge restarts at each finding, so its evidence says nothing.
     let has_evidence = !evidence.judges.is_empty() && evidence.pending != Some(Pending::WarmUp);
     v1::RequestAnalysis {
@@ -450,8 +477,10 @@ fn figures(figures: Figures) -> v1::RequestFigures {
 
 /// The grounds on which an update was accepted. Empty before that, and for other kinds of rollouts.
 fn verdict(service: &Service, rollout: &Rollout) -> String {
+    if rollout.accepted.is_none() || rollout.kind != Kind::Update {
+        return String::new();
+    }
     match &rollout.evidence {
-        _ if rollout.accepted.is_none() || rollout.kind != Kind::Update => String::new(),
         Some(evidence) => evidence.summary(),
         None if service.spec.is_one_off() => String::new(),
         None if service.spec.is_analysed() => Evidence::default().summary(),
@@ -506,8 +535,8 @@ fn queued(queued: &QueuedUpdate) -> v1::QueuedUpdate {
 /// Why the rollout is paused, as texts that follow the word "paused".
 fn pauses(rollout: &Rollout) -> Vec<String> {
     let pauses = rollout.pauses.iter().map(|(pause, by)| {
-        let words = paused(*pause, &by.by, &by.reason);
-        words.strip_prefix("paused ").unwrap_or(&words).to_owned()
+        let text = paused(*pause, &by.by, &by.reason);
+        text.strip_prefix("paused ").unwrap_or(&text).to_owned()
     });
     pauses.collect()
 }
@@ -517,11 +546,14 @@ fn failures(rollout: &Rollout) -> Vec<String> {
 }
 
 fn approvals(rollout: &Rollout) -> Vec<String> {
-    let approvals = rollout.approvals.iter().map(|given| {
-        let role = given.role.as_ref().map(|role| format!(" as {role}")).unwrap_or_default();
-        let words =
-            if given.comment.is_empty() { String::new() } else { format!(": {}", given.comment) };
-        format!("{}{role} approved {}{words}", given.by, step_words(given.step))
+    let approvals = rollout.approvals.iter().map(|approval| {
+        let role = approval.role.as_ref().map(|role| format!(" as {role}")).unwrap_or_default();
+        let comment = if approval.comment.is_empty() {
+            String::new()
+        } else {
+            format!(": {}", approval.comment)
+        };
+        format!("{}{role} approved {}{comment}", approval.by, step_name(approval.step))
     });
     approvals.collect()
 }
@@ -531,11 +563,11 @@ fn approval_wanted(rollout: &Rollout) -> String {
     let have = rollout.approvals.iter().filter(|given| given.step == step).count();
     let roles: Vec<_> = rule.roles.iter().map(ToString::to_string).collect();
     let who = if roles.is_empty() { String::new() } else { format!(" by {}", roles.join(" or ")) };
-    let times = if rule.min == 1 { "approval" } else { "approvals" };
-    format!("{} needs {} {times}{who}, and has {have}", step_words(step), rule.min)
+    let noun = if rule.min == 1 { "approval" } else { "approvals" };
+    format!("{} needs {} {noun}{who}, and has {have}", step_name(step), rule.min)
 }
 
-fn step_words(step: u32) -> String {
+fn step_name(step: u32) -> String {
     if step == 0 { "the start".to_owned() } else { format!("step {step}") }
 }
 

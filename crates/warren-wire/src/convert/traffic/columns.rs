@@ -37,16 +37,15 @@ pub(super) fn parse(columns: internal::Endpoints) -> Result<Vec<Endpoint>, Field
         let problem = format!("{} tasks have columns of {lengths:?} values", tasks.len());
         return Err(FieldError::new("endpoints", problem));
     }
-    let rest = columns.revisions.into_iter().zip(columns.nodes);
-    let rest = rest.zip(columns.addresses).zip(columns.ready);
-    let endpoint = |(task, (((revision, node), address), ready))| Endpoint {
+
+    let endpoints = tasks.into_iter().enumerate().map(|(row, task)| Endpoint {
         task,
-        revision: RevisionNumber(revision),
-        node: NodeId(node),
-        address: Ipv4Addr::from_bits(address),
-        ready,
-    };
-    Ok(tasks.into_iter().zip(rest).map(endpoint).collect())
+        revision: RevisionNumber(columns.revisions[row]),
+        node: NodeId(columns.nodes[row]),
+        address: Ipv4Addr::from_bits(columns.addresses[row]),
+        ready: columns.ready[row],
+    });
+    Ok(endpoints.collect())
 }
 
 /// The number of endpoints.

@@ -8,7 +8,6 @@ use super::{each, node, optional, port, text};
 use crate::internal;
 use crate::v1;
 use prost::Message as _;
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +28,7 @@ const ITEMS_PER_PORT: usize = 10;
 /// The message with the full view, whose digest is `digest`.
 #[must_use]
 pub fn full(view: &TrafficView, digest: [u8; 32]) -> internal::Traffic {
-    internal::Traffic { digest: digest.to_vec(), ..diff(&TrafficView::default(), view, true) }
+    internal::Traffic { digest: digest.to_vec(), full: true, ..diff(&TrafficView::default(), view) }
 }
 
 /// The message that changes `old` to `new`, whose digest is `digest`. Absent if they are equal.
@@ -39,13 +38,13 @@ pub fn changes(
     new: &TrafficView,
     digest: [u8; 32],
 ) -> Option<internal::Traffic> {
-    (old != new).then(|| internal::Traffic { digest: digest.to_vec(), ..diff(old, new, false) })
+    (old != new).then(|| internal::Traffic { digest: digest.to_vec(), ..diff(old, new) })
 }
 
 /// The message that tells a node to serve from `view`, which the node already has.
 #[must_use]
 pub fn confirm(view: &TrafficView, digest: [u8; 32]) -> internal::Traffic {
-    internal::Traffic { digest: digest.to_vec(), ..diff(view, view, false) }
+    internal::Traffic { digest: digest.to_vec(), ..diff(view, view) }
 }
 
 /// Splits `traffic` into messages and encodes them.
@@ -73,79 +72,90 @@ pub fn decode(bytes: &[u8]) -> Result<internal::Traffic, FieldError> {
 fn split(mut traffic: internal::Traffic) -> Vec<internal::Traffic> {
     let services = std::mem::take(&mut traffic.services);
     let hosts = std::mem::take(&mut traffic.hosts);
-    let next = internal::Traffic {
+    let empty = internal::Traffic {
         epoch: traffic.epoch,
         zone: traffic.zone.clone(),
         pool: traffic.pool.clone(),
-        ..<_>::default()
+        ..internal::Traffic::default()
     };
-    let (mut parts, mut part, mut room) = (Vec::new(), traffic, ITEMS_PER_MESSAGE);
-    for piece in services.into_iter().flat_map(pieces) {
-        let ports = (piece.published.len() + piece.routes.len()) * ITEMS_PER_PORT;
-        let items = columns::count(piece.endpoints.as_ref()).max(1) + ports;
+
+    let mut parts = Vec::new();
+    let mut part = traffic;
+    let mut room = ITEMS_PER_MESSAGE;
+    for service in services.into_iter().flat_map(split_service) {
+        let ports = (service.published.len() + service.routes.len()) * ITEMS_PER_PORT;
+        let items = columns::count(service.endpoints.as_ref()).max(1) + ports;
         if items > room {
-            parts.push(std::mem::replace(&mut part, next.clone()));
+            parts.push(std::mem::replace(&mut part, empty.clone()));
             room = ITEMS_PER_MESSAGE;
         }
         room = room.saturating_sub(items);
-        part.services.push(piece);
+        part.services.push(service);
     }
+
     for host in hosts {
         if room == 0 {
-            parts.push(std::mem::replace(&mut part, next.clone()));
+            parts.push(std::mem::replace(&mut part, empty.clone()));
             room = ITEMS_PER_MESSAGE;
         }
         room -= 1;
         part.hosts.push(host);
     }
+
     parts.push(part);
     parts
 }
 
 /// Splits a service into parts that fit into messages. The first part has everything except the endpoints that the
 /// other parts add.
-fn pieces(mut service: internal::ServiceTraffic) -> Vec<internal::ServiceTraffic> {
+fn split_service(mut service: internal::ServiceTraffic) -> Vec<internal::ServiceTraffic> {
     let parts = columns::split(service.endpoints.take().unwrap_or_default(), ITEMS_PER_MESSAGE);
-    let added =
+    let continuation =
         internal::ServiceTraffic { partial: true, removed_steps: Vec::new(), ..service.clone() };
     let mut pieces = Vec::with_capacity(parts.len());
     for endpoints in parts {
-        let piece = if pieces.is_empty() { &service } else { &added };
+        let piece = if pieces.is_empty() { &service } else { &continuation };
         pieces.push(internal::ServiceTraffic { endpoints: Some(endpoints), ..piece.clone() });
     }
     pieces
 }
 
-fn diff(old: &TrafficView, new: &TrafficView, full: bool) -> internal::Traffic {
-    let changed = new.services.iter().filter_map(|(name, service)| {
-        let Some(had) = old.services.get(name) else { return Some(render(name.as_str(), service)) };
-        let same = Arc::ptr_eq(had, service) || had == service;
-        (!same).then(|| change(name.as_str(), had, service))
-    });
-    let gone = old.services.keys().filter(|name| !new.services.contains_key(name));
-    let hosts = new.hosts.iter().filter(|(name, address)| old.hosts.get(name) != Some(address));
-    let hosts_gone = old.hosts.keys().filter(|name| !new.hosts.contains_key(name));
+fn diff(old: &TrafficView, new: &TrafficView) -> internal::Traffic {
+    let mut services = Vec::new();
+    for (name, service) in &new.services {
+        match old.services.get(name) {
+            None => services.push(render(name.as_str(), service)),
+            Some(previous) if Arc::ptr_eq(previous, service) || previous == service => {}
+            Some(previous) => services.push(change(name.as_str(), previous, service)),
+        }
+    }
+    let removed_services = old.services.keys().filter(|name| !new.services.contains_key(name));
+
+    let hosts = new.hosts.iter().filter(|(name, host)| old.hosts.get(name) != Some(host));
+    let removed_hosts = old.hosts.keys().filter(|name| !new.hosts.contains_key(name));
+
     internal::Traffic {
         epoch: new.epoch,
         zone: new.zone.clone(),
         pool: new.pool.map(|pool| pool.to_string()),
         proxies: (old.proxies != new.proxies).then(|| super::encode(&new.proxies)),
-        full,
-        services: changed.collect(),
-        removed_services: gone.map(ToString::to_string).collect(),
-        hosts: hosts
-            .map(|(name, host)| internal::Host {
-                hostname: name.to_string(),
-                address: host.address.to_string(),
-                node_id: host.node.to_string(),
-                subnet: host.subnet.map(|subnet| subnet.to_string()).unwrap_or_default(),
-                encryption: node::render_encryption(host.encryption),
-                hides_clients: host.hides_clients,
-                virtual_share: host.virtual_share.map(|net| net.to_string()).unwrap_or_default(),
-            })
-            .collect(),
-        removed_hosts: hosts_gone.map(ToString::to_string).collect(),
+        services,
+        removed_services: removed_services.map(ToString::to_string).collect(),
+        hosts: hosts.map(|(name, host)| render_host(name.to_string(), host)).collect(),
+        removed_hosts: removed_hosts.map(ToString::to_string).collect(),
         ..internal::Traffic::default()
+    }
+}
+
+fn render_host(hostname: String, host: &Host) -> internal::Host {
+    internal::Host {
+        hostname,
+        address: host.address.to_string(),
+        node_id: host.node.to_string(),
+        subnet: host.subnet.map(|subnet| subnet.to_string()).unwrap_or_default(),
+        encryption: node::render_encryption(host.encryption),
+        hides_clients: host.hides_clients,
+        virtual_share: host.virtual_share.map(|net| net.to_string()).unwrap_or_default(),
     }
 }
 
@@ -166,15 +176,16 @@ fn endpoint_changes<'a>(
     old: &ServiceTraffic,
     new: &'a ServiceTraffic,
 ) -> (Vec<&'a Endpoint>, Vec<TaskId>) {
-    let (mut changed, mut removed) = (Vec::new(), Vec::new());
+    let mut changed = Vec::new();
+    let mut removed = Vec::new();
     let mut before = old.endpoints.iter().peekable();
     for endpoint in &new.endpoints {
-        while let Some(gone) = before.next_if(|had| had.task < endpoint.task) {
+        while let Some(gone) = before.next_if(|previous| previous.task < endpoint.task) {
             removed.push(gone.task);
         }
-        match before.peek().map(|had| had.task.cmp(&endpoint.task)) {
-            Some(Ordering::Equal) if before.next() == Some(endpoint) => {}
-            Some(_) | None => changed.push(endpoint),
+        let previous = before.next_if(|previous| previous.task == endpoint.task);
+        if previous != Some(endpoint) {
+            changed.push(endpoint);
         }
     }
     removed.extend(before.map(|gone| gone.task));
@@ -195,31 +206,33 @@ pub fn merge(view: &TrafficView, message: internal::Traffic) -> Result<TrafficVi
 ///
 /// # Errors
 /// As [`merge`]. Then the view is unusable.
-pub fn merge_into(next: &mut TrafficView, message: internal::Traffic) -> Result<(), FieldError> {
+pub fn merge_into(view: &mut TrafficView, message: internal::Traffic) -> Result<(), FieldError> {
     if message.full {
-        *next = TrafficView::default();
+        *view = TrafficView::default();
     }
-    next.epoch = message.epoch;
-    next.zone = message.zone;
-    next.pool = message.pool.map(|pool| text("pool", &pool)).transpose()?;
+    view.epoch = message.epoch;
+    view.zone = message.zone;
+    view.pool = message.pool.map(|pool| text("pool", &pool)).transpose()?;
     if let Some(proxies) = &message.proxies {
-        next.proxies = super::decode("proxies", proxies)?;
+        view.proxies = super::decode("proxies", proxies)?;
     }
+
     for name in &message.removed_services {
-        next.services.remove(&text("removed_services", name)?);
+        view.services.remove(&text("removed_services", name)?);
     }
     for (i, service) in message.services.into_iter().enumerate() {
         let name = text(&format!("services[{i}].name"), &service.name)?;
-        let had = if service.partial { next.services.get(&name) } else { None };
-        let had = had.map(|had| had.endpoints.clone()).unwrap_or_default();
-        let service = parse(service, had).map_err(|e| e.within(&format!("services[{i}]")))?;
-        next.services.insert(name, Arc::new(service));
+        let previous = if service.partial { view.services.get(&name) } else { None };
+        let previous = previous.map(|previous| previous.endpoints.clone()).unwrap_or_default();
+        let service = parse(service, previous).map_err(|e| e.within(&format!("services[{i}]")))?;
+        view.services.insert(name, Arc::new(service));
     }
+
     for name in &message.removed_hosts {
-        next.hosts.remove(&text("removed_hosts", name)?);
+        view.hosts.remove(&text("removed_hosts", name)?);
     }
     for host in message.hosts {
-        let known = Host {
+        let parsed = Host {
             node: text("hosts.node_id", &host.node_id)?,
             address: text("hosts.address", &host.address)?,
             subnet: optional("hosts.subnet", &host.subnet)?,
@@ -227,20 +240,21 @@ pub fn merge_into(next: &mut TrafficView, message: internal::Traffic) -> Result<
             hides_clients: host.hides_clients,
             virtual_share: optional("hosts.virtual_share", &host.virtual_share)?,
         };
-        next.hosts.insert(text("hosts.hostname", &host.hostname)?, known);
+        view.hosts.insert(text("hosts.hostname", &host.hostname)?, parsed);
     }
     Ok(())
 }
 
-/// Parses a service. `had` are its previous endpoints, which stay unless the message changes them.
+/// Parses a service. Its `previous` endpoints stay unless the message changes them.
 fn parse(
     service: internal::ServiceTraffic,
-    had: Vec<Endpoint>,
+    previous: Vec<Endpoint>,
 ) -> Result<ServiceTraffic, FieldError> {
     let revision = |number: u32| (number > 0).then_some(RevisionNumber(number));
     let weights = service.weights.into_iter().map(weight);
-    let said = columns::parse(service.endpoints.unwrap_or_default())?;
+    let received = columns::parse(service.endpoints.unwrap_or_default())?;
     let removed = tasks("removed_steps", &service.removed_steps)?;
+
     Ok(ServiceTraffic {
         split_epoch: service.split_epoch,
         weights: weights.collect::<Result<_, _>>()?,
@@ -249,7 +263,7 @@ fn parse(
         outgoing: revision(service.outgoing),
         ttl: Duration::from_millis(service.ttl_ms),
         ports: each("ports", &service.ports, |port| super::decode("", port))?,
-        endpoints: merge_endpoints(had, said, removed),
+        endpoints: merge_endpoints(previous, received, removed),
         published: each("published", service.published, parse_published)?,
         drain: Duration::from_millis(service.drain_ms),
         routes: each("routes", service.routes, parse_route)?,
@@ -284,13 +298,18 @@ fn parse_targets(
     targets.iter().map(target).collect()
 }
 
-fn merge_endpoints(had: Vec<Endpoint>, said: Vec<Endpoint>, removed: Vec<TaskId>) -> Vec<Endpoint> {
-    if had.is_empty() {
-        return said;
+fn merge_endpoints(
+    previous: Vec<Endpoint>,
+    received: Vec<Endpoint>,
+    removed: Vec<TaskId>,
+) -> Vec<Endpoint> {
+    if previous.is_empty() {
+        return received;
     }
     let removed: BTreeSet<TaskId> = removed.into_iter().collect();
-    let stays = had.into_iter().filter(|one| !removed.contains(&one.task));
-    let merged: BTreeMap<_, _> = stays.chain(said).map(|one| (one.task, one)).collect();
+    let kept = previous.into_iter().filter(|endpoint| !removed.contains(&endpoint.task));
+    let merged: BTreeMap<_, _> =
+        kept.chain(received).map(|endpoint| (endpoint.task, endpoint)).collect();
     merged.into_values().collect()
 }
 
