@@ -2,6 +2,7 @@
 
 mod app;
 mod rollout;
+mod thresholds;
 
 pub use rollout::freeze;
 
