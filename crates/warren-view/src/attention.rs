@@ -53,45 +53,52 @@ impl ClusterData {
     /// Everything that needs attention, most urgent first: a broken service's users can't wait.
     #[must_use]
     pub fn items(&self) -> Vec<AttentionItem> {
-        let broken = self.services.iter().filter_map(of_service);
-        let summaries = || self.live().map(|rollout| (rollout, Summary::of(rollout)));
-        let waiting = summaries().filter(|(_, summary)| summary.state == RolloutState::Waiting);
-        let waiting = waiting.map(|(rollout, summary)| of_rollout(rollout, summary.to_do));
-        let doubtful = summaries().filter(|(_, summary)| summary.state == RolloutState::Suspicious);
-        let doubtful = doubtful.map(|(rollout, summary)| of_rollout(rollout, summary.health));
-        let nodes = self.nodes.iter().filter_map(of_node);
-        let certificates = self.certificates.iter().filter_map(of_certificate);
-        broken
-            .chain(self.failing())
-            .chain(waiting)
-            .chain(doubtful)
-            .chain(self.services.iter().filter_map(of_alert))
-            .chain(self.jobs.iter().filter_map(of_job))
-            .chain(nodes)
-            .chain(certificates)
-            .collect()
+        let mut waiting = Vec::new();
+        let mut suspicious = Vec::new();
+        for rollout in self.live() {
+            let summary = Summary::of(rollout);
+            if summary.state == RolloutState::Waiting {
+                waiting.push(of_rollout(rollout, summary.to_do));
+            } else if summary.state == RolloutState::Suspicious {
+                suspicious.push(of_rollout(rollout, summary.health));
+            }
+        }
+
+        let mut items: Vec<_> = self.services.iter().filter_map(of_service).collect();
+        items.extend(self.failing());
+        items.extend(waiting);
+        items.extend(suspicious);
+        items.extend(self.services.iter().filter_map(of_alert));
+        items.extend(self.jobs.iter().filter_map(of_job));
+        items.extend(self.nodes.iter().filter_map(of_node));
+        items.extend(self.certificates.iter().filter_map(of_certificate));
+        items
     }
 
     /// Services with failing requests, each as described by the first node that reports it.
-    fn failing(&self) -> impl Iterator<Item = AttentionItem> {
-        let up = self.nodes.iter().filter(|node| node.status == "up");
-        let found = up.flat_map(|node| {
-            node.problems.iter().filter_map(move |one| Some((node, of_traffic(one)?)))
-        });
+    fn failing(&self) -> Vec<AttentionItem> {
+        let mut items = Vec::new();
         let mut seen = BTreeSet::new();
-        found.filter(move |(_, (name, _))| seen.insert(*name)).map(|(node, (name, text))| {
-            AttentionItem {
-                subject: name.to_owned(),
-                about: About::Service(name.to_owned()),
-                text: format!("On {}, {text}.", node.hostname),
+        for node in self.nodes.iter().filter(|node| node.status == "up") {
+            for (name, text) in node.problems.iter().filter_map(|problem| service_problem(problem))
+            {
+                if seen.insert(name) {
+                    items.push(AttentionItem {
+                        subject: name.to_owned(),
+                        about: About::Service(name.to_owned()),
+                        text: format!("On {}, {text}.", node.hostname),
+                    });
+                }
             }
-        })
+        }
+        items
     }
 
     /// A sentence about the cluster's size, shown when nothing needs attention.
     #[must_use]
     pub fn size(&self) -> String {
-        let (services, nodes) = (self.services.len(), self.nodes.len());
+        let services = self.services.len();
+        let nodes = self.nodes.len();
         format!("{} on {}. All nodes are up.", counted(services, "service"), counted(nodes, "node"))
     }
 }
@@ -103,13 +110,16 @@ fn of_rollout(rollout: &v1::Rollout, text: String) -> AttentionItem {
 
 /// Flags a service that is missing tasks with no rollout to explain it.
 fn of_service(service: &v1::Service) -> Option<AttentionItem> {
+    if service.active_rollout().is_some() {
+        return None;
+    }
     let problem = match service.status.as_str() {
-        _ if service.active_rollout().is_some() => return None,
         "crash-looping" => "Tasks keep crashing",
         "failed" => "Tasks have failed",
         "pending" if service.ready() < service.desired => "Tasks are missing or not ready",
         _ => return None,
     };
+
     let name = service.spec.as_ref()?.name.clone();
     let tasks = counted(service.desired as usize, "task");
     let text = format!("{problem}: {} of {tasks} ready.", service.ready());
@@ -118,7 +128,10 @@ fn of_service(service: &v1::Service) -> Option<AttentionItem> {
 
 /// Flags a service that has got worse since its latest update was accepted.
 fn of_alert(service: &v1::Service) -> Option<AttentionItem> {
-    let name = service.spec.as_ref().filter(|_| !service.alert.is_empty())?.name.clone();
+    if service.alert.is_empty() {
+        return None;
+    }
+    let name = service.spec.as_ref()?.name.clone();
     Some(AttentionItem {
         subject: name.clone(),
         about: About::Service(name),
@@ -136,17 +149,18 @@ fn of_job(job: &v1::Job) -> Option<AttentionItem> {
 }
 
 /// Splits a node problem of the form `service NAME: TEXT` into name and text.
-fn of_traffic(problem: &str) -> Option<(&str, &str)> {
+fn service_problem(problem: &str) -> Option<(&str, &str)> {
     problem.strip_prefix("service ")?.split_once(": ")
 }
 
 fn of_node(node: &v1::Node) -> Option<AttentionItem> {
     let text = match node.status.as_str() {
         // For example, its disk is nearly full.
-        "up" => format!(
-            "The node is up, but {}.",
-            node.problems.iter().find(|one| of_traffic(one).is_none())?
-        ),
+        "up" => {
+            let problem =
+                node.problems.iter().find(|problem| service_problem(problem).is_none())?;
+            format!("The node is up, but {problem}.")
+        }
         "down" => "The node is down. Warren has moved its tasks if they fit elsewhere.".to_owned(),
         _ => match node.problems.first() {
             Some(silence) => format!("The node is not responding: {silence}."),
@@ -162,12 +176,11 @@ fn of_node(node: &v1::Node) -> Option<AttentionItem> {
 
 fn of_certificate(certificate: &v1::HostCertificate) -> Option<AttentionItem> {
     let v1::HostCertificate { host, problem, .. } = certificate;
+    if problem.is_empty() {
+        return None;
+    }
     let text = format!("Certificate: {problem}");
-    (!problem.is_empty()).then(|| AttentionItem {
-        subject: host.clone(),
-        about: About::Certificate,
-        text,
-    })
+    Some(AttentionItem { subject: host.clone(), about: About::Certificate, text })
 }
 
 #[cfg(test)]

@@ -25,13 +25,28 @@ pub struct ComparedMetric {
 /// All metrics, the most important first.
 pub const METRICS: [ComparedMetric; 5] = [
     ComparedMetric { name: "Errors", query: "error_rate", of: error_share, format: percent },
-    ComparedMetric { name: "p50", query: "latency_p50", of: |one| one.p50_ms, format: latency },
-    ComparedMetric { name: "p95", query: "latency_p95", of: |one| one.p95_ms, format: latency },
-    ComparedMetric { name: "p99", query: "latency_p99", of: |one| one.p99_ms, format: latency },
+    ComparedMetric {
+        name: "p50",
+        query: "latency_p50",
+        of: |traffic| traffic.p50_ms,
+        format: latency,
+    },
+    ComparedMetric {
+        name: "p95",
+        query: "latency_p95",
+        of: |traffic| traffic.p95_ms,
+        format: latency,
+    },
+    ComparedMetric {
+        name: "p99",
+        query: "latency_p99",
+        of: |traffic| traffic.p99_ms,
+        format: latency,
+    },
     ComparedMetric {
         name: "Requests/s",
         query: "request_rate",
-        of: |one| Some(one.requests_per_second),
+        of: |traffic| Some(traffic.requests_per_second),
         format: rate,
     },
 ];
@@ -40,19 +55,19 @@ impl ComparedMetric {
     /// The rollout's strictest threshold for this metric, if any, in the samples' unit.
     #[must_use]
     pub fn limit(&self, rollout: &v1::Rollout) -> Option<f64> {
-        let of = |seen: &v1::MetricStatus| {
-            let query = seen.query.strip_prefix("proxy: ")?;
+        let threshold = |metric: &v1::MetricStatus| {
+            let query = metric.query.strip_prefix("proxy: ")?;
             match self.query {
-                "error_rate" if query == "success_rate" => Some(1.0 - seen.limit_min?),
+                "error_rate" if query == "success_rate" => Some(1.0 - metric.limit_min?),
                 own if own != query => None,
-                "error_rate" => seen.limit_max,
-                "request_rate" => seen.limit_min,
+                "error_rate" => metric.limit_max,
+                "request_rate" => metric.limit_min,
                 // Latency thresholds are in seconds.
-                _ => Some(seen.limit_max? * 1_000.0),
+                _ => Some(metric.limit_max? * 1_000.0),
             }
         };
         let strictest = if self.query == "request_rate" { f64::max } else { f64::min };
-        rollout.metrics.iter().filter_map(of).reduce(strictest)
+        rollout.metrics.iter().filter_map(threshold).reduce(strictest)
     }
 }
 
@@ -76,22 +91,26 @@ pub struct Row {
 /// The latest values for both versions. `samples` covers the last half hour, oldest first.
 #[must_use]
 pub fn rows(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Vec<Row> {
-    let (old, new) = (rollout.from_revision, rollout.to_revision);
+    let old = rollout.from_revision;
+    let new = rollout.to_revision;
     let tasks = Row {
         name: "Tasks ready",
         old: ready(rollout, old),
         new: ready(rollout, new),
         limit: String::new(),
     };
-    let shown = |metric: &ComparedMetric, revision| {
+    if !has_requests(samples) {
+        return vec![tasks];
+    }
+
+    let cell = |metric: &ComparedMetric, revision| {
         let value = newest(samples, revision).and_then(metric.of);
         value.map_or_else(|| "–".to_owned(), metric.format)
     };
-    let is_used = has_requests(samples);
-    let metrics = METRICS.iter().filter(|_| is_used).map(|metric| Row {
+    let metrics = METRICS.iter().map(|metric| Row {
         name: metric.name,
-        old: shown(metric, old),
-        new: shown(metric, new),
+        old: cell(metric, old),
+        new: cell(metric, new),
         limit: metric.limit(rollout).map(metric.format).unwrap_or_default(),
     });
     std::iter::once(tasks).chain(metrics).collect()
@@ -112,17 +131,18 @@ fn ready(rollout: &v1::Rollout, revision: u32) -> String {
 /// Summarizes failed requests since the new version started getting traffic. `None` if Warren doesn't analyze them.
 #[must_use]
 pub fn failed(rollout: &v1::Rollout) -> Option<String> {
-    let (old, new) = (rollout.from_revision, rollout.to_revision);
-    let seen = rollout.analysis.as_ref()?;
-    let stable = match seen.stable_requests {
+    let old = rollout.from_revision;
+    let new = rollout.to_revision;
+    let analysis = rollout.analysis.as_ref()?;
+    let stable = match analysis.stable_requests {
         0 => String::new(),
-        requests => format!(", and {} of {requests} to v{old}", seen.stable_errors),
+        requests => format!(", and {} of {requests} to v{old}", analysis.stable_errors),
     };
     Some(format!(
         "{} of {} {}s to v{new} failed{stable}.",
-        seen.new_errors,
-        seen.new_requests,
-        seen.unit()
+        analysis.new_errors,
+        analysis.new_requests,
+        analysis.unit()
     ))
 }
 
@@ -145,8 +165,10 @@ pub fn traffic(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> String {
 
 /// The share of the newest requests that the new version got. Absent if there were none.
 fn new_share(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Option<String> {
-    let all: f64 = current(samples)?.revisions.iter().map(|one| one.requests_per_second).sum();
-    let new = newest(samples, rollout.to_revision).map_or(0.0, |one| one.requests_per_second);
+    let all: f64 =
+        current(samples)?.revisions.iter().map(|traffic| traffic.requests_per_second).sum();
+    let new =
+        newest(samples, rollout.to_revision).map_or(0.0, |traffic| traffic.requests_per_second);
     (all > 0.0).then(|| percent(new / all))
 }
 
@@ -162,7 +184,7 @@ fn current(samples: &[v1::TrafficSample]) -> Option<&v1::TrafficSample> {
 /// The traffic of one version in a sample.
 #[must_use]
 pub fn of(sample: &v1::TrafficSample, revision: u32) -> Option<&v1::RevisionTraffic> {
-    sample.revisions.iter().find(|one| one.revision == revision)
+    sample.revisions.iter().find(|traffic| traffic.revision == revision)
 }
 
 #[cfg(test)]

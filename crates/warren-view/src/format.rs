@@ -126,20 +126,20 @@ pub fn usage(usage: Option<v1::Usage>) -> [String; 2] {
 /// Formats a step of a rollout: `25% for 5m, then 1 approval by approver`.
 #[must_use]
 pub fn step(step: &v1::RolloutStep) -> String {
-    let mut words = match step.weight_per_mille {
+    let mut text = match step.weight_per_mille {
         Some(0) => "no traffic".to_owned(),
         Some(per_mille) => share(per_mille),
         None => "all tasks".to_owned(),
     };
     if step.hold_ms > 0 {
-        words.push_str(&format!(" for {}", duration(Duration::from_millis(step.hold_ms))));
+        text.push_str(&format!(" for {}", duration(Duration::from_millis(step.hold_ms))));
     }
     if let Some(rule) = &step.approve {
         let roles = rule.roles.join(" or ");
         let by = if roles.is_empty() { String::new() } else { format!(" by {roles}") };
-        words.push_str(&format!(", then {}{by}", counted(rule.min() as usize, "approval")));
+        text.push_str(&format!(", then {}{by}", counted(rule.min() as usize, "approval")));
     }
-    words
+    text
 }
 
 /// Formats the state of a task in one or two words.

@@ -30,7 +30,8 @@ impl<'a> Slot<'a> {
     /// The tasks of the old version, and those of the new one. In a first deployment, all are new.
     #[must_use]
     pub fn pair(&self, rollout: &v1::Rollout) -> (Vec<&'a v1::Task>, Vec<&'a v1::Task>) {
-        let (from, to) = (rollout.from_revision, rollout.to_revision);
+        let from = rollout.from_revision;
+        let to = rollout.to_revision;
         self.tasks.iter().copied().partition(|task| from != 0 && task.revision != to)
     }
 

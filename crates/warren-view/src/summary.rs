@@ -62,17 +62,18 @@ impl Summary {
     #[must_use]
     pub fn of(rollout: &v1::Rollout) -> Self {
         let to_do = to_do(rollout);
-        let (is_suspicious, health) = health(rollout);
+        let Health { is_suspicious, text: health } = health(rollout);
         let state = match rollout.outcome.as_str() {
             "completed" => RolloutState::Completed,
             "" if !to_do.is_empty() => RolloutState::Waiting,
-            "" if is_back(rollout) && !is_wanted(rollout) => RolloutState::Failed,
+            "" if is_rollback(rollout) && !is_requested_rollback(rollout) => RolloutState::Failed,
             "" if is_suspicious => RolloutState::Suspicious,
             "" => RolloutState::Fine,
-            _ if is_wanted(rollout) => RolloutState::Returned,
+            _ if is_requested_rollback(rollout) => RolloutState::Returned,
             "superseded" | "cancelled" if rollout.trigger.is_empty() => RolloutState::Dropped,
             _ => RolloutState::Failed,
         };
+
         let (next, next_in_ms) = match (rollout.outcome.as_str(), to_do.is_empty()) {
             ("", true) => next(rollout),
             ("", false) => ("The rollout continues after that.".to_owned(), None),
@@ -83,64 +84,90 @@ impl Summary {
 }
 
 /// Whether the rollout is rolling back or has rolled back.
-fn is_back(rollout: &v1::Rollout) -> bool {
+fn is_rollback(rollout: &v1::Rollout) -> bool {
     rollout.phase.starts_with("roll") || !rollout.trigger.is_empty()
 }
 
 /// Whether a person asked for the rollback, so that it says nothing against the new version.
-fn is_wanted(rollout: &v1::Rollout) -> bool {
+fn is_requested_rollback(rollout: &v1::Rollout) -> bool {
     ["manual", "reverted"].contains(&rollout.trigger.as_str())
 }
 
-/// Says how the new version is doing, and whether it may be worse.
-fn health(rollout: &v1::Rollout) -> (bool, String) {
+/// How the new version is doing.
+struct Health {
+    /// Whether it may be worse than the old one.
+    is_suspicious: bool,
+    text: String,
+}
+
+impl Health {
+    fn neutral(text: String) -> Self {
+        Self { is_suspicious: false, text }
+    }
+
+    fn suspicious(text: String) -> Self {
+        Self { is_suspicious: true, text }
+    }
+}
+
+fn health(rollout: &v1::Rollout) -> Health {
     let new = format!("v{}", rollout.to_revision);
-    if !rollout.outcome.is_empty() || is_back(rollout) {
-        return (false, ended(rollout, &new));
+    if !rollout.outcome.is_empty() || is_rollback(rollout) {
+        return Health::neutral(ended(rollout, &new));
     }
     if let Some(probation) = &rollout.probation {
         return match probation.doubt.as_str() {
-            "" => (false, format!("{new} is on probation, and hasn't failed it so far.")),
-            doubt => (true, format!("{new} is on probation, and {doubt}.")),
+            "" => Health::neutral(format!("{new} is on probation, and hasn't failed it so far.")),
+            doubt => Health::suspicious(format!("{new} is on probation, and {doubt}.")),
         };
     }
 
-    let seen = rollout.analysis.as_ref();
-    if let Some(finding) = seen.map(|seen| &seen.finding).filter(|finding| !finding.is_empty()) {
-        return (true, format!("{new} is worse than the version before: {finding}."));
+    let analysis = rollout.analysis.as_ref();
+    if let Some(v1::RequestAnalysis { finding, .. }) = analysis
+        && !finding.is_empty()
+    {
+        return Health::suspicious(format!("{new} is worse than the version before: {finding}."));
     }
-    let beyond = rollout.metrics.iter().find(|one| ["warn", "fail"].contains(&one.last.as_str()));
-    if let Some(v1::MetricStatus { name, text, .. }) = beyond {
-        return (true, format!("{name} of {new} is beyond its limit: {text}."));
+    let breached =
+        rollout.metrics.iter().find(|metric| ["warn", "fail"].contains(&metric.last.as_str()));
+    if let Some(v1::MetricStatus { name, text, .. }) = breached {
+        return Health::suspicious(format!("{name} of {new} is beyond its limit: {text}."));
     }
     if let Some(failure) = rollout.failures.first() {
         let count = counted(rollout.failures.len(), "task");
-        return (true, format!("{count} of {new} failed: {failure}."));
+        return Health::suspicious(format!("{count} of {new} failed: {failure}."));
     }
-    let failed = |seen: &v1::RequestAnalysis| {
-        format!("{} of {} {}s failed", seen.new_errors, seen.new_requests, seen.unit())
+
+    let failed = |analysis: &v1::RequestAnalysis| {
+        format!("{} of {} {}s failed", analysis.new_errors, analysis.new_requests, analysis.unit())
     };
-    if let Some(seen) = seen.filter(|seen| Signs::of(seen.evidence()) == Signs::Fault) {
-        return (true, format!("{new} shows signs of a fault: {}.", failed(seen)));
+    if let Some(analysis) = analysis
+        && Signs::of(analysis.evidence()) == Signs::Fault
+    {
+        return Health::suspicious(format!("{new} shows signs of a fault: {}.", failed(analysis)));
     }
+
     let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == rollout.to_revision);
     let (live, ready) = tasks.map_or((0, 0), |tasks| (tasks.live, tasks.ready()));
     if live == 0 {
-        return (false, format!("{new} has no tasks yet."));
+        return Health::neutral(format!("{new} has no tasks yet."));
     }
-    let of_all = counted(live as usize, "task");
+    let total = counted(live as usize, "task");
     if ready < live && STARTING.contains(&rollout.phase.as_str()) {
-        return (false, format!("{new} is starting: {ready} of {of_all} ready."));
+        return Health::neutral(format!("{new} is starting: {ready} of {total} ready."));
     }
     if ready < live {
-        return (true, format!("{new} is not ready: {ready} of {of_all} ready."));
+        return Health::suspicious(format!("{new} is not ready: {ready} of {total} ready."));
     }
-    let requests = match seen {
+
+    let requests = match analysis {
         None => String::new(),
-        Some(seen) if seen.new_requests == 0 => ", but it has had no requests yet".to_owned(),
-        Some(seen) => format!(", {}", failed(seen)),
+        Some(analysis) if analysis.new_requests == 0 => {
+            ", but it has had no requests yet".to_owned()
+        }
+        Some(analysis) => format!(", {}", failed(analysis)),
     };
-    (false, format!("{new} shows no fault so far: {ready} of {of_all} ready{requests}."))
+    Health::neutral(format!("{new} shows no fault so far: {ready} of {total} ready{requests}."))
 }
 
 /// How a rollout has ended, or is about to end.
@@ -160,19 +187,22 @@ fn ended(rollout: &v1::Rollout, new: &str) -> String {
 
 /// Describes the next automatic step, and when it happens.
 fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
-    let (old, new) = (rollout.from_revision, rollout.to_revision);
+    let old = rollout.from_revision;
+    let new = rollout.to_revision;
+
     // While a hold's timer is stopped, the cluster reports a different wait.
     let waits = &rollout.waits;
     let is_running = waits.is_empty() || waits.iter().any(|wait| wait.starts_with(&rollout.phase));
     let left = rollout.hold_ms.saturating_sub(rollout.held_ms);
-    let left = Some(left).filter(|left| *left > 0 && is_running);
+    let left = (is_running && left > 0).then_some(left);
+
     let step = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    let next_share = rollout.plan.get(step).and_then(|step| step.weight_per_mille);
+    let next_weight = rollout.plan.get(step).and_then(|step| step.weight_per_mille);
     match (rollout.phase.as_str(), left) {
         ("holding" | "monitoring", Some(_)) if !rollout.approval_wanted.is_empty() => {
             ("Warren asks for an approval".to_owned(), left)
         }
-        ("holding", Some(_)) => match next_share {
+        ("holding", Some(_)) => match next_weight {
             Some(next) => (format!("v{new} gets {} of the traffic", share(next)), left),
             None if step < rollout.plan.len() => (format!("v{new} gets more tasks"), left),
             None => (format!("v{new} is accepted"), left),

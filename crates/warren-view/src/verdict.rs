@@ -29,38 +29,46 @@ impl MetricVerdict {
 }
 
 /// The verdict of the judge that compares the requests to both versions all the time.
-fn of_judge(seen: &v1::RequestAnalysis) -> MetricVerdict {
-    let result = match (seen.finding.as_str(), seen.new_requests, Signs::of(seen.evidence())) {
+fn of_judge(analysis: &v1::RequestAnalysis) -> MetricVerdict {
+    let signs = Signs::of(analysis.evidence());
+    let result = match (analysis.finding.as_str(), analysis.new_requests, signs) {
         ("", 0, _) => "no requests yet".to_owned(),
-        ("", _, Signs::None) if !seen.flags.is_empty() => {
-            format!("flagged: {}", seen.flags.join("; "))
+        ("", _, Signs::None) if !analysis.flags.is_empty() => {
+            format!("flagged: {}", analysis.flags.join("; "))
         }
-        ("", ..REQUESTS_MIN, Signs::None) => format!("too few {}s to compare", seen.unit()),
+        ("", ..REQUESTS_MIN, Signs::None) => format!("too few {}s to compare", analysis.unit()),
         ("", _, Signs::None) => "not worse than the old version".to_owned(),
         ("", _, signs) => signs.to_string(),
         (finding, _, _) => format!("worse than the old version: {finding}"),
     };
-    let measured = counted(usize::try_from(seen.new_requests).unwrap_or(usize::MAX), seen.unit());
+
+    let measured =
+        counted(usize::try_from(analysis.new_requests).unwrap_or(usize::MAX), analysis.unit());
     let metric = "errors, latency".to_owned();
     MetricVerdict { metric, limit: String::new(), result, measured, counted: String::new() }
 }
 
 /// The verdict on a user-defined metric.
-fn of_metric(seen: &v1::MetricStatus) -> MetricVerdict {
-    let (metric, limit, measured) = (seen.name.clone(), limit(seen), seen.text.clone());
-    if seen.last.is_empty() {
-        let (result, counted) = ("not measured in this step yet".to_owned(), String::new());
+fn of_metric(status: &v1::MetricStatus) -> MetricVerdict {
+    let metric = status.name.clone();
+    let limit = limit(status);
+    let measured = status.text.clone();
+    if status.last.is_empty() {
+        let result = "not measured in this step yet".to_owned();
+        let counted = String::new();
         return MetricVerdict { metric, limit, result, measured, counted };
     }
-    let result = if seen.result.is_empty() { "undecided" } else { &seen.result };
-    let counted = format!("{} good and {} bad measurements in this step", seen.good, seen.failed);
+
+    let result = if status.result.is_empty() { "undecided" } else { &status.result };
+    let counted =
+        format!("{} good and {} bad measurements in this step", status.good, status.failed);
     MetricVerdict { metric, limit, result: result.to_owned(), measured, counted }
 }
 
 /// Describes a metric's threshold and source. Empty if an older manager doesn't report them.
 #[must_use]
-pub fn limit(seen: &v1::MetricStatus) -> String {
-    match (seen.limit.as_str(), seen.query.as_str()) {
+pub fn limit(status: &v1::MetricStatus) -> String {
+    match (status.limit.as_str(), status.query.as_str()) {
         ("", "") => String::new(),
         ("", query) => format!("from {query}"),
         (limit, "") => format!("bad if {limit}"),
