@@ -20,7 +20,7 @@ use warren_wire::v1;
 /// Timeout for reads: long enough to ride out an election, and as long as anyone will wait for a page.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for writes. The cluster responds within 10s, if only with an error.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum calls in flight; the rest queue. A single event can make hundreds of open pages reload, and a manager
 /// rejects more than 128 concurrent calls per connection.
 const CALLS_MAX: usize = 64;
@@ -63,7 +63,8 @@ macro_rules! clients {
     ($($(#[$doc:meta])* $name:ident: $module:ident :: $client:ident,)*) => {
         $($(#[$doc])*
         pub(crate) fn $name(&self) -> v1::$module::$client<AuthTransport> {
-            let (transport, credentials) = (self.transport.clone(), self.credentials.clone());
+            let transport = self.transport.clone();
+            let credentials = self.credentials.clone();
             v1::$module::$client::with_interceptor(transport, credentials)
                 .max_decoding_message_size(RESPONSE_BYTES_MAX)
         })*
@@ -161,7 +162,7 @@ pub(crate) fn if_permitted<T: Default>(
 /// Builds a write request. `id` is an idempotency key: the cluster applies requests with the same ID only once.
 pub(crate) fn change<T>(message: T, id: RequestId) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.set_timeout(CHANGE_TIMEOUT);
+    request.set_timeout(WRITE_TIMEOUT);
     // Can't fail, because IDs are hexadecimal.
     if let Ok(id) = id.to_string().parse::<MetadataValue<Ascii>>() {
         request.metadata_mut().insert(REQUEST_ID, id);

@@ -29,7 +29,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// An asset's URL.
-pub(crate) fn address(name: &str) -> String {
+pub(crate) fn url(name: &str) -> String {
     format!("{PATH}{name}?v={}", *VERSION)
 }
 

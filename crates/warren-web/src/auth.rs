@@ -5,7 +5,7 @@ use crate::assets;
 use crate::connection_limiter::ConnectionLimiter;
 use crate::failure::Failure;
 use crate::frame;
-use crate::sessions::{SESSION_LIFE, Session, Sessions, Started, Visitor};
+use crate::sessions::{NewSession, SESSION_LIFETIME, Session, Sessions, Visitor};
 use crate::visit::{CSRF_FIELD, Fields, Visit};
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -80,8 +80,8 @@ impl Auth {
     /// Guards `pages`.
     pub(crate) fn new(mode: AuthMode, pages: Router) -> Self {
         let is_shared = matches!(mode, AuthMode::Tokens(_));
-        let (sessions, logins) =
-            (Arc::new(Sessions::new(is_shared)), ConnectionLimiter::new(LOGINS_MAX));
+        let sessions = Arc::new(Sessions::new(is_shared));
+        let logins = ConnectionLimiter::new(LOGINS_MAX);
         Self { mode, sessions, logins, pages }
     }
 
@@ -92,8 +92,8 @@ impl Auth {
 
     /// Handles a request.
     pub(crate) async fn respond(&self, request: Request<Body>) -> Response {
-        let answered = Box::pin(self.pass(request)).await;
-        let mut response = answered.unwrap_or_else(|failure| frame::refused(&failure));
+        let result = Box::pin(self.authenticate(request)).await;
+        let mut response = result.unwrap_or_else(|failure| frame::public_failure(&failure));
         for (name, value) in HEADERS {
             response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
@@ -105,42 +105,48 @@ impl Auth {
         response
     }
 
-    async fn pass(&self, request: Request<Body>) -> Result<Response, Failure> {
+    async fn authenticate(&self, request: Request<Body>) -> Result<Response, Failure> {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path();
         if let Some(name) = path.strip_prefix(assets::PATH) {
             return Ok(assets::respond(name));
         }
+
         self.check_host_and_scheme(&parts.headers)?;
-        let changes = parts.method == Method::POST;
-        if changes && is_cross_origin(&parts.headers) {
+        let is_post = parts.method == Method::POST;
+        if is_post && is_cross_origin(&parts.headers) {
             return Err(csrf_failure());
         }
+
         let query = || Fields::parse(parts.uri.query().unwrap_or_default().as_bytes());
         if let (AuthMode::Tokens(transport), LOGIN) = (&self.mode, path) {
-            let fields = if changes { self.login_form(body).await? } else { query() };
-            return self.log_in(changes, transport.clone(), &fields).await;
+            if !is_post {
+                return Ok(login(query().get(TO), None));
+            }
+            let fields = self.login_form(body).await?;
+            return self.log_in(transport.clone(), &fields).await;
         }
         if let Some(link) = path.strip_prefix("/open/") {
-            return self.open(&parts, link);
+            return self.open_link(&parts, link);
         }
+
         // Check the session before reading the body, so that unauthenticated clients can't make us buffer one.
         let Some(session) = self.session(&parts.headers) else {
             return self.handle_unauthenticated(&parts);
         };
-        let fields = if changes { form(body, FORM_BYTES_MAX).await? } else { query() };
-        self.visit(session, parts, fields).await
+        let fields = if is_post { form(body, FORM_BYTES_MAX).await? } else { query() };
+        self.forward(session, parts, fields).await
     }
 
     /// Reads an unauthenticated form, unless a newer one evicts it first.
     async fn login_form(&self, body: Body) -> Result<Fields, Failure> {
-        let gives_way = CancellationToken::new();
-        let _place = self.logins.take(&gives_way);
+        let evicted = CancellationToken::new();
+        let _permit = self.logins.acquire(&evicted);
         tokio::select! {
             // Prefer a complete form over eviction.
             biased;
             fields = form(body, LOGIN_BYTES_MAX) => fields,
-            () = gives_way.cancelled() => {
+            () = evicted.cancelled() => {
                 let why = "too many people are logging in at the same time";
                 Err(Failure::new(StatusCode::TOO_MANY_REQUESTS, why).hint("try again"))
             }
@@ -164,7 +170,7 @@ impl Auth {
     }
 
     /// Passes an authenticated request on to the pages.
-    async fn visit(
+    async fn forward(
         &self,
         session: Arc<Session>,
         mut parts: Parts,
@@ -175,6 +181,7 @@ impl Auth {
         };
         // An extra leading slash would turn the page's links to itself into protocol-relative URLs.
         let here = strip_leading_slashes(here).to_owned();
+
         if parts.method == Method::POST {
             if !session.has_csrf_token(fields.get(CSRF_FIELD)) {
                 return Err(csrf_failure());
@@ -187,19 +194,25 @@ impl Auth {
                 return Err(Failure::new(StatusCode::FORBIDDEN, why));
             }
         }
+
+        // The router's paths are relative to the session's base.
         let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let address = PathAndQuery::try_from(format!("/{here}{query}"));
         parts.uri = Uri::from(address.unwrap_or_else(|_| PathAndQuery::from_static("/")));
+
         let seen = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok());
         let seen = seen.unwrap_or_else(|| fields.get(SEEN)).parse().ok();
-        let wants_changes = accepts_events(&parts.headers);
-        let (sessions, origin) = (Arc::clone(&self.sessions), self.origin(&parts.headers));
-        let visit = Visit { session, sessions, origin, here, query, fields, wants_changes, seen };
+        let is_event_stream = accepts_events(&parts.headers);
+        let sessions = Arc::clone(&self.sessions);
+        let origin = self.origin(&parts.headers);
+        let visit = Visit { session, sessions, origin, here, query, fields, is_event_stream, seen };
         parts.extensions.insert(visit.clone());
-        let answered = self.pages.clone().oneshot(Request::from_parts(parts, Body::empty())).await;
-        let response = answered.unwrap_or_else(|never| match never {});
-        let is_refused = response.status() == StatusCode::UNAUTHORIZED;
-        if is_refused && matches!(self.mode, AuthMode::Tokens(_)) {
+
+        let request = Request::from_parts(parts, Body::empty());
+        let Ok(response) = self.pages.clone().oneshot(request).await;
+
+        let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
+        if is_unauthorized && matches!(self.mode, AuthMode::Tokens(_)) {
             self.sessions.end(&visit.session);
             let why = "the access token of your session has expired, or somebody has revoked it";
             let problem = Failure::new(StatusCode::UNAUTHORIZED, why);
@@ -213,8 +226,9 @@ impl Auth {
         let is_page = parts.method == Method::GET && !accepts_events(&parts.headers);
         // The cookie is `SameSite=Strict`, so a cross-site navigation arrives without it. Reload from our own origin.
         if is_page && is_external_navigation(&parts.headers) {
-            return Ok(frame::again());
+            return Ok(frame::reload());
         }
+
         match &self.mode {
             AuthMode::Tokens(_) if accepts_events(&parts.headers) => {
                 Err(Failure::new(StatusCode::UNAUTHORIZED, "your session has ended"))
@@ -222,9 +236,13 @@ impl Auth {
             AuthMode::Tokens(_) => {
                 let here = parts.uri.path_and_query().map_or("/", PathAndQuery::as_str);
                 let to = if here.trim_start_matches('/') == LOGOUT { "/" } else { here };
+                if is_page {
+                    return Ok(login(to, None));
+                }
+
                 let why = "your session has ended, and nothing was changed";
                 let ended = Failure::new(StatusCode::UNAUTHORIZED, why);
-                Ok(login(to, Some(&ended).filter(|_| !is_page)))
+                Ok(login(to, Some(&ended)))
             }
             AuthMode::Links => {
                 let why = "this dashboard belongs to the person who has started it";
@@ -235,59 +253,56 @@ impl Auth {
     }
 
     /// Starts a session from a link, which consists of a code and the landing page.
-    fn open(&self, parts: &Parts, link: &str) -> Result<Response, Failure> {
+    fn open_link(&self, parts: &Parts, link: &str) -> Result<Response, Failure> {
         // Don't let a browser prefetch or a link checker consume a single-use link.
         if parts.method != Method::GET || parts.headers.contains_key("sec-purpose") {
             return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, "open the link yourself"));
         }
         // The cookie is `SameSite=Strict`, so a cross-site navigation arrives without it. Reload from our own origin.
         if is_external_navigation(&parts.headers) {
-            return Ok(frame::again());
+            return Ok(frame::reload());
         }
+
         let (code, page) = link.split_once('/').unwrap_or((link, ""));
         let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         // Prevent an open redirect through a protocol-relative URL (`//host`).
         let page = format!("{}{query}", strip_leading_slashes(page));
+
         // Don't downgrade a logged-in user to a guest session.
-        let own = self.session(&parts.headers);
-        if let Some(own) = own.filter(|session| !session.visitor.api.is_read_only()) {
-            return Ok(Redirect::to(&format!("{}{page}", own.base)).into_response());
+        if let Some(session) = self.session(&parts.headers)
+            && !session.visitor.api.is_read_only()
+        {
+            return Ok(Redirect::to(&format!("{}{page}", session.base)).into_response());
         }
+
         let no_code = || Failure::new(StatusCode::NOT_FOUND, "this link is not complete");
         let code = TokenSecret::parse(code).ok_or_else(no_code)?;
         let started = self.sessions.open(&code, Instant::now())?;
-        Ok(self.welcome(&started, &format!("{}{page}", started.session.base)))
+        Ok(self.redirect_with_cookie(&started, &format!("{}{page}", started.session.base)))
     }
 
-    /// Shows the login form, or starts a session with the submitted access token.
-    async fn log_in(
-        &self,
-        is_sent: bool,
-        transport: Transport,
-        fields: &Fields,
-    ) -> Result<Response, Failure> {
+    /// Starts a session with the submitted access token, or shows the login form again with the error.
+    async fn log_in(&self, transport: Transport, fields: &Fields) -> Result<Response, Failure> {
         let to = fields.get(TO);
-        if !is_sent {
-            return Ok(login(to, None));
-        }
-        let text = fields.get(TOKEN);
-        let whole = text.parse::<AccessToken>().map(|token| token.secret);
-        let secret = match whole {
-            Ok(secret) => secret,
+        let secret = match fields.get(TOKEN).parse::<AccessToken>() {
+            Ok(token) => token.secret,
             Err(error) => {
                 let failure = Failure::new(StatusCode::BAD_REQUEST, error.to_string());
                 return Ok(login(to, Some(&failure)));
             }
         };
+
         let api = Api::with_token(transport, &secret);
         let caller = match api.caller().await {
             Ok(caller) => caller,
             Err(failure) => return Ok(login(to, Some(&failure))),
         };
-        let (until, inviter) = (Instant::now() + SESSION_LIFE, CancellationToken::new());
+
+        let until = Instant::now() + SESSION_LIFETIME;
+        let inviter = CancellationToken::new();
         let visitor = Visitor { api, caller, until, inviter };
         let started = self.sessions.start(visitor, Instant::now())?;
-        Ok(self.welcome(&started, &local_redirect_target(to)))
+        Ok(self.redirect_with_cookie(&started, &local_redirect_target(to)))
     }
 
     fn log_out(&self, session: &Session) -> Response {
@@ -300,22 +315,23 @@ impl Auth {
                 p { a href="/" { "Log in again" } }
             },
         };
-        let mut response = frame::outside(StatusCode::OK, "You have logged out", &content);
+        let mut response = frame::public_page(StatusCode::OK, "You have logged out", &content);
         self.set_cookie(&mut response, "", &session.base, 0);
         response
     }
 
     /// Sets the new session's cookie and redirects to `to`.
-    fn welcome(&self, started: &Started, to: &str) -> Response {
+    fn redirect_with_cookie(&self, started: &NewSession, to: &str) -> Response {
         let mut response = Redirect::to(to).into_response();
         let left = started.session.visitor.until.saturating_duration_since(Instant::now());
-        let (secret, base) = (started.secret.to_text(), &started.session.base);
+        let secret = started.secret.to_text();
+        let base = &started.session.base;
         self.set_cookie(&mut response, &secret, base, left.as_secs());
         response
     }
 
     fn set_cookie(&self, response: &mut Response, value: &str, path: &str, seconds: u64) {
-        let name = self.cookie();
+        let name = self.cookie_name();
         let secure = if matches!(self.mode, AuthMode::Tokens(_)) { "; Secure" } else { "" };
         let cookie = format!(
             "{name}={value}; Path={path}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
@@ -335,7 +351,7 @@ impl Auth {
     }
 
     /// The cookie's name. The `__Host-` prefix makes browsers reject a cookie set by another host or over plain HTTP.
-    fn cookie(&self) -> &'static str {
+    fn cookie_name(&self) -> &'static str {
         match self.mode {
             AuthMode::Links => "warren",
             AuthMode::Tokens(_) => "__Host-warren",
@@ -345,22 +361,22 @@ impl Auth {
     /// The session whose cookie the browser has sent.
     pub(crate) fn session(&self, headers: &HeaderMap) -> Option<Arc<Session>> {
         let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-        all.flat_map(|header| cookie_values(header, self.cookie()))
+        all.flat_map(|header| cookie_values(header, self.cookie_name()))
             .find_map(|value| self.sessions.find(&TokenSecret::parse(value)?, Instant::now()))
     }
 }
 
-/// Reads a form of at most `most` bytes.
-async fn form(body: Body, most: usize) -> Result<Fields, Failure> {
-    let read = timeout(FORM_TIMEOUT, to_bytes(body, most)).await.map_err(|_| {
+/// Reads a form of at most `max_bytes` bytes.
+async fn form(body: Body, max_bytes: usize) -> Result<Fields, Failure> {
+    let bytes = timeout(FORM_TIMEOUT, to_bytes(body, max_bytes)).await.map_err(|_| {
         let why = format!("the form has not arrived within {}s", FORM_TIMEOUT.as_secs());
         Failure::new(StatusCode::REQUEST_TIMEOUT, why).hint("nothing was changed: try again")
     })?;
-    let read = read.map_err(|_| {
-        let why = format!("the form has more than {most} bytes, or was interrupted");
+    let bytes = bytes.map_err(|_| {
+        let why = format!("the form has more than {max_bytes} bytes, or was interrupted");
         Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why)
     })?;
-    Ok(Fields::parse(&read))
+    Ok(Fields::parse(&bytes))
 }
 
 fn csrf_failure() -> Failure {
@@ -371,7 +387,7 @@ fn csrf_failure() -> Failure {
 /// The login page. `to` is where to redirect afterwards.
 fn login(to: &str, problem: Option<&Failure>) -> Response {
     let content = html! {
-        @if let Some(problem) = problem { (frame::explained(problem)) }
+        @if let Some(problem) = problem { (frame::error_message(problem)) }
         form method="post" action=(LOGIN) {
             input type="hidden" name=(TO) value=(to);
             label for=(TOKEN) { "Access token" }
@@ -382,7 +398,7 @@ fn login(to: &str, problem: Option<&Failure>) -> Response {
         p { "An administrator creates one with " code { "warren token create" } "." }
     };
     let status = problem.map_or(StatusCode::OK, |problem| problem.status);
-    frame::outside(status, "Log in", &content)
+    frame::public_page(status, "Log in", &content)
 }
 
 /// Sanitizes the post-login redirect target, which whoever sent the login link may have chosen, to prevent an open
@@ -402,7 +418,9 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => !["same-origin", "none"].contains(&site),
-        (None, Some(origin)) => origin.split_once("://").map(|(_, place)| place) != host(headers),
+        (None, Some(origin)) => {
+            origin.split_once("://").map(|(_, authority)| authority) != host(headers)
+        }
         // Not a browser.
         (None, None) => false,
     }
@@ -442,7 +460,7 @@ fn is_https(headers: &HeaderMap) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sessions::Use;
+    use crate::sessions::LinkUse;
     use crate::sessions::tests::{silent_transport, visitor};
     use axum::Extension;
     use axum::routing::get;
@@ -475,7 +493,7 @@ mod tests {
 
     /// Opens a link for `visitor`. Returns the cookie and the redirect target.
     async fn enter(auth: &Auth, visitor: Visitor) -> (String, String) {
-        let link = auth.sessions.link(visitor, Use::Once).unwrap();
+        let link = auth.sessions.link(visitor, LinkUse::Once).unwrap();
         let opened = auth.respond(request("GET", &link, "", "", &[])).await;
         assert_eq!(opened.status(), StatusCode::SEE_OTHER);
         let value = |name: &str| opened.headers()[name].to_str().unwrap().to_owned();
@@ -591,7 +609,7 @@ mod tests {
     #[tokio::test]
     async fn prefetch_and_head_do_not_consume_a_link() {
         let auth = auth();
-        let link = auth.sessions.link(visitor(&["deploy"], HOUR), Use::Once).unwrap();
+        let link = auth.sessions.link(visitor(&["deploy"], HOUR), LinkUse::Once).unwrap();
         let prefetch = request("GET", &link, "", "", &[("sec-purpose", "prefetch")]);
         for check in [request("HEAD", &link, "", "", &[]), prefetch] {
             assert_eq!(status(&auth, check).await, StatusCode::SERVICE_UNAVAILABLE);
@@ -688,7 +706,7 @@ mod tests {
         let auth = shared_auth();
         let mut guest = visitor(&["view"], HOUR);
         guest.api = guest.api.read_only();
-        let link = auth.sessions.link(guest, Use::Shared).unwrap() + "//web?tail=7";
+        let link = auth.sessions.link(guest, LinkUse::Shared).unwrap() + "//web?tail=7";
         let open = |cookie: &str| request("GET", &link, cookie, "", &[HTTPS]);
         let opened = auth.respond(open("")).await;
         assert_eq!(opened.headers()["location"], "/web?tail=7");

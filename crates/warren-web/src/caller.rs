@@ -39,20 +39,20 @@ impl Caller {
 
     /// Whether the visitor has this permission.
     pub(crate) fn may(&self, permission: Permission) -> bool {
-        self.known(permission).is_some_and(|known| known.granted)
+        self.find(permission).is_some_and(|entry| entry.granted)
     }
 
     /// The roles with this permission, as in `operator or deployer`. An administrator has all permissions, so `admin`
     /// only appears if no other role is enough.
     pub(crate) fn roles_for(&self, permission: Permission) -> String {
-        let roles: &[String] = self.known(permission).map_or(&[], |known| known.roles.as_slice());
+        let roles: &[String] = self.find(permission).map_or(&[], |entry| entry.roles.as_slice());
         let others: Vec<&str> =
             roles.iter().map(String::as_str).filter(|role| *role != "admin").collect();
         if others.is_empty() { "admin".to_owned() } else { others.join(" or ") }
     }
 
-    fn known(&self, permission: Permission) -> Option<&v1::Permission> {
-        self.0.permissions.iter().find(|known| known.name == permission.name())
+    fn find(&self, permission: Permission) -> Option<&v1::Permission> {
+        self.0.permissions.iter().find(|entry| entry.name == permission.name())
     }
 }
 

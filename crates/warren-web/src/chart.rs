@@ -24,12 +24,25 @@ struct Chart<'a> {
     ago_ms: &'a [u64],
     /// One line for each version.
     lines: Vec<Line>,
-    /// When the traffic weight changed, as an age in milliseconds and a label, oldest first.
-    steps: &'a [(u64, &'a str)],
+    /// The changes of the traffic weight, oldest first.
+    steps: &'a [Step<'a>],
     /// The new version's threshold, if any. A value equal to it still passes.
     limit: Option<f64>,
     /// Formats a value.
     format: fn(f64) -> String,
+}
+
+/// A change of the traffic weight.
+struct Step<'a> {
+    ago_ms: u64,
+    /// The new weight, as in `25%`.
+    label: &'a str,
+}
+
+/// One value of a series.
+struct Point {
+    ago_ms: u64,
+    value: f64,
 }
 
 /// One version's series.
@@ -48,32 +61,73 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> M
     if samples.len() < 2 || !has_requests(samples) {
         return Markup::default();
     }
+
     // Charts end at the latest sample, so that they don't change on every reload. If that is stale, they end now.
     let newest = samples.last().map(|sample| sample.ago_ms);
     let end = newest.filter(|ago| *ago < CURRENT_MS).unwrap_or_default();
-    let ago_ms: Vec<u64> = samples.iter().map(|it| it.ago_ms.saturating_sub(end)).collect();
+    let ago_ms: Vec<u64> = samples.iter().map(|sample| sample.ago_ms.saturating_sub(end)).collect();
+    let steps = weight_changes(rollout, end);
+    let versions = charted_versions(samples, rollout);
+
+    let mut charts = Vec::new();
+    for metric in &METRICS {
+        let limit = metric.limit(rollout);
+        if limit.is_some() || CHARTED.contains(&metric.name) {
+            charts.push(Chart {
+                title: metric.name,
+                ago_ms: &ago_ms,
+                lines: lines(samples, &versions, metric),
+                steps: &steps,
+                limit,
+                format: metric.format,
+            });
+        }
+    }
+    html! { @for chart in &charts { (chart.draw()) } }
+}
+
+/// The rollout's changes of the traffic weight, relative to the end of the chart, which was `end_ms` ago.
+fn weight_changes(rollout: &v1::Rollout, end_ms: u64) -> Vec<Step<'_>> {
     let age = age_ms(rollout);
     let shifts = rollout.timeline.iter().filter(|moment| moment.action == "shifted");
     let steps = shifts.filter_map(|moment| {
-        let weight = moment.text.split(' ').find(|word| word.ends_with('%'))?;
-        Some((age.checked_sub(moment.after_ms + end)?, weight))
+        let label = moment.text.split(' ').find(|word| word.ends_with('%'))?;
+        Some(Step { ago_ms: age.checked_sub(moment.after_ms + end_ms)?, label })
     });
-    let steps: Vec<_> = steps.collect();
-    // Outside a rollout, leaving out earlier versions would hide their incidents, and show steady traffic as growth.
-    let all = samples.iter().flat_map(|it| &it.revisions).filter(|_| rollout.from_revision == 0);
-    let old = all.map(|it| it.revision).chain([rollout.from_revision]).map(|it| (it, "old"));
-    let versions: BTreeMap<_, _> = old.chain([(rollout.to_revision, "new")]).collect();
-    let chart = |metric: &ComparedMetric| {
-        let limit = metric.limit(rollout);
-        let lines = versions.iter().filter(|it| *it.0 != 0).map(|(&revision, &class)| {
-            let values = samples.iter().map(|sample| of(sample, revision).and_then(metric.of));
-            Line { name: format!("v{revision}"), class, values: values.collect() }
-        });
-        let (title, lines, format) = (metric.name, lines.collect(), metric.format);
-        let chart = Chart { title, ago_ms: &ago_ms, lines, steps: &steps, limit, format };
-        (limit.is_some() || CHARTED.contains(&title)).then(|| chart.draw())
-    };
-    html! { @for chart in METRICS.iter().filter_map(chart) { (chart) } }
+    steps.collect()
+}
+
+/// The versions to chart, each with its CSS class.
+fn charted_versions(
+    samples: &[v1::TrafficSample],
+    rollout: &v1::Rollout,
+) -> BTreeMap<u32, &'static str> {
+    let mut versions = BTreeMap::new();
+    if rollout.from_revision == 0 {
+        // Outside a rollout, omitting earlier versions would hide their incidents, and show steady traffic as growth.
+        for traffic in samples.iter().flat_map(|sample| &sample.revisions) {
+            versions.insert(traffic.revision, "old");
+        }
+    } else {
+        versions.insert(rollout.from_revision, "old");
+    }
+    versions.insert(rollout.to_revision, "new");
+
+    // The API uses 0 for "no version".
+    versions.remove(&0);
+    versions
+}
+
+fn lines(
+    samples: &[v1::TrafficSample],
+    versions: &BTreeMap<u32, &'static str>,
+    metric: &ComparedMetric,
+) -> Vec<Line> {
+    let lines = versions.iter().map(|(&revision, &class)| {
+        let values = samples.iter().map(|sample| of(sample, revision).and_then(metric.of));
+        Line { name: format!("v{revision}"), class, values: values.collect() }
+    });
+    lines.collect()
 }
 
 /// How long ago a rollout started.
@@ -91,11 +145,16 @@ impl Chart<'_> {
         let top = round_up(values.chain(self.limit).fold(0.0, f64::max));
         let oldest = self.ago_ms.first().copied().unwrap_or_default();
         let span = oldest.max(SPAN_MS_MIN).next_multiple_of(SPAN_MS_MIN);
+
         let y = |value: f64| if top > 0.0 { HEIGHT * (1.0 - value / top) } else { HEIGHT };
         let x = |ago: u64| WIDTH * (1.0 - ago as f64 / span as f64);
         let ticks = if top > 0.0 { &[0.0, top / 2.0, top][..] } else { &[0.0] };
-        let mut steps: Vec<_> = self.steps.iter().rev().filter(|it| it.0 <= span).collect();
-        steps.dedup_by(|older, newer| x(newer.0) - x(older.0) < LABEL_WIDTH);
+
+        // Where labels would overlap, only the newer step is shown.
+        let mut steps: Vec<_> =
+            self.steps.iter().rev().filter(|step| step.ago_ms <= span).collect();
+        steps.dedup_by(|older, newer| x(newer.ago_ms) - x(older.ago_ms) < LABEL_WIDTH);
+
         html! {
             figure {
                 figcaption { strong { (self.title) } small { (self.legend()) } }
@@ -109,17 +168,18 @@ impl Chart<'_> {
                             @if ago == 0 { "now" } @else { "−" (duration(Duration::from_millis(ago))) }
                         }
                     }
-                    @for (ago, label) in steps {
-                        @let x = x(*ago).round();
+                    @for step in steps {
+                        @let x = x(step.ago_ms).round();
                         line.step x1=(x) x2=(x) y2=(HEIGHT) {}
-                        text x=(x) y="-5" text-anchor="middle" { (label) }
+                        text x=(x) y="-5" text-anchor="middle" { (step.label) }
                     }
                     @if let Some(limit) = self.limit {
-                        line.limit x2=(WIDTH) y1=(point(y(limit))) y2=(point(y(limit))) {}
+                        @let y = coordinate(y(limit));
+                        line.limit x2=(WIDTH) y1=(y) y2=(y) {}
                     }
                     @for line in &self.lines {
-                        @for part in self.pieces(line) {
-                            polyline.(line.class) points=(points(&part, x, y)) {}
+                        @for segment in self.segments(line) {
+                            polyline.(line.class) points=(points(&segment, x, y)) {}
                         }
                     }
                 }
@@ -130,9 +190,11 @@ impl Chart<'_> {
     /// Each series' style and current value, and the threshold.
     fn legend(&self) -> Markup {
         let is_current = self.ago_ms.last().is_some_and(|ago| *ago < CURRENT_MS);
+        let current_value =
+            |line: &Line| if is_current { line.values.last().copied().flatten() } else { None };
         html! {
             @for line in &self.lines {
-                @let value = line.values.last().copied().flatten().filter(|_| is_current);
+                @let value = current_value(line);
                 svg viewBox="0 0 16 8" aria-hidden="true" { polyline.(line.class) points="1,4 15,4" {} }
                 " " (line.name) " " (value.map_or_else(|| "–".to_owned(), self.format)) " "
             }
@@ -140,18 +202,26 @@ impl Chart<'_> {
         }
     }
 
-    /// Splits a series into runs of `(age, value)`. There's a gap wherever the version had no requests, and wherever
-    /// nobody counted them.
-    fn pieces(&self, line: &Line) -> Vec<Vec<(u64, f64)>> {
-        let samples: Vec<_> =
-            self.ago_ms.iter().copied().zip(line.values.iter().copied()).collect();
-        let pieces = samples.chunk_by(|one, next| {
-            one.1.is_some() && next.1.is_some() && one.0.abs_diff(next.0) < CURRENT_MS
-        });
-        let known = |piece: &[(u64, Option<f64>)]| {
-            piece.iter().filter_map(|(ago, value)| Some((*ago, (*value)?))).collect::<Vec<_>>()
-        };
-        pieces.map(known).filter(|piece| !piece.is_empty()).collect()
+    /// Splits a series into connected segments. There's a gap wherever the version had no requests, and wherever nobody
+    /// counted them.
+    fn segments(&self, line: &Line) -> Vec<Vec<Point>> {
+        let mut segments = Vec::new();
+        let mut current: Vec<Point> = Vec::new();
+        for (&ago_ms, &value) in self.ago_ms.iter().zip(&line.values) {
+            if let Some(previous) = current.last()
+                && (value.is_none() || previous.ago_ms.abs_diff(ago_ms) >= CURRENT_MS)
+            {
+                segments.push(std::mem::take(&mut current));
+            }
+            if let Some(value) = value {
+                current.push(Point { ago_ms, value });
+            }
+        }
+
+        if !current.is_empty() {
+            segments.push(current);
+        }
+        segments
     }
 }
 
@@ -163,13 +233,14 @@ fn round_up(value: f64) -> f64 {
 }
 
 /// The first point is repeated, which makes a single sample a visible dot.
-fn points(piece: &[(u64, f64)], x: impl Fn(u64) -> f64, y: impl Fn(f64) -> f64) -> String {
-    let points = piece.iter().take(1).chain(piece);
-    let points = points.map(|(ago, value)| [point(x(*ago)), point(y(*value))].join(","));
+fn points(segment: &[Point], x: impl Fn(u64) -> f64, y: impl Fn(f64) -> f64) -> String {
+    let points = segment.iter().take(1).chain(segment);
+    let points =
+        points.map(|point| [coordinate(x(point.ago_ms)), coordinate(y(point.value))].join(","));
     points.collect::<Vec<_>>().join(" ")
 }
 
-fn point(value: f64) -> String {
+fn coordinate(value: f64) -> String {
     format!("{value:.1}")
 }
 
@@ -192,7 +263,11 @@ mod tests {
             title: "Errors",
             ago_ms: &[120_000, 110_000, 20_000, 10_000, 0],
             lines: vec![old, new],
-            steps: &[(200_000, "5%"), (61_000, "10%"), (60_000, "25%")],
+            steps: &[
+                Step { ago_ms: 200_000, label: "5%" },
+                Step { ago_ms: 61_000, label: "10%" },
+                Step { ago_ms: 60_000, label: "25%" },
+            ],
             limit: Some(0.35),
             format: percent,
         };

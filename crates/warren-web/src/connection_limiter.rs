@@ -8,11 +8,11 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug)]
 pub(crate) struct ConnectionLimiter {
     max: usize,
-    taken: Mutex<Taken>,
+    state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct State {
     /// The sequence number of the latest permit.
     newest: u64,
     /// The token to cancel on eviction, by sequence number.
@@ -30,32 +30,32 @@ pub(crate) struct Permit {
 impl ConnectionLimiter {
     /// Creates a limiter with `max` permits.
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { max, taken: Mutex::default() })
+        Arc::new(Self { max, state: Mutex::default() })
     }
 
     /// Acquires a permit, evicting the oldest holder if none is free. `evicted` is cancelled when this permit is
     /// evicted in turn.
-    pub(crate) fn take(self: &Arc<Self>, evicted: &CancellationToken) -> Permit {
-        let mut taken = self.taken();
-        if taken.holders.len() >= self.max
-            && let Some((_, oldest)) = taken.holders.pop_first()
+    pub(crate) fn acquire(self: &Arc<Self>, evicted: &CancellationToken) -> Permit {
+        let mut state = self.state();
+        if state.holders.len() >= self.max
+            && let Some((_, oldest)) = state.holders.pop_first()
         {
             oldest.cancel();
         }
-        taken.newest += 1;
-        let number = taken.newest;
-        taken.holders.insert(number, evicted.clone());
+        state.newest += 1;
+        let number = state.newest;
+        state.holders.insert(number, evicted.clone());
         Permit { limiter: Arc::clone(self), number }
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.limiter.taken().holders.remove(&self.number);
+        self.limiter.state().holders.remove(&self.number);
     }
 }
 
@@ -68,12 +68,12 @@ mod tests {
         let limiter = ConnectionLimiter::new(2);
         let holders = [(); 4].map(|()| CancellationToken::new());
         let gone = || holders.each_ref().map(CancellationToken::is_cancelled);
-        let _first = limiter.take(&holders[0]);
-        let second = limiter.take(&holders[1]);
+        let _first = limiter.acquire(&holders[0]);
+        let second = limiter.acquire(&holders[1]);
         drop(second);
-        let _third = limiter.take(&holders[2]);
+        let _third = limiter.acquire(&holders[2]);
         assert_eq!(gone(), [false; 4]);
-        let _fourth = limiter.take(&holders[3]);
+        let _fourth = limiter.acquire(&holders[3]);
         assert_eq!(gone(), [true, false, false, false]);
     }
 }

@@ -36,7 +36,7 @@ impl Failure {
     }
 
     /// Whether a retry may succeed.
-    pub(crate) fn is_temporary(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 }
@@ -48,6 +48,7 @@ impl From<Status> for Failure {
             let message = format!("the connection to the cluster was lost: {}", status.message());
             return Self::new(StatusCode::SERVICE_UNAVAILABLE, message);
         }
+
         let error = ApiError::from(status);
         let status = match error.code {
             Code::NotFound => StatusCode::NOT_FOUND,
@@ -59,6 +60,7 @@ impl From<Status> for Failure {
             Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
+
         let message = error.to_string();
         // Drop hints that refer to CLI flags.
         let hint = error.hint.filter(|hint| !hint.starts_with("--")).unwrap_or_default();
@@ -76,10 +78,10 @@ mod tests {
         let no_leader = ApiError::unavailable("there is no leader").hint("--stale shows more");
         for status in [broken, no_leader.into()] {
             let failure = Failure::from(status);
-            assert!(failure.is_temporary() && failure.hint.is_empty(), "{failure:?}");
+            assert!(failure.is_transient() && failure.hint.is_empty(), "{failure:?}");
         }
         let unknown = Failure::from(Status::not_found("there is no service wbe"));
-        assert_eq!((unknown.status, unknown.is_temporary()), (StatusCode::NOT_FOUND, false));
+        assert_eq!((unknown.status, unknown.is_transient()), (StatusCode::NOT_FOUND, false));
         assert!(unknown.is_about_input());
         assert!(!Failure::from(Status::permission_denied("bob may not do this")).is_about_input());
     }

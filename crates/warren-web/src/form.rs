@@ -43,8 +43,8 @@ pub(crate) struct Confirmation {
 
 impl Confirmation {
     /// Shows the form.
-    pub(crate) fn ask(&self, visit: &Visit) -> Response {
-        self.show(visit, None)
+    pub(crate) fn show(&self, visit: &Visit) -> Response {
+        self.render(visit, None)
     }
 
     /// Checks that the visitor has typed the right name.
@@ -65,11 +65,11 @@ impl Confirmation {
     pub(crate) fn respond(&self, visit: &Visit, result: Result<(), Failure>) -> Response {
         match result {
             Ok(()) => visit.redirect(&self.back),
-            Err(failure) => self.show(visit, Some(&failure)),
+            Err(failure) => self.render(visit, Some(&failure)),
         }
     }
 
-    fn show(&self, visit: &Visit, problem: Option<&Failure>) -> Response {
+    fn render(&self, visit: &Visit, problem: Option<&Failure>) -> Response {
         let id = match request_id(visit, problem) {
             Ok(id) => id,
             Err(error) => {
@@ -78,13 +78,13 @@ impl Confirmation {
             }
         };
         let status = problem.map_or(StatusCode::OK, |problem| problem.status);
-        frame::still(visit, status, &self.title, &self.content(visit, id, problem))
+        frame::static_page(visit, status, &self.title, &self.content(visit, id, problem))
     }
 
     fn content(&self, visit: &Visit, id: RequestId, problem: Option<&Failure>) -> Markup {
-        let may = visit.caller().may(self.permission);
+        let is_allowed = visit.caller().may(self.permission);
         html! {
-            @if let Some(problem) = problem { (frame::explained(problem)) }
+            @if let Some(problem) = problem { (frame::error_message(problem)) }
             ul.effects { @for effect in &self.effects { li { (effect) } } }
             form method="post" action=(visit.here) {
                 input type="hidden" name=(CSRF_FIELD) value=(visit.session.csrf_token);
@@ -100,11 +100,11 @@ impl Confirmation {
                     input #(CONFIRMED) name=(CONFIRMED) required autocomplete="off";
                 }
                 p.actions {
-                    button.primary type="submit" disabled[!may] { (self.verb) }
+                    button.primary type="submit" disabled[!is_allowed] { (self.verb) }
                     " "
                     a href=(self.back) { "Cancel" }
                 }
-                @if !may { (missing(visit, self.permission)) }
+                @if !is_allowed { (missing_role(visit, self.permission)) }
             }
         }
     }
@@ -114,7 +114,7 @@ impl Confirmation {
 /// doesn't apply the action twice.
 fn request_id(visit: &Visit, problem: Option<&Failure>) -> Result<RequestId, TrustError> {
     match visit.fields.get(REQUEST).parse() {
-        Ok(sent) if problem.is_some_and(Failure::is_temporary) => Ok(sent),
+        Ok(sent) if problem.is_some_and(Failure::is_transient) => Ok(sent),
         Ok(_) | Err(_) => RequestId::generate(),
     }
 }
@@ -126,12 +126,12 @@ pub(crate) fn action(visit: &Visit, address: &str, verb: &str, permission: Permi
             a.button href=(address) { (verb) }
         } @else {
             button type="button" disabled { (verb) }
-            (missing(visit, permission))
+            (missing_role(visit, permission))
         }
     }
 }
 
-fn missing(visit: &Visit, permission: Permission) -> Markup {
+fn missing_role(visit: &Visit, permission: Permission) -> Markup {
     html! { small.role { "needs the role " (visit.caller().roles_for(permission)) } }
 }
 

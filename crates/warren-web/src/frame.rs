@@ -41,13 +41,18 @@ pub(crate) fn page(visit: &Visit, view: &View) -> Response {
             section #(part.id) hidden[part.body.0.is_empty()] { (part.body) }
         }
     };
-    written(StatusCode::OK, inside(visit, &view.title, true, &content))
+    html_response(StatusCode::OK, layout(visit, &view.title, true, &content))
 }
 
 /// Renders a static page.
-pub(crate) fn still(visit: &Visit, status: StatusCode, title: &str, content: &Markup) -> Response {
+pub(crate) fn static_page(
+    visit: &Visit,
+    status: StatusCode,
+    title: &str,
+    content: &Markup,
+) -> Response {
     let content = html! { h1 { (title) } (content) };
-    written(status, inside(visit, title, false, &content))
+    html_response(status, layout(visit, title, false, &content))
 }
 
 /// Renders an error page. If the error is temporary, the script retries.
@@ -55,14 +60,14 @@ pub(crate) fn failure(visit: &Visit, failure: &Failure) -> Response {
     let title = title_of(failure);
     let content = html! {
         h1 { (title) }
-        (explained(failure))
+        (error_message(failure))
         p { a href=(visit.address()) { "Try again" } }
     };
-    written(failure.status, inside(visit, title, failure.is_temporary(), &content))
+    html_response(failure.status, layout(visit, title, failure.is_transient(), &content))
 }
 
 /// Renders a page for an unauthenticated visitor.
-pub(crate) fn outside(status: StatusCode, title: &str, content: &Markup) -> Response {
+pub(crate) fn public_page(status: StatusCode, title: &str, content: &Markup) -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -70,16 +75,16 @@ pub(crate) fn outside(status: StatusCode, title: &str, content: &Markup) -> Resp
             body { main #main { h1 { (title) } (content) } }
         }
     };
-    written(status, page)
+    html_response(status, page)
 }
 
 /// Renders an error page for an unauthenticated visitor.
-pub(crate) fn refused(failure: &Failure) -> Response {
-    outside(failure.status, title_of(failure), &explained(failure))
+pub(crate) fn public_failure(failure: &Failure) -> Response {
+    public_page(failure.status, title_of(failure), &error_message(failure))
 }
 
 /// Reloads the page. Browsers withhold a `SameSite=Strict` cookie on cross-site navigation, but send it on the reload.
-pub(crate) fn again() -> Response {
+pub(crate) fn reload() -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -96,12 +101,12 @@ pub(crate) fn text(content: Markup) -> String {
     safe_text::lines(&content.into_string()).into_owned()
 }
 
-fn written(status: StatusCode, page: Markup) -> Response {
+fn html_response(status: StatusCode, page: Markup) -> Response {
     (status, Html(text(page))).into_response()
 }
 
 /// What went wrong, and what to do.
-pub(crate) fn explained(failure: &Failure) -> Markup {
+pub(crate) fn error_message(failure: &Failure) -> Markup {
     html! {
         p.problem role="alert" { (failure.message) }
         @if !failure.hint.is_empty() { p { (failure.hint) } }
@@ -125,16 +130,16 @@ fn head(title: &str, base: &str, more: &Markup) -> Markup {
             meta name="color-scheme" content="light dark";
             title { (title) " · Warren" }
             base href=(base);
-            link rel="stylesheet" href=(assets::address(assets::STYLE));
-            link rel="icon" href=(assets::address(assets::ICON));
+            link rel="stylesheet" href=(assets::url(assets::STYLE));
+            link rel="icon" href=(assets::url(assets::ICON));
             (more)
         }
     }
 }
 
 /// The layout for an authenticated visitor. If `is_live`, the script subscribes to updates.
-fn inside(visit: &Visit, title: &str, is_live: bool, content: &Markup) -> Markup {
-    let script = html! { script src=(assets::address(assets::SCRIPT)) defer {} };
+fn layout(visit: &Visit, title: &str, is_live: bool, content: &Markup) -> Markup {
+    let script = html! { script src=(assets::url(assets::SCRIPT)) defer {} };
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -146,7 +151,7 @@ fn inside(visit: &Visit, title: &str, is_live: bool, content: &Markup) -> Markup
                     p.cluster { small { "Cluster" } " " (visit.caller().0.cluster) }
                     (menu(visit))
                     p #fresh { "As of " (crate::markup::clock(format::now_unix_ms())) }
-                    (leave(visit))
+                    (account_menu(visit))
                 }
                 p #said role="status" {}
                 main #main tabindex="-1" { (content) }
@@ -160,11 +165,11 @@ fn inside(visit: &Visit, title: &str, is_live: bool, content: &Markup) -> Markup
 }
 
 fn menu(visit: &Visit) -> Markup {
-    let place = visit.here.split('/').next().unwrap_or_default();
+    let section = visit.here.split('/').next().unwrap_or_default();
     html! {
         nav aria-label="Pages" {
             @for (address, name, key) in MENU {
-                @let current = (address == place).then_some("page");
+                @let current = (address == section).then_some("page");
                 a href={ "./" (address) } aria-current=[current] data-key=(key) { (name) }
             }
         }
@@ -172,15 +177,15 @@ fn menu(visit: &Visit) -> Markup {
 }
 
 /// The visitor's name and the logout button.
-fn leave(visit: &Visit) -> Markup {
-    let may_only_look = visit.is_guest();
+fn account_menu(visit: &Visit) -> Markup {
+    let is_guest = visit.is_guest();
     html! {
         form method="post" action="logout" {
             input type="hidden" name=(CSRF_FIELD) value=(visit.session.csrf_token);
-            span { (visit.caller().name()) @if may_only_look { " (read-only)" } }
+            span { (visit.caller().name()) @if is_guest { " (read-only)" } }
             " "
-            @if !may_only_look && visit.here != "share" {
-                a href=(share(visit)) { "Share" }
+            @if !is_guest && visit.here != "share" {
+                a href=(share_url(visit)) { "Share" }
                 " "
             }
             button type="submit" { "Log out" }
@@ -189,7 +194,7 @@ fn leave(visit: &Visit) -> Markup {
 }
 
 /// The URL of the form that creates a read-only link to this page.
-fn share(visit: &Visit) -> String {
+fn share_url(visit: &Visit) -> String {
     let page = format!("{}{}", visit.here, visit.query);
     let query = form_urlencoded::Serializer::new(String::new()).append_pair("page", &page).finish();
     format!("share?{query}")
@@ -227,7 +232,7 @@ mod tests {
         let view = View { title: evil.to_owned(), parts: vec![part], ..View::default() };
         let failed = Failure::new(StatusCode::NOT_FOUND, evil).hint(evil);
         let visit = visit(evil, &["view"]);
-        for response in [page(&visit, &view), failure(&visit, &failed), refused(&failed)] {
+        for response in [page(&visit, &view), failure(&visit, &failed), public_failure(&failed)] {
             let text = text(response).await;
             assert!(!text.contains("<script>") && !text.contains("<img"), "{text}");
             assert!(!text.contains("onerror=\""), "{text}");

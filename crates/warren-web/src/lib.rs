@@ -7,10 +7,9 @@
 //! | module | purpose |
 //! |---|---|
 //! | `api`, `caller`, `failure` | the per-visitor API client, the visitor's permissions, and errors |
-//! | `server`, `auth`, `sessions`, `places` | the HTTP server, authentication, sessions, and the connection limiter |
+//! | `server`, `auth`, `sessions`, `connection_limiter` | the HTTP server, authentication and sessions |
 //! | `visit`, `page`, `live`, `signals` | the request context, the `Page` trait, and live updates |
-//! | `frame`, `form`, `chart`, `diff`, `assets` | layout and shared components |
-//! | `needs`, `summary`, `slots`, `comparison`, `verdict`, `words` | summaries and formatting, also for `warren top` |
+//! | `frame`, `form`, `chart`, `markup`, `assets` | layout and shared components |
 //! | `pages` | the pages themselves |
 //!
 //! # What web must not know

@@ -24,9 +24,9 @@ use warren_wire::pki::sha256;
 use warren_wire::safe_text;
 
 /// Maximum interval between reloads. The script marks a page stale after 12s without an event.
-const REFRESH: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Minimum interval between reloads. Nobody reads faster than this, and changes come in bursts.
-const PACE: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Timeout for loading a page. Each call has its own, but some pages make several.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 /// The ID of the heading, which changes like a part.
@@ -34,7 +34,7 @@ const TITLE: &str = "title";
 
 /// Responds with the page, or with its event stream.
 pub(crate) async fn respond<P: Page>(visit: Visit, page: P) -> Response {
-    if visit.wants_changes {
+    if visit.is_event_stream {
         let stream = stream::unfold(Live::new(visit, page), |mut live| async move {
             let event = Box::pin(live.next()).await?;
             Some((Ok::<Event, Infallible>(event), live))
@@ -42,6 +42,7 @@ pub(crate) async fn respond<P: Page>(visit: Visit, page: P) -> Response {
         // Stop nginx from buffering the events.
         return ([("x-accel-buffering", "no")], Sse::new(stream)).into_response();
     }
+
     match Box::pin(load(&page, &visit)).await {
         Ok(view) => frame::page(&visit, &view),
         Err(failure) => frame::failure(&visit, &failure),
@@ -68,7 +69,7 @@ struct Live<P> {
     shown: BTreeMap<&'static str, [u8; 32]>,
     events: VecDeque<Event>,
     /// When the page was last loaded. `None` before the first load.
-    looked: Option<Instant>,
+    loaded_at: Option<Instant>,
     has_ended: bool,
 }
 
@@ -85,7 +86,7 @@ impl<P: Page> Live<P> {
             visit,
             shown: BTreeMap::new(),
             events: VecDeque::new(),
-            looked: None,
+            loaded_at: None,
             has_ended: false,
         }
     }
@@ -99,16 +100,18 @@ impl<P: Page> Live<P> {
             if self.has_ended {
                 return None;
             }
+
             self.wait().await;
             if !self.visit.session.is_open(Instant::now()) {
                 self.end();
                 continue;
             }
+
             let loaded = load(&self.page, &self.visit).await;
-            self.looked = Some(Instant::now());
+            self.loaded_at = Some(Instant::now());
             match loaded {
                 Ok(view) => self.show(&view),
-                Err(failure) if failure.is_temporary() => self.events.push_back(lost(&failure)),
+                Err(failure) if failure.is_transient() => self.events.push_back(lost(&failure)),
                 Err(_) => self.end(),
             }
         }
@@ -116,17 +119,18 @@ impl<P: Page> Live<P> {
 
     /// Waits until the next reload is due.
     async fn wait(&mut self) {
-        let Some(looked) = self.looked else { return };
+        let Some(loaded_at) = self.loaded_at else { return };
         let ended = self.visit.session.ended.clone();
-        let refresh = if P::CHANGES_ALWAYS { PACE } else { REFRESH };
+        let refresh = if P::CHANGES_ALWAYS { RELOAD_INTERVAL_MIN } else { RELOAD_INTERVAL_MAX };
         tokio::select! {
             () = ended.cancelled() => return,
-            () = sleep_until(looked + refresh) => {}
+            () = sleep_until(loaded_at + refresh) => {}
             Some(revision) = self.signals.next() => {
                 self.revision = Some(revision);
-                sleep_until(looked + PACE).await;
+                sleep_until(loaded_at + RELOAD_INTERVAL_MIN).await;
             }
         }
+
         // Coalesce pending signals, since one reload covers them all.
         while let Some(Some(revision)) = self.signals.next().now_or_never() {
             self.revision = Some(revision);
@@ -144,11 +148,12 @@ impl<P: Page> Live<P> {
                 self.events.push_back(Event::default().event("part").data(format!("{id}\n{text}")));
             }
         }
-        let now = Event::default().event("now").data(format::now_unix_ms().to_string());
-        self.events.push_back(match self.revision {
-            Some(revision) => now.id(revision.to_string()),
-            None => now,
-        });
+
+        let mut now = Event::default().event("now").data(format::now_unix_ms().to_string());
+        if let Some(revision) = self.revision {
+            now = now.id(revision.to_string());
+        }
+        self.events.push_back(now);
     }
 
     /// Tells the script to reload the page, which then shows why the stream ended.
@@ -201,7 +206,7 @@ mod tests {
     }
 
     async fn stream(visit: Visit, page: ScriptedPage) -> Vec<String> {
-        let response = respond(Visit { wants_changes: true, ..visit }, page).await;
+        let response = respond(Visit { is_event_stream: true, ..visit }, page).await;
         let body = to_bytes(response.into_body(), 100_000).await.unwrap();
         let text = String::from_utf8(body.to_vec()).unwrap();
         let events = text.split("\n\n").filter(|event| !event.is_empty());
@@ -229,7 +234,7 @@ mod tests {
             "event: over|data: over".to_owned(),
         ];
         assert_eq!(events, expected);
-        assert_eq!(begun.elapsed(), REFRESH * 4);
+        assert_eq!(begun.elapsed(), RELOAD_INTERVAL_MAX * 4);
     }
 
     #[tokio::test(start_paused = true)]
@@ -242,7 +247,7 @@ mod tests {
 
     #[tokio::test]
     async fn event_stream_disables_proxy_buffering() {
-        let visit = Visit { wants_changes: true, ..visit("", &["view"]) };
+        let visit = Visit { is_event_stream: true, ..visit("", &["view"]) };
         let response = respond(visit, ScriptedPage::new(&[])).await;
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         assert_eq!(response.headers()["x-accel-buffering"], "no");
@@ -280,7 +285,10 @@ mod tests {
             let messages = new.map(|revision| v1::WatchEventsResponse { revision, events: vec![] });
             Ok(messages.map(|message| message.encode_to_vec()).collect())
         });
-        for (api, third_look) in [(api.clone(), PACE + REFRESH), (api.read_only(), REFRESH * 2)] {
+        for (api, third_look) in [
+            (api.clone(), RELOAD_INTERVAL_MIN + RELOAD_INTERVAL_MAX),
+            (api.read_only(), RELOAD_INTERVAL_MAX * 2),
+        ] {
             let ann = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };
             let visit = Visit { seen: Some(0), ..visit_of(ann, "") };
             let (begun, mut live) = (Instant::now(), Live::new(visit, Counted::default()));

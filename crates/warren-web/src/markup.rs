@@ -6,8 +6,8 @@ use warren_view::format::{duration, latency, percent, rate, time_of_day, timesta
 use warren_wire::v1;
 
 /// A status badge. `class` selects its colour and symbol.
-pub(crate) fn mark(word: &str, class: &str) -> Markup {
-    html! { span.mark.(class) { (word) } }
+pub(crate) fn badge(label: &str, class: &str) -> Markup {
+    html! { span.mark.(class) { (label) } }
 }
 
 /// The badge for the status of a release, a source or a run, as the API spells it.
@@ -20,9 +20,12 @@ pub(crate) fn status(status: &str) -> Markup {
         "rolling-back" | "rolled-back" | "partly-rolled-back" => "failed",
         _ => "ended",
     };
-    let mut words = status.replace('-', " ");
-    words.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
-    mark(&words, class)
+
+    let mut label = status.replace('-', " ");
+    if let Some(initial) = label.get_mut(..1) {
+        initial.make_ascii_uppercase();
+    }
+    badge(&label, class)
 }
 
 /// The header cells above [`usage_cells`].
@@ -41,9 +44,9 @@ pub(crate) const TRAFFIC: [&str; 3] = ["Requests", "Errors", "p95"];
 /// The request rate, error rate and latency, or dashes where they're unknown.
 pub(crate) fn traffic(traffic: Option<v1::Traffic>) -> [String; 3] {
     let values = [
-        traffic.map(|it| format!("{}/s", rate(it.requests_per_second))),
-        traffic.map(|it| percent(it.errors_per_second / it.requests_per_second)),
-        traffic.and_then(|it| it.p95_ms).map(latency),
+        traffic.map(|traffic| format!("{}/s", rate(traffic.requests_per_second))),
+        traffic.map(|traffic| percent(traffic.errors_per_second / traffic.requests_per_second)),
+        traffic.and_then(|traffic| traffic.p95_ms).map(latency),
     ];
     values.map(|value| value.unwrap_or_else(|| "-".to_owned()))
 }

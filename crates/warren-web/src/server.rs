@@ -5,7 +5,7 @@ use crate::auth::{Auth, AuthMode};
 use crate::connection_limiter::ConnectionLimiter;
 use crate::failure::Failure;
 use crate::pages;
-use crate::sessions::{SESSION_LIFE, Use, Visitor};
+use crate::sessions::{LinkUse, SESSION_LIFETIME, Visitor};
 use axum::body::Body;
 use axum::http::Request;
 use hyper::body::Incoming;
@@ -32,7 +32,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the request headers. It's generous because browsers send the cookies of every server on 127.0.0.1.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Backoff after a failed accept, for example when the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The dashboard, with its sessions. Clones share them.
 #[derive(Clone)]
@@ -86,37 +86,44 @@ impl Dashboard {
     /// # Errors
     /// The cluster is unavailable or doesn't recognize the caller.
     pub async fn link(&self, api: Api) -> Result<String, StartError> {
-        self.link_for(api, SESSION_LIFE, Use::Once).await
+        self.link_for(api, SESSION_LIFETIME, LinkUse::Once).await
     }
 
-    /// Creates a read-only link that anyone can use for `life`, and returns its path.
+    /// Creates a read-only link that anyone can use for `lifetime`, and returns its path.
     ///
     /// # Errors
     /// The cluster is unavailable or doesn't recognize the caller.
-    pub async fn link_to_look(&self, api: Api, life: Duration) -> Result<String, StartError> {
-        self.link_for(api.read_only(), life, Use::Shared).await
+    pub async fn link_to_look(&self, api: Api, lifetime: Duration) -> Result<String, StartError> {
+        self.link_for(api.read_only(), lifetime, LinkUse::Shared).await
     }
 
-    async fn link_for(&self, api: Api, life: Duration, allows: Use) -> Result<String, StartError> {
+    async fn link_for(
+        &self,
+        api: Api,
+        lifetime: Duration,
+        allows: LinkUse,
+    ) -> Result<String, StartError> {
         let caller = api.caller().await?;
-        let (until, inviter) = (Instant::now() + life, CancellationToken::new());
+        let until = Instant::now() + lifetime;
+        let inviter = CancellationToken::new();
         let visitor = Visitor { api, caller, until, inviter };
         Ok(self.auth.sessions().link(visitor, allows)?)
     }
 
     /// Serves until it is dropped, which closes all connections.
     pub async fn run(self, listener: TcpListener) {
-        let (strangers, mut open) = (ConnectionLimiter::new(UNAUTHENTICATED_MAX), JoinSet::new());
+        let limiter = ConnectionLimiter::new(UNAUTHENTICATED_MAX);
+        let mut open = JoinSet::new();
         loop {
             tokio::select! {
                 Some(_) = open.join_next(), if !open.is_empty() => {}
                 accepted = listener.accept(), if open.len() < CONNECTIONS_MAX => match accepted {
                     Ok((stream, _)) => {
-                        open.spawn(serve(stream, Arc::clone(&self.auth), Arc::clone(&strangers)));
+                        open.spawn(serve(stream, Arc::clone(&self.auth), Arc::clone(&limiter)));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "a connection to the dashboard was not accepted");
-                        sleep(ACCEPT_PAUSE).await;
+                        sleep(ACCEPT_BACKOFF).await;
                     }
                 }
             }
@@ -125,22 +132,24 @@ impl Dashboard {
 }
 
 /// Serves a connection until it closes or a newer unauthenticated connection evicts it.
-async fn serve(stream: TcpStream, auth: Arc<Auth>, strangers: Arc<ConnectionLimiter>) {
+async fn serve(stream: TcpStream, auth: Arc<Auth>, limiter: Arc<ConnectionLimiter>) {
     // Disable Nagle's algorithm. If that fails, small updates just arrive later.
     let _ = stream.set_nodelay(true);
-    let gives_way = CancellationToken::new();
-    let has_given_way = gives_way.clone();
+
+    let eviction = CancellationToken::new();
+    let evicted = eviction.clone();
     // A connection counts as unauthenticated until its first request.
-    let place = Cell::new(Some(strangers.take(&gives_way)));
+    let permit = Cell::new(Some(limiter.acquire(&eviction)));
     let service = service_fn(move |request: Request<Incoming>| {
         // The data plane reuses a connection for different users, so check every request.
-        drop(place.take());
+        drop(permit.take());
         if auth.session(request.headers()).is_none() {
-            place.set(Some(strangers.take(&gives_way)));
+            permit.set(Some(limiter.acquire(&eviction)));
         }
         let auth = Arc::clone(&auth);
         async move { Ok::<_, Infallible>(auth.respond(request.map(Body::new)).await) }
     });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
@@ -150,7 +159,7 @@ async fn serve(stream: TcpStream, auth: Arc<Auth>, strangers: Arc<ConnectionLimi
         served = connection => if let Err(error) = served {
             tracing::debug!(%error, "a connection to the dashboard broke");
         },
-        () = has_given_way.cancelled() => {
+        () = evicted.cancelled() => {
             tracing::debug!("a connection to the dashboard was closed for a newer one");
         }
     }
@@ -166,7 +175,7 @@ mod tests {
     #[tokio::test]
     async fn only_unauthenticated_connections_are_evicted() {
         let auth = Arc::new(Auth::new(AuthMode::Links, pages::all()));
-        let ann = visitor(&["view"], SESSION_LIFE);
+        let ann = visitor(&["view"], SESSION_LIFETIME);
         let ann = auth.sessions().start(ann, Instant::now()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (strangers, mut open) = (ConnectionLimiter::new(1), JoinSet::new());

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use warren_wire::pki::{TokenSecret, TrustError, hex, random, sha256};
 
 /// How long a session lasts: a long working day.
-pub(crate) const SESSION_LIFE: Duration = Duration::from_secs(12 * 3_600);
+pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 /// Maximum sessions, about 2 MB in total. Beyond that, the visitor who has the most loses their oldest.
 const SESSIONS_MAX: usize = 1_000;
 /// Maximum outstanding links. Beyond that, the visitor who has the most loses their oldest.
@@ -33,7 +33,7 @@ pub(crate) struct Visitor {
 
 impl Visitor {
     /// Whether the visit may begin or continue.
-    fn is_welcome(&self, now: Instant) -> bool {
+    fn has_access(&self, now: Instant) -> bool {
         now < self.until && !self.inviter.is_cancelled()
     }
 }
@@ -53,14 +53,14 @@ pub(crate) struct Session {
 }
 
 /// A new session, with the secret for the browser's cookie. This process only keeps a hash of it.
-pub(crate) struct Started {
+pub(crate) struct NewSession {
     pub(crate) session: Arc<Session>,
     pub(crate) secret: TokenSecret,
 }
 
 /// How many times a link can be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Use {
+pub(crate) enum LinkUse {
     /// Once, by the person it was issued to.
     Once,
     /// By anyone who has it, until it expires.
@@ -88,7 +88,7 @@ struct Table {
 #[derive(Debug)]
 struct Link {
     visitor: Visitor,
-    allows: Use,
+    allows: LinkUse,
     /// The session that a single-use link started.
     opened: Option<Key>,
 }
@@ -115,27 +115,27 @@ impl Sessions {
     ///
     /// # Errors
     /// The OS random number generator failed.
-    pub(crate) fn start(&self, visitor: Visitor, now: Instant) -> Result<Started, Failure> {
+    pub(crate) fn start(&self, visitor: Visitor, now: Instant) -> Result<NewSession, Failure> {
         let started = self.create(visitor)?;
         self.table().add(&started.session, now);
         Ok(started)
     }
 
     /// Creates a session without registering it.
-    fn create(&self, visitor: Visitor) -> Result<Started, Failure> {
-        let secret = TokenSecret::generate().map_err(no_random)?;
+    fn create(&self, visitor: Visitor) -> Result<NewSession, Failure> {
+        let secret = TokenSecret::generate().map_err(rng_failure)?;
         let base = match self.has_one_base {
             true => "/".to_owned(),
-            false => format!("/s/{}/", hex(&random::<16>().map_err(no_random)?)),
+            false => format!("/s/{}/", hex(&random::<16>().map_err(rng_failure)?)),
         };
         let session = Arc::new(Session {
             base,
             ended: visitor.inviter.child_token(),
             visitor,
-            csrf_token: hex(&random::<16>().map_err(no_random)?),
+            csrf_token: hex(&random::<16>().map_err(rng_failure)?),
             key: secret.hash(),
         });
-        Ok(Started { session, secret })
+        Ok(NewSession { session, secret })
     }
 
     /// The open session with this secret.
@@ -153,8 +153,8 @@ impl Sessions {
     ///
     /// # Errors
     /// The OS random number generator failed.
-    pub(crate) fn link(&self, visitor: Visitor, allows: Use) -> Result<String, Failure> {
-        let code = TokenSecret::generate().map_err(no_random)?;
+    pub(crate) fn link(&self, visitor: Visitor, allows: LinkUse) -> Result<String, Failure> {
+        let code = TokenSecret::generate().map_err(rng_failure)?;
         let mut table = self.table();
         if table.links.len() >= LINKS_MAX
             && let Some(oldest) = oldest_of_busiest(&table.links, |link| &link.visitor)
@@ -170,20 +170,22 @@ impl Sessions {
     ///
     /// # Errors
     /// The link is unknown, has expired, or was used before.
-    pub(crate) fn open(&self, code: &TokenSecret, now: Instant) -> Result<Started, Failure> {
+    pub(crate) fn open(&self, code: &TokenSecret, now: Instant) -> Result<NewSession, Failure> {
         // Hold the lock throughout, so that concurrent uses of a link are serialized.
         let mut table = self.table();
-        let found = table.links.get(&code.hash()).filter(|link| link.visitor.is_welcome(now));
+        let found = table.links.get(&code.hash()).filter(|link| link.visitor.has_access(now));
         let link = found.ok_or_else(unknown_link)?;
         if let Some(opened) = link.opened {
             table.end(&opened);
             return Err(used_link());
         }
-        let (visitor, allows) = (link.visitor.clone(), link.allows);
-        let until = visitor.until.min(now + SESSION_LIFE);
+
+        let visitor = link.visitor.clone();
+        let allows = link.allows;
+        let until = visitor.until.min(now + SESSION_LIFETIME);
         let started = self.create(Visitor { until, ..visitor })?;
         table.add(&started.session, now);
-        if allows == Use::Once
+        if allows == LinkUse::Once
             && let Some(link) = table.links.get_mut(&code.hash())
         {
             link.opened = Some(started.session.key);
@@ -222,21 +224,26 @@ impl Table {
 
 /// Picks the entry to evict: the soonest to expire of the visitor who has the most. Guests are counted separately from
 /// their inviter, so they can't evict the inviter.
-fn oldest_of_busiest<T>(all: &BTreeMap<Key, T>, of: impl Fn(&T) -> &Visitor) -> Option<Key> {
-    let name = |one: &T| {
-        let visitor = of(one);
+fn oldest_of_busiest<T>(
+    entries: &BTreeMap<Key, T>,
+    visitor_of: impl Fn(&T) -> &Visitor,
+) -> Option<Key> {
+    let owner = |entry: &T| {
+        let visitor = visitor_of(entry);
         (visitor.caller.name().to_owned(), visitor.api.is_read_only())
     };
+
     let mut counts: BTreeMap<(String, bool), usize> = BTreeMap::new();
-    for one in all.values() {
-        *counts.entry(name(one)).or_default() += 1;
+    for entry in entries.values() {
+        *counts.entry(owner(entry)).or_default() += 1;
     }
-    let busiest = counts.into_iter().max_by_key(|(_, count)| *count).map(|(name, _)| name);
-    let of_busiest = all.iter().filter(|(_, one)| Some(name(one)) == busiest);
-    of_busiest.min_by_key(|(_, one)| of(one).until).map(|(key, _)| *key)
+    let busiest = counts.into_iter().max_by_key(|(_, count)| *count).map(|(owner, _)| owner);
+
+    let of_busiest = entries.iter().filter(|(_, entry)| Some(owner(entry)) == busiest);
+    of_busiest.min_by_key(|(_, entry)| visitor_of(entry).until).map(|(key, _)| *key)
 }
 
-fn no_random(error: TrustError) -> Failure {
+fn rng_failure(error: TrustError) -> Failure {
     Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
 }
 
@@ -300,14 +307,14 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn reusing_a_single_use_link_ends_the_first_session() {
         let sessions = Sessions::new(false);
-        let link = sessions.link(visitor(&["deploy"], HOUR * 24), Use::Once).unwrap();
+        let link = sessions.link(visitor(&["deploy"], HOUR * 24), LinkUse::Once).unwrap();
         let first = sessions.open(&code(&link), Instant::now()).unwrap();
-        assert_eq!(first.session.visitor.until, Instant::now() + SESSION_LIFE);
+        assert_eq!(first.session.visitor.until, Instant::now() + SESSION_LIFETIME);
         assert!(sessions.find(&first.secret, Instant::now()).is_some());
         assert!(sessions.open(&code(&link), Instant::now()).is_err());
         assert!(sessions.find(&first.secret, Instant::now()).is_none());
 
-        let shared = sessions.link(visitor(&["view"], HOUR), Use::Shared).unwrap();
+        let shared = sessions.link(visitor(&["view"], HOUR), LinkUse::Shared).unwrap();
         let open = |after| sessions.open(&code(&shared), Instant::now() + after);
         let (one, two) = (open(Duration::ZERO).unwrap(), open(HOUR / 2).unwrap());
         assert_ne!(one.session.base, two.session.base);
@@ -319,7 +326,7 @@ pub(crate) mod tests {
     fn concurrent_use_of_a_single_use_link_leaves_no_session() {
         let (sessions, now) = (Sessions::new(false), Instant::now());
         for _ in 0..100 {
-            let link = sessions.link(visitor(&["deploy"], HOUR), Use::Once).unwrap();
+            let link = sessions.link(visitor(&["deploy"], HOUR), LinkUse::Once).unwrap();
             let code = code(&link);
             let enter = || sessions.open(&code, now).ok();
             let started = std::thread::scope(|scope| {
@@ -336,7 +343,7 @@ pub(crate) mod tests {
         let sessions = Sessions::new(true);
         let ann = sessions.start(visitor(&["deploy"], HOUR), Instant::now()).unwrap();
         let guest = Visitor { inviter: ann.session.ended.clone(), ..visitor(&["view"], HOUR) };
-        let link = sessions.link(guest, Use::Shared).unwrap();
+        let link = sessions.link(guest, LinkUse::Shared).unwrap();
         let guest = sessions.open(&code(&link), Instant::now()).unwrap();
         sessions.end(&guest.session);
         assert!(sessions.find(&ann.secret, Instant::now()).is_some(), "only the guest has left");

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use warren_wire::v1;
 
 /// Delay before reopening a watch that ended. A leader change takes a second or two.
-const PAUSE: Duration = Duration::from_secs(2);
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
 /// The state revisions reported by one watch.
 type Revisions = BoxStream<'static, Result<u64, Status>>;
@@ -44,8 +44,9 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> u64 {
         loop {
-            let (api, signal, seen) = (&self.api, &self.signal, self.seen);
-            let open = self.open.get_or_insert_with(|| open(api.clone(), signal.clone(), seen));
+            let open = self
+                .open
+                .get_or_insert_with(|| open(self.api.clone(), self.signal.clone(), self.seen));
             match open.next().await {
                 Some(Ok(revision)) => {
                     self.seen = Some(revision);
@@ -55,8 +56,9 @@ impl Watch {
                 Some(Err(status)) if status.code() == Code::OutOfRange => self.seen = None,
                 Some(Err(_)) | None => {}
             }
+
             self.open = None;
-            sleep(PAUSE).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 }
@@ -92,15 +94,19 @@ async fn events(api: Api, seen: Option<u64>) -> Result<Revisions, Status> {
             cluster.into_inner().applied_index
         }
     };
-    let (after_revision, service_id) = (Some(after), String::new());
-    let asked = v1::WatchEventsRequest { after_revision, follow: true, service_id };
-    let events = api.events().watch_events(asked).await?.into_inner();
+
+    let request = v1::WatchEventsRequest {
+        after_revision: Some(after),
+        follow: true,
+        service_id: String::new(),
+    };
+    let events = api.events().watch_events(request).await?.into_inner();
     Ok(events.map_ok(|message| message.revision).boxed())
 }
 
 async fn rollout(api: Api, service_id: String) -> Result<Revisions, Status> {
-    let asked = v1::WatchRolloutRequest { service_id, rollout_id: String::new() };
-    let rollouts = api.rollouts().watch_rollout(asked).await?.into_inner();
+    let request = v1::WatchRolloutRequest { service_id, rollout_id: String::new() };
+    let rollouts = api.rollouts().watch_rollout(request).await?.into_inner();
     Ok(rollouts.map_ok(|message| message.revision).boxed())
 }
 

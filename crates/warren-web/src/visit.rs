@@ -58,7 +58,7 @@ pub(crate) struct Visit {
     /// The submitted form fields, or the query parameters.
     pub(crate) fields: Fields,
     /// Whether this is a request for the event stream rather than the page.
-    pub(crate) wants_changes: bool,
+    pub(crate) is_event_stream: bool,
     /// The revision of the cluster's state that the script has seen last.
     pub(crate) seen: Option<u64>,
 }
@@ -140,7 +140,7 @@ pub(crate) mod tests {
             here: here.to_owned(),
             query: String::new(),
             fields: Fields::default(),
-            wants_changes: false,
+            is_event_stream: false,
             seen: None,
         }
     }

@@ -32,36 +32,55 @@ impl Page for Apps {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let api = visit.api();
         let sources = api.sources().list_sources(read(v1::ListSourcesRequest {})).await;
-        let mut sources = if_permitted(sources)?.sources;
-        let Some(name) = &self.0 else {
-            let apps = all(api).await?;
-            let none = html! { p { "There are no apps. " code { "warren deploy" } " runs a compose project as one." } };
-            let apps =
-                if apps.is_empty() { none } else { releases("Latest releases", &apps, usize::MAX) };
-            let parts =
-                vec![Part::new("releases", apps), Part::new("sources", table(visit, &sources))];
-            return Ok(View { title: "Apps".to_owned(), parts, ..View::default() });
-        };
-        let app = api.apps().get_app(read(v1::GetAppRequest { app: name.clone() })).await?;
-        let app = app.into_inner().app.unwrap_or_default();
-        let members = api.services().list_services(read(v1::ListServicesRequest {})).await?;
-        let mut members = members.into_inner().services;
-        members.retain(|service| service.app == *name);
-        sources.retain(|source| source.name == *name);
-        let urls = html! {
-            @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
-        };
-        let parts = vec![
-            Part::new("services", html! { (urls) (services::table(&members)) }),
-            Part::new("sources", table(visit, &sources)),
-            Part::new("releases", releases("Releases", std::slice::from_ref(&app), usize::MAX)),
-        ];
-        Ok(View { title: app.name, parts, ..View::default() })
+        let sources = if_permitted(sources)?.sources;
+        match &self.0 {
+            None => list_view(visit, &sources).await,
+            Some(name) => app_view(visit, name, sources).await,
+        }
     }
 
     fn signals(&self) -> Vec<Signal> {
         vec![Signal::Events]
     }
+}
+
+async fn list_view(visit: &Visit, sources: &[v1::Source]) -> Result<View, Failure> {
+    let apps = all(visit.api()).await?;
+    let latest = if apps.is_empty() {
+        html! {
+            p { "There are no apps. " code { "warren deploy" } " runs a compose project as one." }
+        }
+    } else {
+        releases("Latest releases", &apps, usize::MAX)
+    };
+
+    let parts = vec![Part::new("releases", latest), Part::new("sources", table(visit, sources))];
+    Ok(View { title: "Apps".to_owned(), parts, ..View::default() })
+}
+
+async fn app_view(
+    visit: &Visit,
+    name: &str,
+    mut sources: Vec<v1::Source>,
+) -> Result<View, Failure> {
+    let api = visit.api();
+    let app = api.apps().get_app(read(v1::GetAppRequest { app: name.to_owned() })).await?;
+    let app = app.into_inner().app.unwrap_or_default();
+
+    let members = api.services().list_services(read(v1::ListServicesRequest {})).await?;
+    let mut members = members.into_inner().services;
+    members.retain(|service| service.app == name);
+    sources.retain(|source| source.name == name);
+
+    let urls = html! {
+        @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
+    };
+    let parts = vec![
+        Part::new("services", html! { (urls) (services::table(&members)) }),
+        Part::new("sources", table(visit, &sources)),
+        Part::new("releases", releases("Releases", std::slice::from_ref(&app), usize::MAX)),
+    ];
+    Ok(View { title: app.name, parts, ..View::default() })
 }
 
 /// All apps, each with its last release.
@@ -77,32 +96,39 @@ pub(super) fn releases(title: &str, apps: &[v1::App], limit: usize) -> Markup {
     if all.is_empty() {
         return Markup::default();
     }
+
     html! {
         h2 { (title) }
         table {
             thead { tr { th { "Release" } th { "Outcome" } th { "Changes" } th { "Started" } } }
             tbody {
                 @for (app, release) in all.into_iter().take(limit) {
-                    tr {
-                        td {
-                            a href={ "apps/" (app) } data-row { (app) " " (release.number) }
-                            small { (release.reason) }
-                            @if let Some(old) = release.restores { small { "returns to " (old) } }
-                        }
-                        td {
-                            (status(&release.status))
-                            @if !release.failure.is_empty() {
-                                small { (release.failed_service) ": " (release.failure) }
-                                @for job in release.steps.iter().filter(|step| step.run != 0) {
-                                    small { "What " (job.service) " did to the data was not undone." }
-                                }
-                            }
-                        }
-                        td { (changes(release)) }
-                        td { (moment(release.started_unix_ms)) small { "by " (release.by) } }
+                    (release_row(app, release))
+                }
+            }
+        }
+    }
+}
+
+fn release_row(app: &str, release: &v1::Release) -> Markup {
+    html! {
+        tr {
+            td {
+                a href={ "apps/" (app) } data-row { (app) " " (release.number) }
+                small { (release.reason) }
+                @if let Some(old) = release.restores { small { "returns to " (old) } }
+            }
+            td {
+                (status(&release.status))
+                @if !release.failure.is_empty() {
+                    small { (release.failed_service) ": " (release.failure) }
+                    @for job in release.steps.iter().filter(|step| step.run != 0) {
+                        small { "What " (job.service) " did to the data was not undone." }
                     }
                 }
             }
+            td { (changes(release)) }
+            td { (moment(release.started_unix_ms)) small { "by " (release.by) } }
         }
     }
 }

@@ -29,14 +29,16 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 impl Page for Attention {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let api = visit.api();
-        let (mut services, mut nodes, mut certificates) =
-            (api.services(), api.nodes(), api.certificates());
+        let mut services = api.services();
+        let mut nodes = api.nodes();
+        let mut certificates = api.certificates();
         let (services, nodes, certificates) = tokio::join!(
             services.list_services(read(v1::ListServicesRequest {})),
             nodes.list_nodes(read(v1::ListNodesRequest {})),
             certificates.list_certificates(read(v1::ListCertificatesRequest {})),
         );
         let (apps, jobs) = tokio::try_join!(apps::all(api), jobs::all(api))?;
+
         let data = ClusterData {
             services: services?.into_inner().services,
             nodes: if_permitted(nodes)?.nodes,
@@ -59,17 +61,20 @@ fn parts(data: &ClusterData) -> Vec<Part> {
     let progress = html! {
         @if !rollouts.is_empty() { h2 { "Rollouts in progress" } (table(&rollouts)) }
     };
-    let wanted = if items.is_empty() { fine(data) } else { list(&items) };
+    let attention = if items.is_empty() { all_clear(data) } else { list(&items) };
+
     // Jobs have their own page, and a failed one is listed above.
-    let mut all: Vec<_> = data.services.iter().filter(|it| it.status != "idle").cloned().collect();
+    let mut all: Vec<_> =
+        data.services.iter().filter(|service| service.status != "idle").cloned().collect();
     all.sort_by(|one, other| one.app.cmp(&other.app));
     let (shown, hidden) = all.split_at(all.len().min(SERVICES_SHOWN));
     let services = html! {
         (services::table(shown))
         @if !hidden.is_empty() { p { a href="services" { (counted(hidden.len(), "more service")) } } }
     };
+
     vec![
-        Part::new("wanted", wanted),
+        Part::new("wanted", attention),
         Part::new("stats", stats(data)),
         Part::new("live", progress),
         Part::new("services", services),
@@ -78,35 +83,64 @@ fn parts(data: &ClusterData) -> Vec<Part> {
 
 /// The cluster's size and load. The load only covers the nodes that have reported theirs.
 fn stats(data: &ClusterData) -> Markup {
-    let load = |of: fn(&v1::Node) -> Option<(u64, u64)>| {
-        let known = data.nodes.iter().filter_map(of);
-        let (used, total) = known.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
-        (
-            (used.min(total) * 100)
-                .checked_div(total)
-                .map_or_else(|| "–".to_owned(), |it| format!("{it}%")),
-            total,
-        )
-    };
-    let (cpu, milli) = load(|node| Some((node.usage?.cpu_milli?.into(), node.cpu_milli.into())));
-    let (memory, bytes) = load(|node| Some((node.usage?.memory_bytes?, node.memory_bytes)));
+    let cpu = Load::total(&data.nodes, |node| {
+        Some(Load { used: node.usage?.cpu_milli?.into(), capacity: node.cpu_milli.into() })
+    });
+    let memory = Load::total(&data.nodes, |node| {
+        Some(Load { used: node.usage?.memory_bytes?, capacity: node.memory_bytes })
+    });
+    let cores = cpu.capacity as f64 / 1_000.0;
+
     let up = data.nodes.iter().filter(|node| node.status == "up").count();
-    let ready: u32 = data.services.iter().map(|it| it.ready().min(it.desired)).sum();
-    let desired: u32 = data.services.iter().map(|it| it.desired).sum();
-    let sum = data.services.iter().filter_map(|it| it.traffic).reduce(|sum, it| v1::Traffic {
-        requests_per_second: sum.requests_per_second + it.requests_per_second,
-        errors_per_second: sum.errors_per_second + it.errors_per_second,
+    let ready: u32 = data.services.iter().map(|service| service.ready().min(service.desired)).sum();
+    let desired: u32 = data.services.iter().map(|service| service.desired).sum();
+
+    let per_service = data.services.iter().filter_map(|service| service.traffic);
+    let sum = per_service.reduce(|sum, service| v1::Traffic {
+        requests_per_second: sum.requests_per_second + service.requests_per_second,
+        errors_per_second: sum.errors_per_second + service.errors_per_second,
         p95_ms: None,
     });
     let [requests, errors, _] = traffic(sum);
+
     html! {
         dl.stats {
             div { dt { "Proxied requests" } dd { (requests) } }
             div { dt { "Errors" } dd { (errors) } }
             @if !data.nodes.is_empty() { div { dt { "Nodes up" } dd { (up) "/" (data.nodes.len()) } } }
             div { dt { "Tasks ready" } dd { (ready) "/" (desired) } }
-            div { dt { "CPU" @if milli > 0 { ", of " (milli as f64 / 1_000.0) " cores" } } dd { (cpu) } }
-            div { dt { "Memory" @if bytes > 0 { ", of " (size(bytes)) } } dd { (memory) } }
+            div {
+                dt { "CPU" @if cpu.capacity > 0 { ", of " (cores) " cores" } }
+                dd { (cpu.percentage()) }
+            }
+            div {
+                dt { "Memory" @if memory.capacity > 0 { ", of " (size(memory.capacity)) } }
+                dd { (memory.percentage()) }
+            }
+        }
+    }
+}
+
+/// How much of a resource is in use, in millicores or bytes.
+struct Load {
+    used: u64,
+    capacity: u64,
+}
+
+impl Load {
+    fn total(nodes: &[v1::Node], of_node: fn(&v1::Node) -> Option<Self>) -> Self {
+        let mut total = Self { used: 0, capacity: 0 };
+        for load in nodes.iter().filter_map(of_node) {
+            total.used += load.used;
+            total.capacity += load.capacity;
+        }
+        total
+    }
+
+    fn percentage(&self) -> String {
+        match (self.used.min(self.capacity) * 100).checked_div(self.capacity) {
+            Some(percent) => format!("{percent}%"),
+            None => "–".to_owned(),
         }
     }
 }
@@ -138,7 +172,7 @@ fn list(items: &[AttentionItem]) -> Markup {
 }
 
 /// The all-clear message.
-fn fine(data: &ClusterData) -> Markup {
+fn all_clear(data: &ClusterData) -> Markup {
     html! {
         p.fine data-say="Nothing needs your attention" { strong { "Nothing needs your attention." } }
         @if !data.nodes.is_empty() { p { (data.size()) } }

@@ -1,6 +1,6 @@
 //! The audit log page.
 
-use super::newest::{Kept, Newest};
+use super::newest::{Cache, Newest};
 use super::search;
 use crate::api::{Api, read};
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ const WARREN: &str = "warren";
 
 #[derive(Default)]
 struct Audit {
-    kept: Kept<v1::AuditEntry>,
+    cache: Cache<v1::AuditEntry>,
 }
 
 /// The entries that a visitor wants to see.
@@ -45,12 +45,13 @@ impl Page for Audit {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         visit.hide_from_guests("the audit log")?;
         let filter = Filter::of(&visit.fields);
-        let newest = read_on(visit.api(), filter, self.kept.take()).await?;
+        let newest = fetch_new(visit.api(), filter, self.cache.take()).await?;
         let list = table(&newest);
-        self.kept.keep(newest);
+        self.cache.store(newest);
+
         let fixed = html! {
             (search::field(visit, NAME, "Person or target"))
-            (choice(filter))
+            (toggle_link(filter))
         };
         Ok(View { title: "Audit log".to_owned(), fixed, parts: vec![Part::new("entries", list)] })
     }
@@ -65,7 +66,7 @@ impl<'a> Filter<'a> {
         Self { name: fields.get(NAME), only_people: !fields.get(PEOPLE).is_empty() }
     }
 
-    fn wants(self, entry: &v1::AuditEntry) -> bool {
+    fn matches(self, entry: &v1::AuditEntry) -> bool {
         let is_named = self.name.is_empty() || entry.by == self.name || entry.target == self.name;
         is_named && !(self.only_people && entry.by == WARREN)
     }
@@ -73,7 +74,7 @@ impl<'a> Filter<'a> {
 
 /// Fetches the entries added since the last load. The first load reads the latest page, and scans the whole retained
 /// log only if too few of those match.
-async fn read_on(
+async fn fetch_new(
     api: &Api,
     filter: Filter<'_>,
     newest: Newest<v1::AuditEntry>,
@@ -83,6 +84,7 @@ async fn read_on(
     if newest.position.is_some_and(|last| last <= count) {
         return add(api, filter, newest, count).await;
     }
+
     let start = count.saturating_sub(PAGE);
     let latest = add(api, filter, Newest::after(start), count).await?;
     if start == 0 || latest.is_full() {
@@ -102,19 +104,22 @@ async fn add(
         let entries = list(api, position + 1).await?.entries;
         let read = entries.last().map_or(last, |entry| entry.number);
         newest.position = Some(read.max(position + 1));
-        let wanted = entries.into_iter().filter(|entry| filter.wants(entry));
-        wanted.for_each(|entry| newest.add(entry));
+        for entry in entries {
+            if filter.matches(&entry) {
+                newest.add(entry);
+            }
+        }
     }
     Ok(newest)
 }
 
 async fn list(api: &Api, from: u64) -> Result<v1::ListAuditResponse, Failure> {
-    let asked = read(v1::ListAuditRequest { from, limit: 0 });
-    Ok(api.clusters().list_audit(asked).await?.into_inner())
+    let request = read(v1::ListAuditRequest { from, limit: 0 });
+    Ok(api.clusters().list_audit(request).await?.into_inner())
 }
 
 /// The link that hides what Warren does by itself, or shows it again.
-fn choice(filter: Filter<'_>) -> Markup {
+fn toggle_link(filter: Filter<'_>) -> Markup {
     html! {
         @if filter.only_people {
             p { "Warren's own changes are hidden. " a href="audit" { "Show everything" } }

@@ -1,6 +1,6 @@
 //! Recent cluster events.
 
-use super::newest::{Kept, Newest};
+use super::newest::{Cache, Newest};
 use super::search;
 use crate::api::Api;
 use crate::failure::Failure;
@@ -20,7 +20,7 @@ const SERVICE: &str = "service";
 
 #[derive(Default)]
 struct Events {
-    kept: Kept<v1::Event>,
+    cache: Cache<v1::Event>,
 }
 
 /// Shows the page.
@@ -30,16 +30,17 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Events {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let read = read_on(visit.api(), visit.fields.get(SERVICE), self.kept.take()).await;
+        let read = fetch_new(visit.api(), visit.fields.get(SERVICE), self.cache.take()).await;
         let list = match read {
             Ok(newest) => {
                 let list = table(&newest);
-                self.kept.keep(newest);
+                self.cache.store(newest);
                 list
             }
-            Err(failure) if failure.is_about_input() => frame::explained(&failure),
+            Err(failure) if failure.is_about_input() => frame::error_message(&failure),
             Err(failure) => return Err(failure),
         };
+
         Ok(View {
             title: "Events".to_owned(),
             fixed: search::field(visit, SERVICE, "Service name"),
@@ -53,7 +54,7 @@ impl Page for Events {
 }
 
 /// Fetches the events since the last load. An empty `service` means the whole cluster.
-async fn read_on(
+async fn fetch_new(
     api: &Api,
     service: &str,
     mut newest: Newest<v1::Event>,
@@ -71,12 +72,15 @@ async fn read_on(
 }
 
 async fn add(api: &Api, service: &str, newest: &mut Newest<v1::Event>) -> Result<(), Status> {
-    let (after_revision, service_id) = (newest.position, service.to_owned());
-    let asked = v1::WatchEventsRequest { after_revision, follow: false, service_id };
-    let mut messages = api.events().watch_events(asked).await?.into_inner();
+    let after_revision = newest.position;
+    let service_id = service.to_owned();
+    let request = v1::WatchEventsRequest { after_revision, follow: false, service_id };
+    let mut messages = api.events().watch_events(request).await?.into_inner();
     while let Some(message) = messages.message().await? {
         newest.position = Some(message.revision);
-        message.events.into_iter().for_each(|event| newest.add(event));
+        for event in message.events {
+            newest.add(event);
+        }
     }
     Ok(())
 }
@@ -175,7 +179,7 @@ mod tests {
         let page = Events::default();
         let mut old = Newest::after(2);
         old.add(v1::Event { text: "long ago".into(), ..Default::default() });
-        page.kept.keep(old);
+        page.cache.store(old);
         let text = shown(&page, "").await;
         assert!(text.contains("stopped") && !text.contains("long ago"), "{text}");
     }

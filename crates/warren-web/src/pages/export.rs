@@ -20,7 +20,10 @@ pub(super) async fn markdown(
     Path((service, id)): Path<(String, String)>,
 ) -> Response {
     let found = find(&visit, &service, &id).await;
-    respond(&visit, found.map(|rollout| file(&rollout, "md", "text/markdown", written(&rollout))))
+    respond(
+        &visit,
+        found.map(|rollout| file(&rollout, "md", "text/markdown", to_markdown(&rollout))),
+    )
 }
 
 /// Sends the record as JSON, like `warren rollout status --output json`.
@@ -41,54 +44,59 @@ fn respond(visit: &Visit, file: Result<Response, Failure>) -> Response {
 }
 
 /// A download response (`Content-Disposition: attachment`).
-fn file(rollout: &v1::Rollout, ending: &str, kind: &str, content: String) -> Response {
-    let name = format!("{}-{}.{ending}", rollout.service, rollout.id);
+fn file(rollout: &v1::Rollout, extension: &str, content_type: &str, content: String) -> Response {
+    let name = format!("{}-{}.{extension}", rollout.service, rollout.id);
     let headers = [
-        (header::CONTENT_TYPE, format!("{kind}; charset=utf-8")),
+        (header::CONTENT_TYPE, format!("{content_type}; charset=utf-8")),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
     ];
     (headers, content).into_response()
 }
 
 /// Writes the record of a rollout as Markdown.
-fn written(rollout: &v1::Rollout) -> String {
+fn to_markdown(rollout: &v1::Rollout) -> String {
     let mut text = format!(
         "# {} {}\n\n{}\n\n| | |\n|-|-|\n",
-        plain(&rollout.service),
+        escape(&rollout.service),
         way(rollout),
-        plain(&Summary::of(rollout).health)
+        escape(&Summary::of(rollout).health)
     );
     let times = [("Started", rollout.started_unix_ms), ("Ended", rollout.ended_unix_ms)];
     let times = times.into_iter().filter(|(_, at)| *at > 0).map(|(name, at)| (name, utc(at)));
     for (name, fact) in times.chain(facts(rollout)) {
-        text.push_str(&format!("| {name} | {} |\n", plain(&fact)));
+        text.push_str(&format!("| {name} | {} |\n", escape(&fact)));
     }
+
     if !rollout.metrics.is_empty() {
         text.push_str("\n## Metrics\n\n| Metric | Result | Last measurement |\n|-|-|-|\n");
     }
     for metric in &rollout.metrics {
-        let words = [&metric.name, &metric.result, &metric.text].map(|word| plain(word));
-        text.push_str(&format!("| {} |\n", words.join(" | ")));
+        let cells = [&metric.name, &metric.result, &metric.text].map(|cell| escape(cell));
+        text.push_str(&format!("| {} |\n", cells.join(" | ")));
     }
+
     text.push_str("\n## Timeline\n\n| Time | After | Who | What |\n|-|-|-|-|\n");
     for event in &rollout.timeline {
         let after = duration(Duration::from_millis(event.after_ms));
-        let (at, by, what) = (utc(event.at_unix_ms), plain(&event.by), plain(&event.text));
+        let at = utc(event.at_unix_ms);
+        let by = escape(&event.by);
+        let what = escape(&event.text);
         text.push_str(&format!("| {at} | +{after} | {by} | {what} |\n"));
     }
     text
 }
 
 /// Escapes Markdown and HTML metacharacters.
-fn plain(text: &str) -> String {
+fn escape(text: &str) -> String {
     let line = safe_text::line(text);
-    line.chars().fold(String::with_capacity(line.len()), |mut plain, c| {
+    let mut escaped = String::with_capacity(line.len());
+    for c in line.chars() {
         if "\\`*_{}[]<>#|~&$!".contains(c) {
-            plain.push('\\');
+            escaped.push('\\');
         }
-        plain.push(c);
-        plain
-    })
+        escaped.push(c);
+    }
+    escaped
 }
 
 #[cfg(test)]
@@ -112,7 +120,7 @@ mod tests {
             timeline: vec![event],
             ..canary()
         };
-        let text = written(&rollout);
+        let text = to_markdown(&rollout);
         for part in [
             "# web v1 → v2\n\nv2 was rolled back: 25 of 52 failed.\n",
             "| Started | 1970-01-01 00:16:40 UTC |\n| Rollout | r7, canary, attempt 1 |\n",

@@ -5,7 +5,7 @@ use super::rollout::class;
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::{mark, moment};
+use crate::markup::{badge, moment};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -30,14 +30,16 @@ pub(super) async fn show(
 
 impl Page for History {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let (mut rollouts, mut services) = (visit.api().rollouts(), visit.api().services());
+        let mut rollouts = visit.api().rollouts();
+        let mut services = visit.api().services();
         let service = &self.service;
-        let of_rollouts = v1::ListRolloutsRequest { service_id: service.clone() };
-        let of_versions = v1::ListVersionsRequest { service_id: service.clone() };
+        let rollouts_request = v1::ListRolloutsRequest { service_id: service.clone() };
+        let versions_request = v1::ListVersionsRequest { service_id: service.clone() };
         let (rollouts, versions) = tokio::try_join!(
-            rollouts.list_rollouts(read(of_rollouts)),
-            services.list_versions(read(of_versions)),
+            rollouts.list_rollouts(read(rollouts_request)),
+            services.list_versions(read(versions_request)),
         )?;
+
         let parts = vec![
             Part::new("rollouts", table(service, &rollouts.into_inner().rollouts)),
             Part::new("versions", versions_of(visit, service, &versions.into_inner().revisions)),
@@ -60,25 +62,31 @@ fn table(service: &str, rollouts: &[v1::Rollout]) -> Markup {
                 thead { tr { th { "Rollout" } th { "Versions" } th { "Started" } th { "Result" } } }
                 tbody {
                     @for rollout in rollouts {
-                        @let summary = Summary::of(rollout);
-                        tr {
-                            td {
-                                a href={ "history/" (service) "/" (rollout.id) } data-row {
-                                    (rollout.id)
-                                }
-                            }
-                            td { (way(rollout)) small { (rollout.kind) } }
-                            td {
-                                (moment(rollout.started_unix_ms)) " by " (rollout.started_by)
-                                small { (rollout.cause) }
-                            }
-                            td {
-                                (mark(summary.state.words(), class(summary.state)))
-                                small { (summary.health) }
-                            }
-                        }
+                        (rollout_row(service, rollout))
                     }
                 }
+            }
+        }
+    }
+}
+
+fn rollout_row(service: &str, rollout: &v1::Rollout) -> Markup {
+    let summary = Summary::of(rollout);
+    html! {
+        tr {
+            td {
+                a href={ "history/" (service) "/" (rollout.id) } data-row {
+                    (rollout.id)
+                }
+            }
+            td { (way(rollout)) small { (rollout.kind) } }
+            td {
+                (moment(rollout.started_unix_ms)) " by " (rollout.started_by)
+                small { (rollout.cause) }
+            }
+            td {
+                (badge(summary.state.words(), class(summary.state)))
+                small { (summary.health) }
             }
         }
     }
@@ -93,28 +101,41 @@ fn versions_of(visit: &Visit, service: &str, versions: &[v1::Revision]) -> Marku
             tbody {
                 @for (index, version) in versions.iter().enumerate() {
                     @let before = versions.get(index + 1).map(|before| before.number);
-                    @let image = version.template.as_ref().map(|template| template.image.as_str());
-                    tr {
-                        td { "v" (version.number) small { (role(version)) } }
-                        td { code { (image.unwrap_or_default()) } }
-                        td {
-                            (moment(version.created_unix_ms)) " by " (version.by)
-                            small { (version.cause) }
-                        }
-                        td { (version.running) }
-                        td {
-                            @if let Some(before) = before {
-                                @let query = format!("from={before}&to={}", version.number);
-                                a href={ "history/" (service) "/diff?" (query) } {
-                                    "Changes since v" (before)
-                                }
-                                " "
-                            }
-                            @if !version.current && version.last_good_ago_ms.is_some() {
-                                (actions::button_to_return(visit, service, version.number))
-                            }
-                        }
+                    (version_row(visit, service, version, before))
+                }
+            }
+        }
+    }
+}
+
+/// `before` is the number of the previous version, if one is retained.
+fn version_row(
+    visit: &Visit,
+    service: &str,
+    version: &v1::Revision,
+    before: Option<u32>,
+) -> Markup {
+    let image = version.template.as_ref().map(|template| template.image.as_str());
+
+    html! {
+        tr {
+            td { "v" (version.number) small { (role(version)) } }
+            td { code { (image.unwrap_or_default()) } }
+            td {
+                (moment(version.created_unix_ms)) " by " (version.by)
+                small { (version.cause) }
+            }
+            td { (version.running) }
+            td {
+                @if let Some(before) = before {
+                    @let query = format!("from={before}&to={}", version.number);
+                    a href={ "history/" (service) "/diff?" (query) } {
+                        "Changes since v" (before)
                     }
+                    " "
+                }
+                @if !version.current && version.last_good_ago_ms.is_some() {
+                    (actions::rollback_button(visit, service, version.number))
                 }
             }
         }

@@ -32,8 +32,8 @@ impl Page for Jobs {
         let (title, table) = match &self.0 {
             None => ("Jobs".to_owned(), jobs(&all(visit.api()).await?)),
             Some(name) => {
-                let asked = read(v1::ListRunsRequest { service_id: name.clone() });
-                let found = visit.api().jobs().list_runs(asked).await?.into_inner().runs;
+                let request = read(v1::ListRunsRequest { service_id: name.clone() });
+                let found = visit.api().jobs().list_runs(request).await?.into_inner().runs;
                 (format!("Runs of {name}"), runs(&found))
             }
         };
@@ -54,6 +54,7 @@ fn jobs(jobs: &[v1::Job]) -> Markup {
     if jobs.is_empty() {
         return html! { p { "There are no jobs." } };
     }
+
     html! {
         table {
             thead { tr { th { "Job" } th { "Last run" } th.wide { "Last success" } th { "Next run" } } }
@@ -62,9 +63,11 @@ fn jobs(jobs: &[v1::Job]) -> Markup {
                     tr {
                         td {
                             a href={ "jobs/" (job.name) } data-row { (job.name) }
-                            @for it in job.schedule.iter() { small { code { (it.cron) } " " (it.time_zone) } }
+                            @if let Some(schedule) = &job.schedule {
+                                small { code { (schedule.cron) } " " (schedule.time_zone) }
+                            }
                         }
-                        td { @for run in job.last.iter() { (outcome(run)) } }
+                        td { @if let Some(run) = &job.last { (outcome(run)) } }
                         td.wide {
                             @if job.last_success_unix_ms == 0 { "never" }
                             @else { (moment(job.last_success_unix_ms)) }
@@ -92,6 +95,7 @@ fn runs(runs: &[v1::Run]) -> Markup {
     if runs.is_empty() {
         return html! { p { "It hasn't run yet." } };
     }
+
     html! {
         table {
             thead { tr { th { "Run" } th { "Outcome" } th { "Started" } th { "Took" } th { "Node" } } }

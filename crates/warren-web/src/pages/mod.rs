@@ -43,10 +43,13 @@ pub(crate) fn all() -> Router {
         .route("/jobs/{job}", get(jobs::show))
         .route("/rollouts", get(rollouts::show))
         .route("/rollouts/{service}", get(rollout::show))
-        .route("/rollouts/{service}/{action}", get(actions::ask).post(actions::act))
+        .route("/rollouts/{service}/{action}", get(actions::show).post(actions::submit))
         .route("/services", get(services::show))
         .route("/services/{service}", get(service::show))
-        .route("/services/{service}/{action}", get(service_actions::ask).post(service_actions::act))
+        .route(
+            "/services/{service}/{action}",
+            get(service_actions::show).post(service_actions::submit),
+        )
         .route("/history/{service}", get(history::show))
         .route("/history/{service}/diff", get(version_diff::show))
         .route("/history/{service}/{rollout}", get(past_rollout::show))
@@ -54,16 +57,16 @@ pub(crate) fn all() -> Router {
         .route("/history/{service}/{rollout}/export.json", get(export::json))
         .route("/nodes", get(nodes::show))
         .route("/nodes/{node}", get(node::show))
-        .route("/nodes/{node}/{action}", get(node_actions::ask).post(node_actions::act))
+        .route("/nodes/{node}/{action}", get(node_actions::show).post(node_actions::submit))
         .route("/routes", get(routes::show))
         .route("/events", get(events::show))
         .route("/audit", get(audit::show))
         .route("/logs/{service}", get(logs::show))
-        .route("/share", get(share::ask).post(share::create))
-        .fallback(missing)
+        .route("/share", get(share::show).post(share::create))
+        .fallback(not_found)
 }
 
-async fn missing(Extension(visit): Extension<Visit>) -> Response {
+async fn not_found(Extension(visit): Extension<Visit>) -> Response {
     let why = format!("the dashboard has no page {}", visit.here);
     frame::failure(&visit, &Failure::new(StatusCode::NOT_FOUND, why))
 }

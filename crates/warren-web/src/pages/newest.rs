@@ -52,22 +52,22 @@ impl<T> Newest<T> {
 
 /// What a page has read so far. If a load fails, the next one starts from scratch.
 #[derive(Debug)]
-pub(super) struct Kept<T>(Mutex<Newest<T>>);
+pub(super) struct Cache<T>(Mutex<Newest<T>>);
 
-impl<T> Default for Kept<T> {
+impl<T> Default for Cache<T> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<T> Kept<T> {
+impl<T> Cache<T> {
     /// Takes the entries out, to add new ones.
     pub(super) fn take(&self) -> Newest<T> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Keeps the entries for the next time.
-    pub(super) fn keep(&self, newest: Newest<T>) {
+    pub(super) fn store(&self, newest: Newest<T>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = newest;
     }
 }

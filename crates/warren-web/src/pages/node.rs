@@ -36,17 +36,20 @@ pub(super) async fn show(Extension(visit): Extension<Visit>, Path(node): Path<St
 
 impl Page for NodePage {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let (mut nodes, mut tasks) = (visit.api().nodes(), visit.api().tasks());
+        let mut nodes = visit.api().nodes();
+        let mut tasks = visit.api().tasks();
         let node_id = self.node.clone();
         let of_node = v1::ListTasksRequest { node_id: node_id.clone(), ..Default::default() };
         let (node, tasks) = tokio::try_join!(
             nodes.get_node(read(v1::GetNodeRequest { node_id })),
             tasks.list_tasks(read(of_node)),
         )?;
+
         let node = node.into_inner().node.unwrap_or_default();
         let tasks: Vec<v1::Task> = tasks.into_inner().tasks.into_iter().filter(is_live).collect();
+
         let parts = vec![
-            Part::new("now", now(visit, &node)),
+            Part::new("now", headline(visit, &node)),
             Part::new("tasks", running(&tasks)),
             Part::new("about", about(&node)),
         ];
@@ -77,15 +80,23 @@ pub(super) fn state(node: &v1::Node) -> NodeState {
 
 /// What a drain means for a node now, and the problems of the node.
 pub(super) fn notes(node: &v1::Node) -> Vec<String> {
-    let drain = (node.availability == "drain").then(|| match node.drain_left_ms {
+    let mut notes = Vec::new();
+    if node.availability == "drain" {
+        notes.push(drain_note(node));
+    }
+    notes.extend_from_slice(&node.problems);
+    notes
+}
+
+fn drain_note(node: &v1::Node) -> String {
+    match node.drain_left_ms {
         _ if node.tasks == 0 => "it gets no tasks until somebody activates it".to_owned(),
         None => "its tasks move as soon as their services can spare them".to_owned(),
         Some(0) => "the deadline has passed, and all remaining tasks move now".to_owned(),
         Some(left) => {
             format!("all remaining tasks move in {}", duration(Duration::from_millis(left)))
         }
-    });
-    drain.into_iter().chain(node.problems.iter().cloned()).collect()
+    }
 }
 
 /// How much of the node's CPU time is reserved, in cores.
@@ -99,9 +110,10 @@ pub(super) fn reserved_memory(node: &v1::Node) -> String {
     format!("{} of {}", size(node.memory_reserved_bytes), size(node.memory_bytes))
 }
 
-fn now(visit: &Visit, node: &v1::Node) -> Markup {
+fn headline(visit: &Visit, node: &v1::Node) -> Markup {
     let NodeState { word, class } = state(node);
-    let (tasks, [cpu, memory]) = (counted(node.tasks as usize, "task"), usage(node.usage));
+    let tasks = counted(node.tasks as usize, "task");
+    let [cpu, memory] = usage(node.usage);
     html! {
         p.state.(class) data-say=(word) { strong { (word) } }
         @for note in notes(node) { p { (note) } }
@@ -146,10 +158,11 @@ fn running(tasks: &[v1::Task]) -> Markup {
 
 fn about(node: &v1::Node) -> Markup {
     let labels = |labels: &BTreeMap<String, String>| {
-        let words: Vec<String> =
+        let pairs: Vec<String> =
             labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        words.join(", ")
+        pairs.join(", ")
     };
+
     let role = if node.leader { "manager, and the leader" } else { &node.role };
     let facts = [
         ("ID", node.id.clone()),
@@ -162,6 +175,7 @@ fn about(node: &v1::Node) -> Markup {
         ("Runtime", node.runtime.clone()),
         ("Warren", node.version.clone()),
     ];
+
     html! {
         h2 { "About this node" }
         table {
@@ -209,7 +223,7 @@ mod tests {
 
     #[test]
     fn page_shows_capacity_and_tasks() {
-        let text = now(&visit("nodes/n3", &["admin"]), &node("up", "active", 1)).into_string();
+        let text = headline(&visit("nodes/n3", &["admin"]), &node("up", "active", 1)).into_string();
         assert!(text.contains("1.5 of 4 cores") && text.contains("512Mi of 16Gi"), "{text}");
         assert!(text.contains(r#"href="nodes/n3/drain""#), "{text}");
         let task = v1::Task {

@@ -52,7 +52,7 @@ impl Action {
     }
 
     /// Whether it would change anything now.
-    fn fits(self, node: &v1::Node) -> bool {
+    fn is_available(self, node: &v1::Node) -> bool {
         let is_drained = node.availability == "drain";
         match self {
             Self::Drain => !is_drained,
@@ -69,6 +69,7 @@ impl Action {
                 "Its former tasks stay on other nodes, unless their volumes are here.".to_owned(),
             ];
         }
+
         let mut effects = vec![format!("{host} gets no new tasks until somebody activates it.")];
         if node.tasks > 0 {
             let tasks = counted(node.tasks as usize, "task");
@@ -93,12 +94,12 @@ impl Action {
             Self::Activate => ("active", None),
         };
         let availability = availability.to_owned();
-        let asked = v1::SetNodeAvailabilityRequest { node_id, availability, within_ms };
-        visit.api().nodes().set_node_availability(visit.change(asked)?).await?;
+        let request = v1::SetNodeAvailabilityRequest { node_id, availability, within_ms };
+        visit.api().nodes().set_node_availability(visit.change(request)?).await?;
         Ok(())
     }
 
-    fn question(self, visit: &Visit, data: &Data) -> Confirmation {
+    fn confirmation(self, visit: &Visit, data: &Data) -> Confirmation {
         let choices = match self {
             Self::Drain => html! {
                 label for=(MINUTES) {
@@ -138,9 +139,9 @@ fn deadline(minutes: &str) -> Result<Option<u64>, Failure> {
 
 /// The buttons for everything that would change the node now.
 pub(super) fn buttons(visit: &Visit, node: &v1::Node) -> Markup {
-    let fitting = Action::ALL.into_iter().filter(|action| action.fits(node));
+    let available = Action::ALL.into_iter().filter(|action| action.is_available(node));
     html! {
-        @for action in fitting {
+        @for action in available {
             @let address = format!("nodes/{}/{}", node.id, action.name());
             (form::action(visit, &address, action.verb(), Permission::Admin))
         }
@@ -148,43 +149,46 @@ pub(super) fn buttons(visit: &Visit, node: &v1::Node) -> Markup {
 }
 
 /// Shows the confirmation form.
-pub(super) async fn ask(
+pub(super) async fn show(
     Extension(visit): Extension<Visit>,
     Path((node, action)): Path<(String, String)>,
 ) -> Response {
-    match look(&visit, node, &action).await {
-        Ok((action, data)) => action.question(&visit, &data).ask(&visit),
+    match load(&visit, node, &action).await {
+        Ok((action, data)) => action.confirmation(&visit, &data).show(&visit),
         Err(failure) => frame::failure(&visit, &failure),
     }
 }
 
 /// Performs the action.
-pub(super) async fn act(
+pub(super) async fn submit(
     Extension(visit): Extension<Visit>,
     Path((node, action)): Path<(String, String)>,
 ) -> Response {
-    let (action, data) = match look(&visit, node.clone(), &action).await {
+    let (action, data) = match load(&visit, node.clone(), &action).await {
         Ok(found) => found,
         Err(failure) => return frame::failure(&visit, &failure),
     };
     let result = action.send(&visit, node).await;
-    action.question(&visit, &data).respond(&visit, result)
+    action.confirmation(&visit, &data).respond(&visit, result)
 }
 
 /// Finds the action with this name, and what it would do to the node.
-async fn look(visit: &Visit, node_id: String, name: &str) -> Result<(Action, Data), Failure> {
+async fn load(visit: &Visit, node_id: String, name: &str) -> Result<(Action, Data), Failure> {
     let action = Action::ALL.into_iter().find(|action| action.name() == name);
     let action = action.ok_or_else(|| {
         Failure::new(StatusCode::NOT_FOUND, format!("there is no action {name} for a node"))
     })?;
-    let (mut nodes, mut volumes) = (visit.api().nodes(), visit.api().volumes());
+
+    let mut nodes = visit.api().nodes();
+    let mut volumes = visit.api().volumes();
     let (node, volumes) = tokio::try_join!(
         nodes.get_node(read(v1::GetNodeRequest { node_id })),
         volumes.list_volumes(read(v1::ListVolumesRequest {})),
     )?;
+
     let node = node.into_inner().node.unwrap_or_default();
-    let here = volumes.into_inner().volumes.into_iter().filter(|one| one.node_id == node.id);
-    let bound = here.flat_map(|volume| volume.tasks).collect();
+    let local = volumes.into_inner().volumes.into_iter().filter(|volume| volume.node_id == node.id);
+    let bound = local.flat_map(|volume| volume.tasks).collect();
     Ok((action, Data { node, bound }))
 }
 
@@ -235,7 +239,7 @@ mod tests {
         let fields = Fields::parse(b"minutes=10m");
         let visit = Visit { fields, ..visit("nodes/n3/drain", &["admin"]) };
         let data = Data { node: node("active", 0), bound: BTreeSet::new() };
-        let choices = Action::Drain.question(&visit, &data).choices.into_string();
+        let choices = Action::Drain.confirmation(&visit, &data).choices.into_string();
         assert!(choices.contains(r#"value="10m""#), "{choices}");
     }
 }

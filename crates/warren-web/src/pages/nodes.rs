@@ -6,7 +6,7 @@ use crate::api::{Api, read};
 use crate::failure::Failure;
 use crate::frame;
 use crate::live;
-use crate::markup::{mark, usage_cells, usage_head};
+use crate::markup::{badge, usage_cells, usage_head};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -35,20 +35,23 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Nodes {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let asked = read(v1::ListNodesRequest {});
-        let nodes = visit.api().nodes().list_nodes(asked).await?.into_inner().nodes;
-        let (found, places) = match places(visit.api(), visit.fields.get(SERVICE)).await {
+        let request = read(v1::ListNodesRequest {});
+        let nodes = visit.api().nodes().list_nodes(request).await?.into_inner().nodes;
+
+        let (found, placement) = match find_placement(visit.api(), visit.fields.get(SERVICE)).await
+        {
             Ok(None) => (Markup::default(), None),
-            Ok(Some(places)) => (places.summary(nodes.len()), Some(places)),
-            Err(failure) if failure.is_about_input() => (frame::explained(&failure), None),
+            Ok(Some(placement)) => (placement.summary(nodes.len()), Some(placement)),
+            Err(failure) if failure.is_about_input() => (frame::error_message(&failure), None),
             Err(failure) => return Err(failure),
         };
+
         Ok(View {
             title: "Nodes".to_owned(),
             fixed: search::field(visit, SERVICE, "Highlight the service"),
             parts: vec![
                 Part::new("found", found),
-                Part::new("nodes", table(&nodes, places.as_ref())),
+                Part::new("nodes", table(&nodes, placement.as_ref())),
             ],
         })
     }
@@ -59,13 +62,15 @@ impl Page for Nodes {
 }
 
 /// Finds the tasks of a service. `None` without a name.
-async fn places(api: &Api, service: &str) -> Result<Option<Placement>, Failure> {
+async fn find_placement(api: &Api, service: &str) -> Result<Option<Placement>, Failure> {
     if service.is_empty() {
         return Ok(None);
     }
+
     let service = service.to_owned();
-    let asked = v1::ListTasksRequest { service_id: service.clone(), ..Default::default() };
-    let found = api.tasks().list_tasks(read(asked)).await?.into_inner().tasks;
+    let request = v1::ListTasksRequest { service_id: service.clone(), ..Default::default() };
+    let found = api.tasks().list_tasks(read(request)).await?.into_inner().tasks;
+
     let mut tasks: BTreeMap<String, usize> = BTreeMap::new();
     for task in found.into_iter().filter(is_live) {
         *tasks.entry(task.node_id).or_default() += 1;
@@ -90,14 +95,14 @@ impl Placement {
     }
 }
 
-fn table(nodes: &[v1::Node], places: Option<&Placement>) -> Markup {
+fn table(nodes: &[v1::Node], placement: Option<&Placement>) -> Markup {
     html! {
         table {
             thead {
                 tr {
                     th { "Node" }
                     th { "State" }
-                    @if let Some(places) = places { th { "Tasks of " (places.service) } }
+                    @if let Some(placement) = placement { th { "Tasks of " (placement.service) } }
                     th { "All tasks" }
                     th { "CPU reserved" }
                     th { "Memory reserved" }
@@ -106,24 +111,30 @@ fn table(nodes: &[v1::Node], places: Option<&Placement>) -> Markup {
             }
             tbody {
                 @for node in nodes {
-                    @let own = places.and_then(|places| places.on(node));
-                    @let NodeState { word, class } = state(node);
-                    tr class=[own.map(|_| "lit")] {
-                        td {
-                            a href={ "nodes/" (node.id) } data-row { (node.hostname) }
-                            small { @if node.leader { "leader" } @else { (node.role) } }
-                        }
-                        td { (mark(word, class)) @for note in notes(node) { small { (note) } } }
-                        @if places.is_some() {
-                            td { @if let Some(own) = own { (own) } @else { "–" } }
-                        }
-                        td { (node.tasks) }
-                        td { (reserved_cpu(node)) }
-                        td { (reserved_memory(node)) }
-                        (usage_cells(node.usage))
-                    }
+                    (node_row(node, placement))
                 }
             }
+        }
+    }
+}
+
+fn node_row(node: &v1::Node, placement: Option<&Placement>) -> Markup {
+    let count = placement.and_then(|placement| placement.on(node));
+    let NodeState { word, class } = state(node);
+    html! {
+        tr class=[count.map(|_| "lit")] {
+            td {
+                a href={ "nodes/" (node.id) } data-row { (node.hostname) }
+                small { @if node.leader { "leader" } @else { (node.role) } }
+            }
+            td { (badge(word, class)) @for note in notes(node) { small { (note) } } }
+            @if placement.is_some() {
+                td { @if let Some(count) = count { (count) } @else { "–" } }
+            }
+            td { (node.tasks) }
+            td { (reserved_cpu(node)) }
+            td { (reserved_memory(node)) }
+            (usage_cells(node.usage))
         }
     }
 }

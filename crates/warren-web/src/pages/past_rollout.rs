@@ -34,7 +34,7 @@ impl Page for PastRollout {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let rollout = find(visit, &self.service, &self.id).await?;
         let parts = vec![
-            Part::new("now", now(&rollout)),
+            Part::new("now", headline(&rollout)),
             Part::new("verdicts", verdicts::table(&rollout)),
             Part::new("timeline", timeline(&rollout)),
         ];
@@ -52,8 +52,8 @@ impl Page for PastRollout {
 /// # Errors
 /// The service has no such rollout, or the cluster is unavailable.
 pub(super) async fn find(visit: &Visit, service: &str, id: &str) -> Result<v1::Rollout, Failure> {
-    let asked = read(v1::ListRolloutsRequest { service_id: service.to_owned() });
-    let rollouts = visit.api().rollouts().list_rollouts(asked).await?.into_inner().rollouts;
+    let request = read(v1::ListRolloutsRequest { service_id: service.to_owned() });
+    let rollouts = visit.api().rollouts().list_rollouts(request).await?.into_inner().rollouts;
     rollouts.into_iter().find(|rollout| rollout.id == id).ok_or_else(|| {
         let message = format!("{service} has no rollout {id}, or it is no longer kept");
         Failure::new(StatusCode::NOT_FOUND, message)
@@ -83,7 +83,7 @@ pub(super) fn facts(rollout: &v1::Rollout) -> Vec<(&'static str, String)> {
     facts.into_iter().filter(|(_, fact)| !fact.is_empty()).collect()
 }
 
-fn now(rollout: &v1::Rollout) -> Markup {
+fn headline(rollout: &v1::Rollout) -> Markup {
     let summary = Summary::of(rollout);
     let files = format!("history/{}/{}/export", rollout.service, rollout.id);
     html! {
@@ -144,7 +144,7 @@ mod tests {
             timeline: vec![event],
             ..canary()
         };
-        let text = [now(&rollout), timeline(&rollout)].map(Markup::into_string).concat();
+        let text = [headline(&rollout), timeline(&rollout)].map(Markup::into_string).concat();
         for part in [
             "<strong>Failed</strong> v2 was rolled back: 25 of 52 failed.",
             r#"<th scope="row">Image</th><td>web:v1 → web:v2</td>"#,

@@ -5,7 +5,7 @@ use super::services::{ServiceState, state};
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::mark;
+use crate::markup::badge;
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -24,12 +24,13 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Rollouts {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let asked = read(v1::ListServicesRequest {});
-        let services = visit.api().services().list_services(asked).await?.into_inner().services;
+        let request = read(v1::ListServicesRequest {});
+        let services = visit.api().services().list_services(request).await?.into_inner().services;
         let (live, idle): (Vec<_>, Vec<_>) =
             services.into_iter().partition(|service| service.rollout.is_some());
         let rollouts: Vec<v1::Rollout> =
             live.into_iter().filter_map(|service| service.rollout).collect();
+
         let none = html! { p { "No rollout is in progress." } };
         let parts = vec![
             Part::new("live", if rollouts.is_empty() { none } else { table(&rollouts) }),
@@ -58,7 +59,7 @@ pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
                         td { (way(rollout)) }
                         td { (bar(rollout)) }
                         td {
-                            (mark(summary.state.words(), class(summary.state)))
+                            (badge(summary.state.words(), class(summary.state)))
                             small { (summary.health) }
                             @if summary.next_in_ms.is_some() { small { "Next: " (summary.next) } }
                         }
@@ -70,7 +71,7 @@ pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
 }
 
 fn others(services: &[v1::Service]) -> Markup {
-    let named = services.iter().filter_map(|one| Some((&one.spec.as_ref()?.name, one)));
+    let named = services.iter().filter_map(|service| Some((&service.spec.as_ref()?.name, service)));
     html! {
         @if !services.is_empty() {
             h2 { "Other services" }
@@ -82,7 +83,7 @@ fn others(services: &[v1::Service]) -> Markup {
                         tr {
                             td { a href={ "rollouts/" (name) } data-row { (name) } }
                             td { "v" (service.revision) }
-                            td { (mark(&word, class)) small { (tasks) } }
+                            td { (badge(&word, class)) small { (tasks) } }
                         }
                     }
                 }

@@ -38,18 +38,21 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Routes {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let (mut services, mut certificates) = (visit.api().services(), visit.api().certificates());
+        let mut services = visit.api().services();
+        let mut certificates = visit.api().certificates();
         let (services, certificates) = tokio::try_join!(
             services.list_services(read(v1::ListServicesRequest {})),
             certificates.list_certificates(read(v1::ListCertificatesRequest {})),
         )?;
         let services = services.into_inner().services;
         let certificates = certificates.into_inner().certificates;
+
         let response = match explain(visit.api(), &visit.fields).await {
             Ok(response) => response,
-            Err(failure) if failure.is_about_input() => frame::explained(&failure),
+            Err(failure) if failure.is_about_input() => frame::error_message(&failure),
             Err(failure) => return Err(failure),
         };
+
         Ok(View {
             title: "Routes".to_owned(),
             fixed: form(&visit.fields),
@@ -91,26 +94,31 @@ async fn explain(api: &Api, fields: &Fields) -> Result<Markup, Failure> {
     if fields.get(ADDRESS).is_empty() {
         return Ok(Markup::default());
     }
-    let wrong = |problem: String| Failure::new(StatusCode::BAD_REQUEST, problem);
-    let address = fields.get(ADDRESS).parse::<WebAddress>().map_err(wrong)?;
-    let header = Some(fields.get(HEADER)).filter(|header| !header.is_empty());
-    let header = header.map(web_address::header).transpose().map_err(wrong)?;
-    let asked = v1::ExplainRouteRequest {
+
+    let bad_request = |problem: String| Failure::new(StatusCode::BAD_REQUEST, problem);
+    let address = fields.get(ADDRESS).parse::<WebAddress>().map_err(bad_request)?;
+    let header = match fields.get(HEADER) {
+        "" => None,
+        text => Some(web_address::header(text).map_err(bad_request)?),
+    };
+
+    let request = v1::ExplainRouteRequest {
         host: address.host.clone(),
         path: address.path.clone(),
         headers: header.into_iter().collect(),
         client: fields.get(CLIENT).to_owned(),
     };
-    let response = api.services().explain_route(read(asked)).await?.into_inner();
+    let response = api.services().explain_route(read(request)).await?.into_inner();
     Ok(explained(&address, &response))
 }
 
 fn explained(address: &WebAddress, response: &v1::ExplainRouteResponse) -> Markup {
-    let versions = response.revisions.iter().map(|one| match one.per_mille {
-        1_000 => format!("v{}", one.revision),
-        per_mille => format!("v{} ({})", one.revision, share(per_mille)),
+    let versions = response.revisions.iter().map(|weight| match weight.per_mille {
+        1_000 => format!("v{}", weight.revision),
+        per_mille => format!("v{} ({})", weight.revision, share(per_mille)),
     });
     let versions = versions.collect::<Vec<_>>().join(" or ");
+
     html! {
         dl.facts {
             div {
@@ -171,13 +179,13 @@ fn table(rows: &[Row<'_>], certificates: &[v1::HostCertificate]) -> Markup {
 /// A route's URL, as a link unless its host is a wildcard.
 fn link(route: &v1::IngressRoute, is_secure: bool) -> Markup {
     let path = if route.path == "/" { "" } else { &route.path };
-    let place = format!("{}{path}", route.host);
+    let address = format!("{}{path}", route.host);
     let scheme = if is_secure { "https" } else { "http" };
     html! {
         @if route.host.starts_with('*') {
-            (place)
+            (address)
         } @else {
-            a href={ (scheme) "://" (place) } rel="external" { (place) }
+            a href={ (scheme) "://" (address) } rel="external" { (address) }
         }
     }
 }

@@ -36,22 +36,25 @@ pub(super) async fn show(
 
 impl Page for ServicePage {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let (mut of_service, mut of_waits) = (visit.api().services(), visit.api().services());
+        let mut service_client = visit.api().services();
+        let mut waits_client = visit.api().services();
+        let mut traffic_client = visit.api().services();
         let service = v1::GetServiceRequest { service_id: self.service.clone() };
         let waits = v1::ExplainServiceRequest { service_id: self.service.clone() };
         let history = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
-        let mut of_traffic = visit.api().services();
         let (found, waits, history) = tokio::try_join!(
-            of_service.get_service(read(service)),
-            of_waits.explain_service(read(waits)),
-            of_traffic.get_traffic_history(read(history)),
+            service_client.get_service(read(service)),
+            waits_client.explain_service(read(waits)),
+            traffic_client.get_traffic_history(read(history)),
         )?;
+
         let v1::GetServiceResponse { service, tasks, .. } = found.into_inner();
         let service = service.unwrap_or_default();
         let steady = v1::Rollout { to_revision: service.stable_revision, ..Default::default() };
         let versions = service.rollout.as_ref().unwrap_or(&steady);
+
         let parts = vec![
-            Part::new("now", now(visit, &service)),
+            Part::new("now", headline(visit, &service)),
             Part::new("why", why(&waits.into_inner().waits)),
             Part::new("charts", chart::traffic(&history.into_inner().samples, versions)),
             Part::new("tasks", table(&tasks)),
@@ -64,9 +67,12 @@ impl Page for ServicePage {
     }
 }
 
-fn now(visit: &Visit, service: &v1::Service) -> Markup {
-    let (name, ServiceState { word, class, tasks }) = (name_of(service), state(service));
-    let (template, [cpu, memory]) = (service.spec.as_ref(), usage(service.usage));
+fn headline(visit: &Visit, service: &v1::Service) -> Markup {
+    let name = name_of(service);
+    let ServiceState { word, class, tasks } = state(service);
+    let template = service.spec.as_ref();
+    let [cpu, memory] = usage(service.usage);
+
     html! {
         p.state.(class) data-say={ (word) ": " (tasks) } { strong { (word) } " " (tasks) "." }
         dl.facts {
@@ -133,6 +139,7 @@ fn current(all: &[v1::Task]) -> Vec<&v1::Task> {
 fn table(all: &[v1::Task]) -> Markup {
     let tasks = current(all);
     let hidden = tasks.len().saturating_sub(TASKS_SHOWN);
+
     html! {
         h2 { "Tasks" }
         @if tasks.is_empty() {
@@ -214,7 +221,7 @@ mod tests {
         let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
         let (status, ready) = ("running".into(), Some(2));
         let service = v1::Service { spec, status, ready, desired: 2, ..Default::default() };
-        let text = now(&visit("services/web", &["deploy"]), &service).into_string();
+        let text = headline(&visit("services/web", &["deploy"]), &service).into_string();
         for part in [
             r#"<p class="state fine""#,
             "<strong>Running</strong> 2 of 2 tasks ready.",

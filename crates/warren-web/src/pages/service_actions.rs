@@ -48,7 +48,7 @@ impl Action {
     }
 
     /// Whether the service allows it now.
-    fn fits(self, service: &v1::Service) -> bool {
+    fn is_available(self, service: &v1::Service) -> bool {
         let is_global = service.spec.as_ref().is_some_and(|spec| spec.mode == "global");
         service.status != "deleting" && !(self == Self::Scale && is_global)
     }
@@ -77,37 +77,38 @@ impl Action {
         let mut services = visit.api().services();
         match self {
             Self::Restart => {
-                let asked = v1::RestartServiceRequest { service_id };
-                services.restart_service(visit.change(asked)?).await?;
+                let request = v1::RestartServiceRequest { service_id };
+                services.restart_service(visit.change(request)?).await?;
             }
             Self::Scale => {
                 let replicas = visit.fields.number(TASKS)?;
-                let asked = v1::ScaleServiceRequest {
+                let request = v1::ScaleServiceRequest {
                     service_id,
                     replicas,
                     expect_generation: 0,
                     for_ms: 0,
                 };
-                services.scale_service(visit.change(asked)?).await?;
+                services.scale_service(visit.change(request)?).await?;
             }
             Self::Delete => {
-                let asked = v1::DeleteServiceRequest { service_id };
-                services.delete_service(visit.change(asked)?).await?;
+                let request = v1::DeleteServiceRequest { service_id };
+                services.delete_service(visit.change(request)?).await?;
             }
         }
         Ok(())
     }
 
-    fn question(self, visit: &Visit, service: &v1::Service) -> Confirmation {
+    fn confirmation(self, visit: &Visit, service: &v1::Service) -> Confirmation {
         let name = name_of(service);
         let choices = match self {
-            Self::Scale => wanted(visit, service),
+            Self::Scale => replicas_field(visit, service),
             Self::Restart | Self::Delete => Markup::default(),
         };
         let back = match self {
             Self::Restart | Self::Scale => format!("services/{name}"),
             Self::Delete => "services".to_owned(),
         };
+
         Confirmation {
             title: format!("{} {name}", self.verb()),
             effects: self.effects(service),
@@ -122,7 +123,7 @@ impl Action {
 }
 
 /// The field for the number of tasks. It has the last one that was typed, or else the current one.
-fn wanted(visit: &Visit, service: &v1::Service) -> Markup {
+fn replicas_field(visit: &Visit, service: &v1::Service) -> Markup {
     let value = match visit.fields.get(TASKS) {
         "" => service.desired.to_string(),
         typed => typed.to_owned(),
@@ -135,9 +136,9 @@ fn wanted(visit: &Visit, service: &v1::Service) -> Markup {
 
 /// The buttons for everything that the service allows now.
 pub(super) fn buttons(visit: &Visit, service: &v1::Service) -> Markup {
-    let fitting = Action::ALL.into_iter().filter(|action| action.fits(service));
+    let available = Action::ALL.into_iter().filter(|action| action.is_available(service));
     html! {
-        @for action in fitting {
+        @for action in available {
             @let address = format!("services/{}/{}", name_of(service), action.name());
             (form::action(visit, &address, action.verb(), Permission::Deploy))
             " "
@@ -146,22 +147,22 @@ pub(super) fn buttons(visit: &Visit, service: &v1::Service) -> Markup {
 }
 
 /// Shows the confirmation form.
-pub(super) async fn ask(
+pub(super) async fn show(
     Extension(visit): Extension<Visit>,
     Path((service, action)): Path<(String, String)>,
 ) -> Response {
-    match look(&visit, service, &action).await {
-        Ok((action, service)) => action.question(&visit, &service).ask(&visit),
+    match load(&visit, service, &action).await {
+        Ok((action, service)) => action.confirmation(&visit, &service).show(&visit),
         Err(failure) => frame::failure(&visit, &failure),
     }
 }
 
 /// Performs the action.
-pub(super) async fn act(
+pub(super) async fn submit(
     Extension(visit): Extension<Visit>,
     Path((service, action)): Path<(String, String)>,
 ) -> Response {
-    let (action, found) = match look(&visit, service.clone(), &action).await {
+    let (action, found) = match load(&visit, service.clone(), &action).await {
         Ok(found) => found,
         // After a second click, the service may already be gone.
         Err(failure) if action == Action::Delete.name() && failure.is_about_input() => {
@@ -169,16 +170,17 @@ pub(super) async fn act(
         }
         Err(failure) => return frame::failure(&visit, &failure),
     };
-    let question = action.question(&visit, &found);
-    let result = match question.check(&visit) {
+
+    let confirmation = action.confirmation(&visit, &found);
+    let result = match confirmation.check(&visit) {
         Ok(()) => action.send(&visit, service).await,
         Err(failure) => Err(failure),
     };
-    question.respond(&visit, result)
+    confirmation.respond(&visit, result)
 }
 
 /// Finds the action with this name, and the service.
-async fn look(
+async fn load(
     visit: &Visit,
     service_id: String,
     name: &str,
@@ -187,8 +189,8 @@ async fn look(
     let action = action.ok_or_else(|| {
         Failure::new(StatusCode::NOT_FOUND, format!("there is no action {name} for a service"))
     })?;
-    let asked = read(v1::GetServiceRequest { service_id });
-    let service = visit.api().services().get_service(asked).await?.into_inner().service;
+    let request = read(v1::GetServiceRequest { service_id });
+    let service = visit.api().services().get_service(request).await?.into_inner().service;
     Ok((action, service.unwrap_or_default()))
 }
 
@@ -228,9 +230,9 @@ mod tests {
     #[test]
     fn the_form_to_scale_keeps_what_was_typed() {
         let ann = visit("services/web/scale", &["deploy"]);
-        assert!(wanted(&ann, &web()).into_string().contains(r#"value="4""#));
+        assert!(replicas_field(&ann, &web()).into_string().contains(r#"value="4""#));
         let typed = Visit { fields: Fields::parse(b"tasks=many"), ..ann };
-        assert!(wanted(&typed, &web()).into_string().contains(r#"value="many""#));
+        assert!(replicas_field(&typed, &web()).into_string().contains(r#"value="many""#));
     }
 
     #[tokio::test]
@@ -248,7 +250,7 @@ mod tests {
             let id = RequestId::generate().unwrap();
             let fields = Fields::parse(format!("confirmed={typed}&{REQUEST}={id}").as_bytes());
             let path = ("web".to_owned(), "delete".to_owned());
-            act(Extension(Visit { fields, ..ann.clone() }), Path(path)).await.status()
+            submit(Extension(Visit { fields, ..ann.clone() }), Path(path)).await.status()
         };
         assert_eq!(delete("api").await, StatusCode::BAD_REQUEST);
         assert_eq!(*calls.lock().unwrap(), ["GetService"]);

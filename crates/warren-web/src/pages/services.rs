@@ -4,7 +4,7 @@ use super::search;
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::{TRAFFIC, mark, traffic, usage_cells, usage_head};
+use crate::markup::{TRAFFIC, badge, traffic, usage_cells, usage_head};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -36,8 +36,8 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Services {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let asked = read(v1::ListServicesRequest {});
-        let mut shown = visit.api().services().list_services(asked).await?.into_inner().services;
+        let request = read(v1::ListServicesRequest {});
+        let mut shown = visit.api().services().list_services(request).await?.into_inner().services;
         let part = visit.fields.get(NAME).to_lowercase();
         shown.retain(|service| name_of(service).contains(&part));
         shown.sort_by(|one, other| one.app.cmp(&other.app));
@@ -80,14 +80,10 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
 
 /// Services with their state, traffic and resource use, one row each. Sort them by app first: each gets a heading.
 pub(super) fn table(services: &[v1::Service]) -> Markup {
-    let version = |service: &v1::Service| match (&service.rollout, &service.spec) {
-        (Some(rollout), _) => (way(rollout), images(&rollout.from_image, &rollout.to_image)),
-        (None, Some(spec)) => (format!("v{}", service.revision), images("", &image_of(spec))),
-        (None, None) => Default::default(),
-    };
     if services.is_empty() {
         return html! { p { "There are no services here." } };
     }
+
     html! {
         table {
             thead {
@@ -102,21 +98,33 @@ pub(super) fn table(services: &[v1::Service]) -> Markup {
                     tr.group { th colspan="9" scope="rowgroup" { a href={ "apps/" (group[0].app) } { (group[0].app) } } }
                 }
                 @for service in group {
-                    @let (name, state) = (name_of(service), state(service));
-                    @let (version, image) = version(service);
-                    tr {
-                        td { a href={ "services/" (name) } data-row { (name) } }
-                        td { (mark(&state.word, state.class)) }
-                        td.wide { (version) " " code { (image) } }
-                        td {
-                            (service.ready().min(service.desired)) "/" (service.desired)
-                            small { (service.autoscaling) }
-                        }
-                        @for value in traffic(service.traffic) { td.number.wide { (value) } }
-                        (usage_cells(service.usage))
-                    }
+                    (service_row(service))
                 }
             } }
+        }
+    }
+}
+
+fn service_row(service: &v1::Service) -> Markup {
+    let name = name_of(service);
+    let state = state(service);
+    let (version, image) = match (&service.rollout, &service.spec) {
+        (Some(rollout), _) => (way(rollout), images(&rollout.from_image, &rollout.to_image)),
+        (None, Some(spec)) => (format!("v{}", service.revision), images("", &image_of(spec))),
+        (None, None) => Default::default(),
+    };
+
+    html! {
+        tr {
+            td { a href={ "services/" (name) } data-row { (name) } }
+            td { (badge(&state.word, state.class)) }
+            td.wide { (version) " " code { (image) } }
+            td {
+                (service.ready().min(service.desired)) "/" (service.desired)
+                small { (service.autoscaling) }
+            }
+            @for value in traffic(service.traffic) { td.number.wide { (value) } }
+            (usage_cells(service.usage))
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::api::read;
 use crate::failure::Failure;
 use crate::frame;
 use crate::markup::moment;
-use crate::sessions::{SESSION_LIFE, Use, Visitor};
+use crate::sessions::{LinkUse, SESSION_LIFETIME, Visitor};
 use crate::visit::{CSRF_FIELD, Visit};
 use axum::Extension;
 use axum::http::StatusCode;
@@ -22,7 +22,7 @@ const MINUTES: &str = "minutes";
 /// The times to choose from, in minutes.
 const TIMES: [(u64, &str); 3] = [(60, "1 hour"), (120, "2 hours"), (480, "8 hours")];
 /// Maximum lifetime, in minutes. A link never outlives its creator's session.
-const WHOLE_SESSION: u64 = SESSION_LIFE.as_secs() / 60;
+const WHOLE_SESSION: u64 = SESSION_LIFETIME.as_secs() / 60;
 
 /// A new link.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,12 +33,12 @@ struct Invitation {
 }
 
 /// Asks how long a link should work.
-pub(super) async fn ask(Extension(visit): Extension<Visit>) -> Response {
+pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
     if visit.is_guest() {
         let why = "only people with a session of their own can share the dashboard";
         return frame::failure(&visit, &Failure::new(StatusCode::FORBIDDEN, why));
     }
-    question(&visit, None)
+    form_page(&visit, None)
 }
 
 /// Creates a link.
@@ -46,18 +46,19 @@ pub(super) async fn create(Extension(visit): Extension<Visit>) -> Response {
     match invite(&visit).await {
         Ok(invitation) => {
             let content = created(&visit, &invitation);
-            frame::still(&visit, StatusCode::OK, "Send this link", &content)
+            frame::static_page(&visit, StatusCode::OK, "Send this link", &content)
         }
-        Err(failure) => question(&visit, Some(&failure)),
+        Err(failure) => form_page(&visit, Some(&failure)),
     }
 }
 
-fn question(visit: &Visit, problem: Option<&Failure>) -> Response {
+fn form_page(visit: &Visit, problem: Option<&Failure>) -> Response {
     let rest = visit.session.visitor.until.saturating_duration_since(Instant::now());
     let times = TIMES.iter().filter(|(minutes, _)| Duration::from_secs(minutes * 60) < rest);
     let page = visit.fields.get(PAGE);
+
     let content = html! {
-        @if let Some(problem) = problem { (frame::explained(problem)) }
+        @if let Some(problem) = problem { (frame::error_message(problem)) }
         ul.effects {
             li { "Everybody with the link can see services, rollouts, nodes and logs." }
             li { "They cannot change anything, or see the audit log and the settings of versions." }
@@ -81,8 +82,9 @@ fn question(visit: &Visit, problem: Option<&Failure>) -> Response {
             }
         }
     };
+
     let status = problem.map_or(StatusCode::OK, |problem| problem.status);
-    frame::still(visit, status, "Share the dashboard", &content)
+    frame::static_page(visit, status, "Share the dashboard", &content)
 }
 
 /// Creates a read-only link.
@@ -93,15 +95,19 @@ async fn invite(visit: &Visit) -> Result<Invitation, Failure> {
         let why = "the time is missing, or longer than a session. No link was created";
         Failure::new(StatusCode::BAD_REQUEST, why)
     })?;
+
     let api = visit.api().clone().read_only();
     let caller = api.caller().await?;
-    let (now, host) = (Instant::now(), &visit.session);
-    let until = host.visitor.until.min(now + Duration::from_secs(minutes * 60));
+    let now = Instant::now();
+    let inviter = &visit.session;
+    let until = inviter.visitor.until.min(now + Duration::from_secs(minutes * 60));
+
     let minutes = until.saturating_duration_since(now).as_secs().div_ceil(60);
     let share = v1::RecordShareRequest { minutes: u32::try_from(minutes).unwrap_or(u32::MAX) };
     visit.api().clusters().record_share(read(share)).await?;
-    let guest = Visitor { api, caller, until, inviter: host.ended.clone() };
-    let path = visit.sessions.link(guest, Use::Shared)?;
+
+    let guest = Visitor { api, caller, until, inviter: inviter.ended.clone() };
+    let path = visit.sessions.link(guest, LinkUse::Shared)?;
     let left = u64::try_from(until.saturating_duration_since(now).as_millis()).unwrap_or_default();
     Ok(Invitation {
         link: format!("{}{path}/{}", visit.origin, visit.fields.get(PAGE)),
@@ -161,10 +167,10 @@ mod tests {
         for wrong in ["", "minutes=0", "minutes=1h", "minutes=721"] {
             assert!(invite(&visit(wrong)).await.is_err(), "{wrong}");
         }
-        assert_eq!(ask(Extension(visit(""))).await.status(), StatusCode::OK);
+        assert_eq!(show(Extension(visit(""))).await.status(), StatusCode::OK);
         let mut guest = visitor(&["view"], HOUR);
         guest.api = guest.api.read_only();
-        let refused = ask(Extension(visit_of(guest, "share"))).await;
+        let refused = show(Extension(visit_of(guest, "share"))).await;
         assert_eq!(refused.status(), StatusCode::FORBIDDEN);
     }
 

@@ -23,7 +23,7 @@ pub(super) async fn show(
 ) -> Response {
     match content(&visit, &service).await {
         Ok(content) => {
-            frame::still(&visit, StatusCode::OK, &format!("Versions of {service}"), &content)
+            frame::static_page(&visit, StatusCode::OK, &format!("Versions of {service}"), &content)
         }
         Err(failure) => frame::failure(&visit, &failure),
     }
@@ -38,29 +38,33 @@ async fn content(visit: &Visit, service: &str) -> Result<Markup, Failure> {
     let [Some(from), Some(to)] = chosen else {
         let message = format!("choose two versions that {service} still has");
         return Ok(html! {
-            (choice(visit, &versions))
-            (frame::explained(&Failure::new(StatusCode::NOT_FOUND, message)))
+            (version_picker(visit, &versions))
+            (frame::error_message(&Failure::new(StatusCode::NOT_FOUND, message)))
         });
     };
+
     let lines = changed(&compare(&settings(from), &settings(to)));
-    Ok(html! { (choice(visit, &versions)) (page(from, to, &lines)) })
+    Ok(html! { (version_picker(visit, &versions)) (page(from, to, &lines)) })
 }
 
 async fn versions(visit: &Visit, service: &str) -> Result<Vec<v1::Revision>, Failure> {
     visit.hide_from_guests("the settings of versions")?;
-    let asked = read(v1::ListVersionsRequest { service_id: service.to_owned() });
-    Ok(visit.api().services().list_versions(asked).await?.into_inner().revisions)
+    let request = read(v1::ListVersionsRequest { service_id: service.to_owned() });
+    Ok(visit.api().services().list_versions(request).await?.into_inner().revisions)
 }
 
 /// The settings that a rollout changes. `None` for guests, and if either version can't be read.
 pub(super) async fn of_rollout(visit: &Visit, rollout: &v1::Rollout) -> Option<Vec<DiffLine>> {
     let versions = versions(visit, &rollout.service).await.ok()?;
-    let of = |number| versions.iter().find(|version| version.number == number).map(settings);
-    Some(changed(&compare(&of(rollout.from_revision)?, &of(rollout.to_revision)?)))
+    let settings_of =
+        |number| versions.iter().find(|version| version.number == number).map(settings);
+    let old = settings_of(rollout.from_revision)?;
+    let new = settings_of(rollout.to_revision)?;
+    Some(changed(&compare(&old, &new)))
 }
 
 /// The form that chooses the versions.
-fn choice(visit: &Visit, versions: &[v1::Revision]) -> Markup {
+fn version_picker(visit: &Visit, versions: &[v1::Revision]) -> Markup {
     html! {
         form.search action=(visit.here) {
             @for (field, label) in FIELDS {

@@ -6,7 +6,7 @@ mod shop;
 use crate::api::Api;
 use crate::auth::{Auth, AuthMode};
 use crate::pages;
-use crate::sessions::{SESSION_LIFE, Use, Visitor};
+use crate::sessions::{LinkUse, SESSION_LIFETIME, Visitor};
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use expect_test::expect_file;
@@ -70,9 +70,9 @@ impl Guest {
     /// Opens the dashboard with this API.
     async fn with(api: Api) -> Self {
         let (caller, inviter) = (api.caller().await.unwrap(), CancellationToken::new());
-        let visitor = Visitor { api, caller, until: Instant::now() + SESSION_LIFE, inviter };
+        let visitor = Visitor { api, caller, until: Instant::now() + SESSION_LIFETIME, inviter };
         let auth = Auth::new(AuthMode::Links, pages::all());
-        let link = auth.sessions().link(visitor, Use::Once).unwrap();
+        let link = auth.sessions().link(visitor, LinkUse::Once).unwrap();
         let opened = auth.respond(Request::get(link).body(Body::empty()).unwrap()).await;
         let header = |name: &str| opened.headers()[name].to_str().unwrap().to_owned();
         let cookie = header("set-cookie").split(';').next().unwrap().to_owned();

@@ -5,12 +5,13 @@ use warren_view::format::{counted, duration, share};
 use warren_wire::v1;
 
 /// Whether the rollout splits traffic by weight, as opposed to replacing tasks one after another.
-pub(super) fn has_shares(rollout: &v1::Rollout) -> bool {
+pub(super) fn splits_traffic(rollout: &v1::Rollout) -> bool {
     ["canary", "blue-green"].contains(&rollout.strategy.as_str())
 }
 
 pub(super) fn of_approval(rollout: &v1::Rollout) -> Vec<String> {
-    let (new, image) = (rollout.to_revision, &rollout.to_image);
+    let new = rollout.to_revision;
+    let image = &rollout.to_image;
     let then = match next(rollout) {
         _ if rollout.step == 0 => format!("the rollout to v{new} begins"),
         Some(next) => format!("v{new} gets {next}, if the time of this step is over"),
@@ -41,25 +42,31 @@ pub(super) fn of_pause(rollout: &v1::Rollout) -> Vec<String> {
 }
 
 pub(super) fn of_promotion(rollout: &v1::Rollout) -> Vec<String> {
-    let (old, new) = (rollout.from_revision, rollout.to_revision);
-    let old_stop = || format!("Then the {} of v{old} stop.", tasks(rollout, old));
+    let old = rollout.from_revision;
+    let new = rollout.to_revision;
     if rollout.phase == "standby" {
         let later = format!("A rollback to v{old} then has to start them again.");
         return vec![format!("The {} of v{old} stop now.", tasks(rollout, old)), later];
     }
+
     let mut effects = Vec::new();
     let left = rollout.hold_ms.saturating_sub(rollout.held_ms);
     if left > 0 {
         let left = duration(Duration::from_millis(left));
         effects.push(format!("The remaining {left} of this step are skipped."));
     }
+
     if next(rollout).is_none() {
         effects.push(format!("v{new} is accepted as the stable version."));
-        effects.extend((old != 0).then(old_stop));
+        if old != 0 {
+            effects.push(format!("Then the {} of v{old} stop.", tasks(rollout, old)));
+        }
         return effects;
     }
-    let (now, count) = (share(rollout.weight_per_mille()), tasks(rollout, new));
-    effects.push(format!("v{new} has {now} of the traffic now, and {count}."));
+
+    let weight = share(rollout.weight_per_mille());
+    let count = tasks(rollout, new);
+    effects.push(format!("v{new} has {weight} of the traffic now, and {count}."));
     effects.push("Warren first starts the tasks that it needs for more.".to_owned());
     if rollout.plan.iter().any(|step| step.approve.is_some()) {
         effects.push("Steps that need an approval still wait for it.".to_owned());
@@ -80,24 +87,28 @@ pub(super) fn of_retry(rollout: &v1::Rollout) -> Vec<String> {
 }
 
 pub(super) fn of_rollback(rollout: &v1::Rollout, to: u32) -> Vec<String> {
-    let (old, new) = (rollout.from_revision, rollout.to_revision);
+    let old = rollout.from_revision;
+    let new = rollout.to_revision;
     let is_over = !rollout.outcome.is_empty();
     let is_accepted =
         is_over || ["standby", "finalizing", "probation"].contains(&rollout.phase.as_str());
+
     let mut effects = if to != old || is_accepted {
         vec![format!("A rollout to v{to} begins. It has no steps if v{to} was accepted recently.")]
     } else if ["queued", "preparing"].contains(&rollout.phase.as_str()) {
         vec![format!("The rollout to v{new} ends before it has changed anything.")]
-    } else if has_shares(rollout) {
-        let (now, ready) = (share(rollout.weight_per_mille()), tasks(rollout, old));
+    } else if splits_traffic(rollout) {
+        let weight = share(rollout.weight_per_mille());
+        let ready = tasks(rollout, old);
         vec![
             format!("v{old} gets all traffic, as fast as its tasks can take it. It has {ready}."),
-            format!("v{new} has {now} of the traffic now. Once it has none, its tasks stop."),
+            format!("v{new} has {weight} of the traffic now. Once it has none, its tasks stop."),
         ]
     } else {
         let running = tasks(rollout, new);
         vec![format!("Tasks of v{old} replace those of v{new}, which has {running}.")]
     };
+
     if to != old && !is_over {
         effects.push(format!("The rollout to v{new} ends."));
     }

@@ -81,14 +81,15 @@ impl Action {
     }
 
     /// Whether the rollout allows it now.
-    fn fits(self, rollout: &v1::Rollout) -> bool {
+    fn is_available(self, rollout: &v1::Rollout) -> bool {
         let phase = rollout.phase.as_str();
         let is_live = rollout.outcome.is_empty();
-        let is_back = phase.starts_with("roll");
+        let is_rolling_back = phase.starts_with("roll");
         let is_open =
-            is_live && !is_back && !["standby", "finalizing", "probation"].contains(&phase);
+            is_live && !is_rolling_back && !["standby", "finalizing", "probation"].contains(&phase);
         let is_paused = !rollout.pauses.is_empty();
         let needs_approval = !rollout.approval_wanted.is_empty();
+
         match self {
             Self::Approve => is_open && needs_approval,
             Self::Resume => is_open && is_paused,
@@ -102,8 +103,8 @@ impl Action {
             Self::Retry => rollout.outcome != "completed",
             Self::RollBack if rollout.from_revision == 0 => false,
             // Some rollbacks shift traffic back gradually, and the user may want the rest at once.
-            Self::RollBack if is_live && is_back => {
-                effects::has_shares(rollout) && rollout.weight_per_mille() > 0
+            Self::RollBack if is_live && is_rolling_back => {
+                effects::splits_traffic(rollout) && rollout.weight_per_mille() > 0
             }
             Self::RollBack => is_live || rollout.outcome == "completed",
         }
@@ -111,17 +112,19 @@ impl Action {
 
     /// Sends the form's request. It depends only on the form, so a double click sends the same request twice.
     async fn send(self, visit: &Visit, service_id: String) -> Result<(), Failure> {
-        let (fields, mut rollouts) = (&visit.fields, visit.api().rollouts());
+        let fields = &visit.fields;
+        let mut rollouts = visit.api().rollouts();
         let reason = fields.get(REASON).to_owned();
+
         match self {
             Self::Approve => {
-                let (comment, step) = (reason, Some(fields.number(STEP)?));
-                let asked = v1::ApproveRolloutRequest { service_id, comment, step };
-                rollouts.approve_rollout(visit.change(asked)?).await?;
+                let step = Some(fields.number(STEP)?);
+                let request = v1::ApproveRolloutRequest { service_id, comment: reason, step };
+                rollouts.approve_rollout(visit.change(request)?).await?;
             }
             Self::Resume => {
-                let asked = v1::ResumeRolloutRequest { service_id, reason };
-                rollouts.resume_rollout(visit.change(asked)?).await?;
+                let request = v1::ResumeRolloutRequest { service_id, reason };
+                rollouts.resume_rollout(visit.change(request)?).await?;
             }
             Self::Promote => {
                 let (to_percent, full) = match fields.get(GOAL) {
@@ -130,34 +133,35 @@ impl Action {
                     _ => (Some(fields.number(GOAL)?), false),
                 };
                 let step = Some(fields.number(STEP)?);
-                let asked =
+                let request =
                     v1::PromoteRolloutRequest { service_id, to_percent, full, reason, step };
-                rollouts.promote_rollout(visit.change(asked)?).await?;
+                rollouts.promote_rollout(visit.change(request)?).await?;
             }
             Self::Pause => {
-                let asked = v1::PauseRolloutRequest { service_id, reason };
-                rollouts.pause_rollout(visit.change(asked)?).await?;
+                let request = v1::PauseRolloutRequest { service_id, reason };
+                rollouts.pause_rollout(visit.change(request)?).await?;
             }
             Self::Retry => {
-                let asked = v1::RetryRolloutRequest { service_id, reason };
-                rollouts.retry_rollout(visit.change(asked)?).await?;
+                let request = v1::RetryRolloutRequest { service_id, reason };
+                rollouts.retry_rollout(visit.change(request)?).await?;
             }
             Self::RollBack => {
                 let to_revision = fields.number(TO)?;
-                let asked = v1::RollbackServiceRequest {
+                let request = v1::RollbackServiceRequest {
                     service_id,
                     to_revision,
                     reason,
                     ..Default::default()
                 };
-                rollouts.rollback_service(visit.change(asked)?).await?;
+                rollouts.rollback_service(visit.change(request)?).await?;
             }
         }
         Ok(())
     }
 
-    fn question(self, visit: &Visit, rollout: &v1::Rollout) -> Confirmation {
-        let (service, verb) = (&rollout.service, self.verb());
+    fn confirmation(self, visit: &Visit, rollout: &v1::Rollout) -> Confirmation {
+        let service = &rollout.service;
+        let verb = self.verb();
         let to = visit.fields.number(TO).unwrap_or(rollout.from_revision);
         let title = match self {
             Self::RollBack => format!("{verb} {service} to v{to}"),
@@ -173,6 +177,7 @@ impl Action {
             Self::Retry => effects::of_retry(rollout),
             Self::RollBack => effects::of_rollback(rollout, to),
         };
+
         Confirmation {
             title,
             effects,
@@ -202,25 +207,28 @@ impl Action {
 
 /// Lets the visitor choose how far to promote a rollout.
 fn goals(visit: &Visit, rollout: &v1::Rollout) -> Markup {
-    let at = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    let Some(next) = rollout.plan.get(at) else {
+    let next_index = usize::try_from(rollout.step).unwrap_or(usize::MAX);
+    let Some(next) = rollout.plan.get(next_index) else {
         return html! { input type="hidden" name=(GOAL) value=(NEXT); };
     };
     let next = next.weight_per_mille.map_or_else(|| "all tasks".to_owned(), share);
+
     // Jumping to a higher weight must not bypass a step's approval.
-    let here = at.saturating_sub(1);
-    let free = rollout.plan.iter().skip(here).take_while(|step| step.approve.is_none()).count();
-    let further = rollout.plan.iter().take(here + free + 1).skip(at + 1);
-    let shares = further.filter_map(|step| step.weight_per_mille);
+    let current_index = next_index.saturating_sub(1);
+    let ungated =
+        rollout.plan.iter().skip(current_index).take_while(|step| step.approve.is_none()).count();
+    let further = rollout.plan.iter().take(current_index + ungated + 1).skip(next_index + 1);
+    let weights = further.filter_map(|step| step.weight_per_mille);
     // The API takes whole percentages.
-    let shares = shares.filter(|share| share % 10 == 0 && *share < 1_000);
+    let weights = weights.filter(|weight| weight % 10 == 0 && *weight < 1_000);
+
     let chosen = visit.fields.get(GOAL);
     html! {
         label for=(GOAL) { "How far" }
         select #(GOAL) name=(GOAL) {
             option value=(NEXT) { "To the next step: " (next) }
-            @for share in shares {
-                @let percent = (share / 10).to_string();
+            @for weight in weights {
+                @let percent = (weight / 10).to_string();
                 option value=(percent) selected[percent == chosen] { "To " (percent) "%" }
             }
             option value=(END) selected[chosen == END] { "To the end, without further steps" }
@@ -230,9 +238,9 @@ fn goals(visit: &Visit, rollout: &v1::Rollout) -> Markup {
 
 /// The buttons for everything that a rollout allows now.
 pub(super) fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
-    let fitting = Action::ALL.into_iter().filter(|action| action.fits(rollout));
+    let available = Action::ALL.into_iter().filter(|action| action.is_available(rollout));
     html! {
-        @for action in fitting {
+        @for action in available {
             @let address = format!("rollouts/{}/{}", rollout.service, action.name());
             (form::action(visit, &address, action.verb(), action.permission()))
             " "
@@ -241,41 +249,41 @@ pub(super) fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
 }
 
 /// The button that returns to an earlier version of a service.
-pub(super) fn button_to_return(visit: &Visit, service: &str, version: u32) -> Markup {
+pub(super) fn rollback_button(visit: &Visit, service: &str, version: u32) -> Markup {
     let action = Action::RollBack;
     let address = format!("rollouts/{service}/{}?{TO}={version}", action.name());
     form::action(visit, &address, &format!("Roll back to v{version}"), action.permission())
 }
 
 /// Shows the confirmation form.
-pub(super) async fn ask(
+pub(super) async fn show(
     Extension(visit): Extension<Visit>,
     Path((service, action)): Path<(String, String)>,
 ) -> Response {
-    match look(&visit, service, &action).await {
-        Ok((action, rollout)) => action.question(&visit, &rollout).ask(&visit),
+    match load(&visit, service, &action).await {
+        Ok((action, rollout)) => action.confirmation(&visit, &rollout).show(&visit),
         Err(failure) => frame::failure(&visit, &failure),
     }
 }
 
 /// Performs the action.
-pub(super) async fn act(
+pub(super) async fn submit(
     Extension(visit): Extension<Visit>,
     Path((service, action)): Path<(String, String)>,
 ) -> Response {
-    let (action, rollout) = match look(&visit, service.clone(), &action).await {
+    let (action, rollout) = match load(&visit, service.clone(), &action).await {
         Ok(found) => found,
         Err(failure) => return frame::failure(&visit, &failure),
     };
-    let result = match expect(&visit, &rollout) {
+    let result = match check_same_rollout(&visit, &rollout) {
         Ok(()) => action.send(&visit, service).await,
         Err(failure) => Err(failure),
     };
-    action.question(&visit, &rollout).respond(&visit, result)
+    action.confirmation(&visit, &rollout).respond(&visit, result)
 }
 
 /// Rejects a form rendered for an earlier rollout, so that nobody approves a version they haven't seen.
-fn expect(visit: &Visit, rollout: &v1::Rollout) -> Result<(), Failure> {
+fn check_same_rollout(visit: &Visit, rollout: &v1::Rollout) -> Result<(), Failure> {
     let shown = visit.fields.get(ROLLOUT);
     if shown.is_empty() || shown == rollout.id {
         return Ok(());
@@ -288,7 +296,7 @@ fn expect(visit: &Visit, rollout: &v1::Rollout) -> Result<(), Failure> {
 }
 
 /// Finds the action with this name, and the current rollout of the service.
-async fn look(
+async fn load(
     visit: &Visit,
     service_id: String,
     name: &str,
@@ -297,8 +305,8 @@ async fn look(
     let action = action.ok_or_else(|| {
         Failure::new(StatusCode::NOT_FOUND, format!("there is no action {name} for a rollout"))
     })?;
-    let asked = read(v1::GetRolloutRequest { service_id });
-    let rollout = visit.api().rollouts().get_rollout(asked).await?.into_inner().rollout;
+    let request = read(v1::GetRolloutRequest { service_id });
+    let rollout = visit.api().rollouts().get_rollout(request).await?.into_inner().rollout;
     Ok((action, rollout.unwrap_or_default()))
 }
 
@@ -317,7 +325,7 @@ mod tests {
 
     /// The names of the actions that are offered for a rollout.
     fn offered(rollout: &v1::Rollout) -> Vec<&'static str> {
-        let fitting = Action::ALL.into_iter().filter(|action| action.fits(rollout));
+        let fitting = Action::ALL.into_iter().filter(|action| action.is_available(rollout));
         fitting.map(Action::name).collect()
     }
 
@@ -363,7 +371,7 @@ mod tests {
         let back = r#"<a class="button" href="rollouts/web/rollback">Roll back</a>"#;
         assert!(shown.contains(back), "{shown}");
         assert!(shown.contains(r#"disabled>Pause</button>"#), "{shown}");
-        let to = button_to_return(&operator, "web", 3).into_string();
+        let to = rollback_button(&operator, "web", 3).into_string();
         assert!(to.contains(r#"href="rollouts/web/rollback?to=3">Roll back to v3<"#), "{to}");
     }
 
@@ -388,16 +396,16 @@ mod tests {
             let fields = Fields::parse(fields.as_bytes());
             Visit { fields, ..visit("rollouts/web/approve", &["approve"]) }
         };
-        let question = Action::Approve.question(&ann(""), &canary());
+        let question = Action::Approve.confirmation(&ann(""), &canary());
         let choices = question.choices.into_string();
         assert!(choices.contains(r#"name="rollout" value="r7""#), "{choices}");
         assert!(choices.contains(r#"name="step" value="2""#), "{choices}");
-        assert!(expect(&ann("rollout=r7"), &canary()).is_ok());
+        assert!(check_same_rollout(&ann("rollout=r7"), &canary()).is_ok());
         let newer = v1::Rollout { id: "r8".into(), to_revision: 3, ..canary() };
-        let refused = expect(&ann("rollout=r7"), &newer).unwrap_err();
+        let refused = check_same_rollout(&ann("rollout=r7"), &newer).unwrap_err();
         assert!(refused.message.starts_with("rollout r8 to v3 has started"), "{refused:?}");
 
-        let back = Action::RollBack.question(&ann("to=5"), &newer);
+        let back = Action::RollBack.confirmation(&ann("to=5"), &newer);
         assert_eq!(back.title, "Roll back web to v5");
         assert!(back.choices.into_string().contains(r#"name="to" value="5""#));
     }
@@ -423,7 +431,7 @@ mod tests {
         let visit = Visit { fields, ..visit_of(ann, "rollouts/web/promote") };
         for _ in 0..2 {
             let path = ("web".to_owned(), "promote".to_owned());
-            let response = act(Extension(visit.clone()), Path(path)).await;
+            let response = submit(Extension(visit.clone()), Path(path)).await;
             assert_eq!(response.status(), StatusCode::SEE_OTHER);
         }
         let expected = v1::PromoteRolloutRequest {
@@ -455,7 +463,7 @@ mod tests {
         let fields = Fields::parse(fields.as_bytes());
         let visit = Visit { fields, ..visit_of(ann, "rollouts/web/rollback") };
         let path = ("web".to_owned(), "rollback".to_owned());
-        let response = act(Extension(visit), Path(path)).await;
+        let response = submit(Extension(visit), Path(path)).await;
         assert_eq!(response.status(), StatusCode::SEE_OTHER);
         let expected = v1::RollbackServiceRequest {
             service_id: "web".into(),

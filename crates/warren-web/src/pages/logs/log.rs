@@ -48,28 +48,30 @@ impl Log {
     }
 
     /// Prepares to deduplicate a new stream, which may start with lines already seen.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn start_stream(&mut self) {
         self.known.clone_from(&self.newest);
     }
 
     /// Forgets all tasks but these. Their lines cannot be read again, and those that were read stay.
-    pub(super) fn keep(&mut self, tasks: &BTreeSet<&str>) {
+    pub(super) fn retain_tasks(&mut self, tasks: &BTreeSet<&str>) {
         self.newest.retain(|id, _| tasks.contains(id.as_str()));
     }
 
     /// Adds a line, or the reason why a task has none.
-    pub(super) fn add(&mut self, said: v1::LogsResponse) {
-        let v1::LogsResponse { task_id, task, revision, node, at_unix_ns, .. } = said;
-        if !said.problem.is_empty() {
-            self.problems.entry((node, said.problem)).or_default().insert(task);
+    pub(super) fn add(&mut self, response: v1::LogsResponse) {
+        let v1::LogsResponse { task_id, task, revision, node, at_unix_ns, .. } = response;
+        if !response.problem.is_empty() {
+            self.problems.entry((node, response.problem)).or_default().insert(task);
             return;
         }
+
         if self.known.get(&task_id).is_some_and(|known| at_unix_ns <= *known) {
             return;
         }
         let newest = self.newest.entry(task_id).or_default();
         *newest = at_unix_ns.max(*newest);
-        let text = plain(&said.line);
+
+        let text = plain(&response.line);
         if self.search.is_empty() || text.to_lowercase().contains(&self.search) {
             let text = shortened(text);
             self.lines.push(Line { at_unix_ns, task, revision, node, text });
@@ -114,12 +116,12 @@ pub(crate) mod tests {
         let (first, last) = (line("t1", 1, "a"), line("t1", 4, "d"));
         let written = [first, last, line("t1", 4, "e"), line("t2", 3, "c")];
         written.iter().cloned().for_each(|line| log.add(line));
-        log.begin();
+        log.start_stream();
         written.into_iter().for_each(|line| log.add(line));
         log.add(line("t3", 2, "b"));
         log.sort();
         assert_eq!(texts(&log), ["a", "b", "c", "d", "e"]);
-        log.keep(&BTreeSet::from(["t2", "t4"]));
+        log.retain_tasks(&BTreeSet::from(["t2", "t4"]));
         assert_eq!(log.newest.into_keys().collect::<Vec<_>>(), ["t2"]);
     }
 

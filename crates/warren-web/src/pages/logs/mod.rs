@@ -51,7 +51,7 @@ impl Filter {
         Self { search: text("search"), version, node: text("node"), task: text("task") }
     }
 
-    fn fits(&self, task: &v1::Task) -> bool {
+    fn matches(&self, task: &v1::Task) -> bool {
         (self.version == 0 || self.version == task.revision)
             && ["", &task.node, &task.node_id].contains(&self.node.as_str())
             && ["", &task.id, &name(task)].contains(&self.task.as_str())
@@ -82,19 +82,21 @@ impl Page for Logs {
     const CHANGES_ALWAYS: bool = true;
 
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let asked = v1::ListTasksRequest {
+        let request = v1::ListTasksRequest {
             service_id: self.service.clone(),
             include_runs: true,
             ..Default::default()
         };
-        let tasks = visit.api().tasks().list_tasks(read(asked)).await?.into_inner().tasks;
-        let count = tasks.iter().filter(|task| self.filter.fits(task)).count();
+        let tasks = visit.api().tasks().list_tasks(read(request)).await?.into_inner().tasks;
+        let count = tasks.iter().filter(|task| self.filter.matches(task)).count();
+
         let mut reader = self.reader.lock().await;
-        reader.log.keep(&tasks.iter().map(|task| task.id.as_str()).collect());
+        reader.log.retain_tasks(&tasks.iter().map(|task| task.id.as_str()).collect());
         if count > 0 {
-            let asked = self.request(count, visit.wants_changes);
-            reader.look(visit.api(), &asked, self.depth(count)).await?;
+            let request = self.request(count, visit.is_event_stream);
+            reader.poll(visit.api(), &request, self.depth(count)).await?;
         }
+
         let parts = vec![
             Part::new("notes", self.notes(count, &reader)),
             Part::new("lines", lines(&reader.log.lines, now_unix_ms())),
@@ -124,7 +126,7 @@ impl Logs {
             service_id,
             task_id: task,
             follow,
-            tail: Some(each(LINES_READ, tasks, LINES_SHOWN)),
+            tail: Some(lines_per_task(LINES_READ, tasks, LINES_SHOWN)),
             node_id: node,
             revision: version,
             node_timeout_ms: NODE_TIMEOUT_MS,
@@ -135,8 +137,8 @@ impl Logs {
     /// How many past lines of each task the page reads at first.
     fn depth(&self, tasks: usize) -> u32 {
         match self.filter.search.as_str() {
-            "" => each(LINES_READ, tasks, LINES_SHOWN),
-            _ => each(LINES_SEARCHED, tasks, LINES_SEARCHED),
+            "" => lines_per_task(LINES_READ, tasks, LINES_SHOWN),
+            _ => lines_per_task(LINES_SEARCHED, tasks, LINES_SEARCHED),
         }
     }
 
@@ -147,6 +149,7 @@ impl Logs {
         let versions: BTreeSet<u32> = versions.filter(|version| *version != 0).collect();
         let nodes = tasks.iter().map(|task| task.node.as_str()).chain([node.as_str()]);
         let nodes: BTreeSet<&str> = nodes.filter(|node| !node.is_empty()).collect();
+
         html! {
             form.search role="search" action=(visit.here) {
                 label for="search" { "Search" }
@@ -206,23 +209,25 @@ impl Logs {
             let gone = "The task is gone. These are its last lines.";
             return if count == 0 { "There are no tasks to show." } else { gone }.to_owned();
         }
+
         if !search.is_empty() {
             let newest = if count == LINES_SHOWN { "The newest " } else { "" };
             let depth = counted(self.depth(tasks) as usize, "line");
             let searched = format!("Searched: the last {depth} of each task, and all new ones.");
             return format!("{newest}{shown} with {search:?}. {searched}");
         }
-        let whose = if task.is_empty() { counted(tasks, "task") } else { task.clone() };
+
+        let subject = if task.is_empty() { counted(tasks, "task") } else { task.clone() };
         match count {
             0 => "Nothing has been written yet.".to_owned(),
-            _ => format!("The last {shown} of {whose}."),
+            _ => format!("The last {shown} of {subject}."),
         }
     }
 }
 
-/// Divides `all` lines among some tasks. No task needs more than `most`.
-fn each(all: usize, tasks: usize, most: usize) -> u32 {
-    let lines = (all / tasks.max(1)).clamp(LINES_OF_TASK_MIN, most);
+/// Divides `total` lines among some tasks. No task needs more than `max`.
+fn lines_per_task(total: usize, tasks: usize, max: usize) -> u32 {
+    let lines = (total / tasks.max(1)).clamp(LINES_OF_TASK_MIN, max);
     u32::try_from(lines).unwrap_or(u32::MAX)
 }
 

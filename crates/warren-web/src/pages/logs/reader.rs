@@ -10,15 +10,15 @@ use tonic::{Code, Status};
 use warren_wire::v1;
 
 /// Timeout for the backlog. The leader gives up on unresponsive nodes sooner, and names them.
-const PAST_TIMEOUT: Duration = Duration::from_secs(4);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum duration of one poll for new lines, since some services never stop writing.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// A poll ends once the stream has been idle for this long.
-const PAUSE: Duration = Duration::from_millis(50);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Maximum new lines per poll. Beyond that, the page skips ahead to the latest lines so that it never falls behind.
 const POLL_LINES_MAX: usize = 10_000;
 /// Delay before requesting missing lines again.
-const RETRY: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 type Lines = BoxStream<'static, Result<v1::LogsResponse, Status>>;
 
@@ -26,11 +26,11 @@ type Lines = BoxStream<'static, Result<v1::LogsResponse, Status>>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stop {
     /// No more lines have come in time.
-    Quiet,
+    Timeout,
     /// There will be no more lines.
     End,
     /// There are too many lines.
-    Flood,
+    LineLimit,
 }
 
 /// Reads a log.
@@ -50,7 +50,8 @@ pub(super) struct Reader {
 impl Reader {
     /// Reads the lines that contain `search`.
     pub(super) fn new(search: &str) -> Self {
-        let (log, due) = (Log::new(search), Some(Instant::now()));
+        let log = Log::new(search);
+        let due = Some(Instant::now());
         Self { log, has_skipped: false, is_late: false, live: None, due }
     }
 
@@ -58,53 +59,58 @@ impl Reader {
     ///
     /// # Errors
     /// The cluster rejects the request or is unavailable.
-    pub(super) async fn look(
+    pub(super) async fn poll(
         &mut self,
         api: &Api,
-        asked: &v1::LogsRequest,
+        request: &v1::LogsRequest,
         depth: u32,
     ) -> Result<(), Failure> {
         if self.due.is_some_and(|due| due <= Instant::now()) {
-            self.begin(api, asked, depth).await?;
+            self.read_backlog(api, request, depth).await?;
         } else if let Some(live) = &mut self.live {
-            let stop = read(live, &mut self.log, PAUSE, POLL_TIMEOUT, POLL_LINES_MAX).await;
-            let again = match stop {
-                Ok(Stop::Quiet) => None,
+            let stop = read(live, &mut self.log, IDLE_TIMEOUT, POLL_TIMEOUT, POLL_LINES_MAX).await;
+            let retry_at = match stop {
+                Ok(Stop::Timeout) => None,
                 // All of these tasks have exited. With no lines at all, the only task may just not have started yet.
-                Ok(Stop::End) if !self.log.is_new() => Some(Instant::now() + RETRY),
+                Ok(Stop::End) if !self.log.is_new() => Some(Instant::now() + RETRY_DELAY),
                 // After an error, retry at once: another manager may respond.
-                Ok(Stop::End | Stop::Flood) | Err(_) => Some(Instant::now()),
+                Ok(Stop::End | Stop::LineLimit) | Err(_) => Some(Instant::now()),
             };
-            if again.is_some() {
-                (self.live, self.due) = (None, again);
+            if retry_at.is_some() {
+                self.live = None;
+                self.due = retry_at;
             }
-            self.has_skipped |= matches!(stop, Ok(Stop::Flood));
+            self.has_skipped |= matches!(stop, Ok(Stop::LineLimit));
         }
+
         if !self.log.problems.is_empty() && self.due.is_none() {
-            self.due = Some(Instant::now() + RETRY);
+            self.due = Some(Instant::now() + RETRY_DELAY);
         }
         Ok(())
     }
 
     /// Reads the backlog, then follows new lines if the request asks for it.
-    async fn begin(
+    async fn read_backlog(
         &mut self,
         api: &Api,
-        asked: &v1::LogsRequest,
+        request: &v1::LogsRequest,
         depth: u32,
     ) -> Result<(), Failure> {
         self.live = None;
-        let tail = if self.log.is_new() { Some(depth) } else { asked.tail };
-        let past = v1::LogsRequest { follow: false, tail, ..asked.clone() };
-        let mut past = open(api, past).await?;
-        self.log.begin();
+        let tail = if self.log.is_new() { Some(depth) } else { request.tail };
+        let backlog = v1::LogsRequest { follow: false, tail, ..request.clone() };
+        let mut backlog = open(api, backlog).await?;
+
+        self.log.start_stream();
         self.log.problems.clear();
-        let stop = read(&mut past, &mut self.log, PAST_TIMEOUT, PAST_TIMEOUT, usize::MAX).await?;
+        let stop =
+            read(&mut backlog, &mut self.log, BACKLOG_TIMEOUT, BACKLOG_TIMEOUT, usize::MAX).await?;
         self.is_late = stop != Stop::End;
-        if asked.follow {
+
+        if request.follow {
             // This stream overlaps the backlog, so that no line falls in between.
-            self.log.begin();
-            self.live = Some(open(api, asked.clone()).await?);
+            self.log.start_stream();
+            self.live = Some(open(api, request.clone()).await?);
         }
         self.due = None;
         Ok(())
@@ -112,8 +118,8 @@ impl Reader {
 }
 
 /// Asks for the output of tasks.
-async fn open(api: &Api, asked: v1::LogsRequest) -> Result<Lines, Failure> {
-    match timeout(PAST_TIMEOUT, api.tasks().logs(asked)).await {
+async fn open(api: &Api, request: v1::LogsRequest) -> Result<Lines, Failure> {
+    match timeout(BACKLOG_TIMEOUT, api.tasks().logs(request)).await {
         Ok(Ok(response)) => Ok(response.into_inner().boxed()),
         // The only task has not started yet.
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => Ok(stream::empty().boxed()),
@@ -122,35 +128,37 @@ async fn open(api: &Api, asked: v1::LogsRequest) -> Result<Lines, Failure> {
     }
 }
 
-/// Adds lines to `log` until the stream is idle for `pause`, `time` has elapsed, or `most` lines have been read.
+/// Adds up to `max_lines` lines to `log`, until the stream is idle for `idle_timeout` or `total_timeout` has elapsed.
 async fn read(
     lines: &mut Lines,
     log: &mut Log,
-    pause: Duration,
-    time: Duration,
-    most: usize,
+    idle_timeout: Duration,
+    total_timeout: Duration,
+    max_lines: usize,
 ) -> Result<Stop, Status> {
-    let until = Instant::now() + time;
-    let mut stop = Stop::Flood;
-    for _ in 0..most {
+    let deadline = Instant::now() + total_timeout;
+    let mut stop = Stop::LineLimit;
+    for _ in 0..max_lines {
         let now = Instant::now();
         // A stream that's always ready would never trigger the timeout.
-        if now >= until {
-            stop = Stop::Quiet;
+        if now >= deadline {
+            stop = Stop::Timeout;
             break;
         }
-        match timeout_at(until.min(now + pause), lines.next()).await {
+
+        match timeout_at(deadline.min(now + idle_timeout), lines.next()).await {
             Ok(Some(line)) => log.add(line?),
             Ok(None) => {
                 stop = Stop::End;
                 break;
             }
             Err(_) => {
-                stop = Stop::Quiet;
+                stop = Stop::Timeout;
                 break;
             }
         }
     }
+
     log.sort();
     Ok(stop)
 }
@@ -180,15 +188,15 @@ mod tests {
         let wanted = v1::LogsRequest { follow: true, tail: Some(300), ..Default::default() };
         let mut reader = Reader::new("");
         for _ in 0..3 {
-            reader.look(&api, &wanted, 5_000).await.unwrap();
+            reader.poll(&api, &wanted, 5_000).await.unwrap();
             assert_eq!(reader.log.lines.len(), 2, "no line is there twice");
         }
         let seen = |request: &v1::LogsRequest| (request.follow, request.tail());
         let told: Vec<_> = asked.lock().unwrap().iter().map(seen).collect();
         assert_eq!(told, [(false, 5_000), (true, 300)]);
         // The stream of this cluster ends, as if all tasks had ended.
-        tokio::time::advance(RETRY).await;
-        reader.look(&api, &wanted, 5_000).await.unwrap();
+        tokio::time::advance(RETRY_DELAY).await;
+        reader.poll(&api, &wanted, 5_000).await.unwrap();
         assert_eq!(asked.lock().unwrap().len(), 4);
         assert_eq!(reader.log.lines.len(), 2);
     }
@@ -201,10 +209,10 @@ mod tests {
         let wanted = v1::LogsRequest::default();
         let mut reader = Reader::new("");
         for count in [1, 1, 2] {
-            reader.look(&api, &wanted, 300).await.unwrap();
+            reader.poll(&api, &wanted, 300).await.unwrap();
             assert_eq!(asked.lock().unwrap().len(), count);
             assert_eq!((reader.log.lines.len(), reader.log.problems.len()), (1, 1));
-            tokio::time::advance(RETRY / 2).await;
+            tokio::time::advance(RETRY_DELAY / 2).await;
         }
     }
 
@@ -212,10 +220,11 @@ mod tests {
     async fn too_many_lines_are_skipped_and_a_silent_stream_costs_no_time() {
         let mut log = Log::new("");
         let endless = stream::iter(0..).map(|at| Ok(line("t1", at, "x")));
-        let stop = read(&mut endless.boxed(), &mut log, PAUSE, POLL_TIMEOUT, POLL_LINES_MAX).await;
-        assert_eq!(stop.unwrap(), Stop::Flood);
+        let stop =
+            read(&mut endless.boxed(), &mut log, IDLE_TIMEOUT, POLL_TIMEOUT, POLL_LINES_MAX).await;
+        assert_eq!(stop.unwrap(), Stop::LineLimit);
         let (mut silent, begun) = (stream::pending().boxed(), Instant::now());
-        let stop = read(&mut silent, &mut log, PAUSE, POLL_TIMEOUT, POLL_LINES_MAX).await;
-        assert_eq!((stop.unwrap(), begun.elapsed()), (Stop::Quiet, PAUSE));
+        let stop = read(&mut silent, &mut log, IDLE_TIMEOUT, POLL_TIMEOUT, POLL_LINES_MAX).await;
+        assert_eq!((stop.unwrap(), begun.elapsed()), (Stop::Timeout, IDLE_TIMEOUT));
     }
 }

@@ -6,9 +6,11 @@ use warren_view::comparison::{NOT_COUNTED, failed, has_requests, rows};
 
 /// The newest numbers of both versions side by side.
 pub(super) fn table(data: &Data) -> Markup {
-    let (old, new) = (data.rollout.from_revision, data.rollout.to_revision);
+    let old = data.rollout.from_revision;
+    let new = data.rollout.to_revision;
     let rows = rows(&data.rollout, &data.samples);
     let has_limits = rows.iter().any(|row| !row.limit.is_empty());
+
     html! {
         h2 { "Old and new version" }
         // These are current values, so they say nothing about a rollout that is over.

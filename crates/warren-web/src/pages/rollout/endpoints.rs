@@ -7,28 +7,33 @@ use warren_wire::{latency, percent, v1};
 /// One row per endpoint. Empty unless the rollout is in progress and has had requests.
 pub(super) fn table(rollout: &v1::Rollout) -> Markup {
     let endpoints = rollout.analysis.as_ref().map_or(&[][..], |analysis| &analysis.endpoints);
-    let errors = |of: v1::RequestFigures| {
-        (of.requests > 0).then(|| percent(of.errors as f64 / of.requests as f64))
+    let errors = |figures: v1::RequestFigures| {
+        (figures.requests > 0).then(|| percent(figures.errors as f64 / figures.requests as f64))
     };
-    let median = |of: v1::RequestFigures| of.median_us.map(Duration::from_micros).map(latency);
+    let median =
+        |figures: v1::RequestFigures| figures.median_us.map(Duration::from_micros).map(latency);
+
     html! {
         @if !endpoints.is_empty() {
             h2 { "Endpoints" }
             table {
                 thead { tr { th { "Endpoint" } th { "To v" (rollout.to_revision) } th { "Errors" } th { "Median" } } }
-                tbody { @for one in endpoints { tr {
-                    th scope="row" { code { (one.endpoint) } }
-                    td { (one.new_figures.unwrap_or_default().requests) }
-                    td { (change(one, errors)) }
-                    td { (change(one, median)) }
+                tbody { @for row in endpoints { tr {
+                    th scope="row" { code { (row.endpoint) } }
+                    td { (row.new_figures.unwrap_or_default().requests) }
+                    td { (change(row, errors)) }
+                    td { (change(row, median)) }
                 } } }
             }
         }
     }
 }
 
-fn change(of: &v1::EndpointFigures, value: fn(v1::RequestFigures) -> Option<String>) -> String {
-    let sides = [of.stable_figures, of.new_figures];
+fn change(
+    endpoint: &v1::EndpointFigures,
+    value: fn(v1::RequestFigures) -> Option<String>,
+) -> String {
+    let sides = [endpoint.stable_figures, endpoint.new_figures];
     sides.map(|side| side.and_then(value).unwrap_or_else(|| "–".to_owned())).join(" → ")
 }
 

@@ -16,7 +16,7 @@ const LINES: u32 = 10;
 /// Per-node timeout, so that an unresponsive node doesn't hold up the page.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long lines are cached, so that the page rarely waits for an unresponsive node.
-const KEPT: Duration = Duration::from_secs(30);
+const CACHE_TTL: Duration = Duration::from_secs(30);
 
 /// The last lines of a task.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,33 +28,44 @@ pub(super) struct LastLines {
 }
 
 /// The last lines of dead tasks, by the ID of the task.
-pub(super) type Last = BTreeMap<String, LastLines>;
+pub(super) type LinesByTask = BTreeMap<String, LastLines>;
 
-/// One run of a task: its ID, and how often its node has restarted it.
-type Run = (String, u32);
+/// One run of a task, between two restarts by its node.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Run {
+    task_id: String,
+    restarts: u32,
+}
 
 fn run(task: &v1::Task) -> Run {
-    (task.id.clone(), task.restarts())
+    Run { task_id: task.id.clone(), restarts: task.restarts() }
+}
+
+struct CacheEntry {
+    read_at: Instant,
+    lines: LastLines,
 }
 
 /// Reads and caches last lines.
 #[derive(Default)]
-pub(super) struct Reader(Mutex<BTreeMap<Run, (Instant, LastLines)>>);
+pub(super) struct Reader(Mutex<BTreeMap<Run, CacheEntry>>);
 
 impl Reader {
     /// Returns the last lines of these tasks.
-    pub(super) async fn read(&self, api: &Api, tasks: &[&v1::Task]) -> Last {
-        let mut kept = self.0.lock().await;
-        kept.retain(|known, (at, _)| {
-            at.elapsed() < KEPT && tasks.iter().any(|task| run(task) == *known)
+    pub(super) async fn read(&self, api: &Api, tasks: &[&v1::Task]) -> LinesByTask {
+        let mut cache = self.0.lock().await;
+        cache.retain(|known, entry| {
+            entry.read_at.elapsed() < CACHE_TTL && tasks.iter().any(|task| run(task) == *known)
         });
-        let is_missing = |task: &&v1::Task| !kept.contains_key(&run(task));
+
+        let is_missing = |task: &&v1::Task| !cache.contains_key(&run(task));
         let missing: Vec<&v1::Task> = tasks.iter().copied().filter(is_missing).collect();
         let read = join_all(missing.iter().map(|task| last_lines(api, task))).await;
         for (task, lines) in missing.into_iter().zip(read) {
-            kept.insert(run(task), (Instant::now(), lines));
+            cache.insert(run(task), CacheEntry { read_at: Instant::now(), lines });
         }
-        kept.iter().map(|((id, _), (_, lines))| (id.clone(), lines.clone())).collect()
+
+        cache.iter().map(|(run, entry)| (run.task_id.clone(), entry.lines.clone())).collect()
     }
 }
 
@@ -71,9 +82,11 @@ async fn last_lines(api: &Api, task: &v1::Task) -> LastLines {
 
 /// Adds the last lines of a task. Returns why some are missing.
 async fn add_lines(api: &Api, task: &v1::Task, lines: &mut Vec<String>) -> Result<String, Status> {
-    let (task_id, tail) = (task.id.clone(), Some(LINES));
-    let asked = v1::LogsRequest { task_id, tail, ..Default::default() };
-    let mut response = api.tasks().logs(asked).await?.into_inner();
+    let task_id = task.id.clone();
+    let tail = Some(LINES);
+    let request = v1::LogsRequest { task_id, tail, ..Default::default() };
+    let mut response = api.tasks().logs(request).await?.into_inner();
+
     // A node could send more than it was asked for.
     while lines.len() < LINES as usize {
         let Some(line) = response.message().await? else { break };
@@ -96,13 +109,13 @@ mod tests {
         let task = |restarts| v1::Task { id: "t7".into(), restarts, ..Default::default() };
         let (first, second) = (task(Some(1)), task(Some(2)));
         let known = LastLines { lines: vec!["disk full".to_owned()], ..LastLines::default() };
-        let kept = (Instant::now(), known.clone());
+        let kept = CacheEntry { read_at: Instant::now(), lines: known.clone() };
         reader.0.lock().await.insert(run(&first), kept);
         // The API is unreachable in this test.
         assert_eq!(reader.read(visit.api(), &[&first]).await["t7"], known);
         let newer = reader.read(visit.api(), &[&second]).await;
         assert!(newer["t7"].lines.is_empty() && !newer["t7"].problem.is_empty(), "{newer:?}");
-        tokio::time::advance(KEPT).await;
+        tokio::time::advance(CACHE_TTL).await;
         assert!(reader.read(visit.api(), &[]).await.is_empty());
     }
 }

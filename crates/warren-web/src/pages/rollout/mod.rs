@@ -45,7 +45,7 @@ struct Data {
     samples: Vec<v1::TrafficSample>,
     /// The tasks of the service, by slot, newest first within one.
     tasks: Vec<v1::Task>,
-    last: last_lines::Last,
+    last: last_lines::LinesByTask,
     /// The settings that differ between the two versions.
     changes: Vec<DiffLine>,
 }
@@ -61,7 +61,9 @@ pub(super) async fn show(
 impl Page for RolloutPage {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let api = visit.api();
-        let (mut rollouts, mut services, mut tasks) = (api.rollouts(), api.services(), api.tasks());
+        let mut rollouts = api.rollouts();
+        let mut services = api.services();
+        let mut tasks = api.tasks();
         let rollout = v1::GetRolloutRequest { service_id: self.service.clone() };
         let history = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
         let all = v1::ListTasksRequest { service_id: self.service.clone(), ..Default::default() };
@@ -70,10 +72,13 @@ impl Page for RolloutPage {
             services.get_traffic_history(read(history)),
             tasks.list_tasks(read(all)),
         )?;
+
         let rollout = rollout.into_inner().rollout.unwrap_or_default();
-        let (samples, mut tasks) = (history.into_inner().samples, tasks.into_inner().tasks);
+        let samples = history.into_inner().samples;
+        let mut tasks = tasks.into_inner().tasks;
         // Leave out the tasks that had exited before this rollout began.
         tasks.retain(|task| is_live(task) || task.phase_age_ms <= chart::age_ms(&rollout));
+
         let last = self.last.read(api, &tasks::dead(&tasks, &rollout)).await;
         let changes = version_diff::of_rollout(visit, &rollout).await.unwrap_or_default();
         let data = Data { rollout, samples, tasks, last, changes };
@@ -88,10 +93,10 @@ impl Page for RolloutPage {
 
 fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
     let rollout = &data.rollout;
-    let is_flagged = rollout.analysis.as_ref().is_some_and(|seen| !seen.flags.is_empty());
+    let is_flagged = rollout.analysis.as_ref().is_some_and(|analysis| !analysis.flags.is_empty());
     let has_details = is_flagged || !rollout.metrics.is_empty();
     vec![
-        Part::new("now", now(visit, data)),
+        Part::new("now", headline(visit, data)),
         Part::new("steps", steps(rollout)),
         Part::new("charts", chart::traffic(&data.samples, rollout)),
         Part::new("tasks", tasks::table(&data.tasks, rollout, &data.last)),
@@ -104,14 +109,15 @@ fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
 }
 
 /// The headline summary: health, traffic, next step and required action.
-fn now(visit: &Visit, data: &Data) -> Markup {
+fn headline(visit: &Visit, data: &Data) -> Markup {
     let rollout = &data.rollout;
     let summary = Summary::of(rollout);
     let class = class(summary.state);
     // Without the health: it has counts, and a screen reader would read them aloud every ten seconds.
-    let said = [summary.state.words(), &summary.next, &summary.to_do].join(" ");
+    let announcement = [summary.state.words(), &summary.next, &summary.to_do].join(" ");
+
     html! {
-        p.state.(class) data-say=(said) {
+        p.state.(class) data-say=(announcement) {
             strong { (summary.state.words()) } " " (summary.health)
         }
         (bar(rollout))
@@ -180,18 +186,26 @@ pub(super) fn bar(rollout: &v1::Rollout) -> Markup {
 
 /// The steps of the plan, with the current one marked.
 fn steps(rollout: &v1::Rollout) -> Markup {
-    let at = usize::try_from(rollout.step).unwrap_or(usize::MAX);
+    let current_step = usize::try_from(rollout.step).unwrap_or(usize::MAX);
     let has_ended = !rollout.outcome.is_empty();
+    let class_of = |number: usize| {
+        if number < current_step {
+            Some("done")
+        } else if number == current_step && !rollout.trigger.is_empty() {
+            Some("failed")
+        } else {
+            None
+        }
+    };
+
     html! {
         @if !rollout.plan.is_empty() {
             h2 { "Steps" }
             ol.steps {
-                @for (index, one) in rollout.plan.iter().enumerate() {
-                    @let is_now = index + 1 == at && !has_ended;
-                    @let has_failed = index + 1 == at && !rollout.trigger.is_empty();
-                    @let class = (index + 1 < at).then_some("done").or_else(|| has_failed.then_some("failed"));
-                    li class=[class] aria-current=[is_now.then_some("step")] {
-                        (step(one))
+                @for (index, planned) in rollout.plan.iter().enumerate() {
+                    @let is_now = index + 1 == current_step && !has_ended;
+                    li class=[class_of(index + 1)] aria-current=[is_now.then_some("step")] {
+                        (step(planned))
                         @if is_now && rollout.hold_ms > 0 {
                             progress max=(rollout.hold_ms) value=(rollout.held_ms)
                                 aria-label="How much of the time has passed" {}

@@ -1,6 +1,6 @@
 //! The tasks of a service during a rollout: one row for each slot, with the old and the new task side by side.
 
-use super::last_lines::Last;
+use super::last_lines::LinesByTask;
 use maud::{Markup, html};
 use warren_view::format::task_state;
 use warren_view::slots::{Slot, is_faulty, is_unhealthy, rest};
@@ -15,11 +15,12 @@ const DEAD_SHOWN: usize = 5;
 /// Warren stops these, even if they have crashed before. A rejected task has never run, and the node of a lost one is
 /// gone.
 pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a v1::Task> {
-    let is_back = !rollout.trigger.is_empty();
+    let is_rollback = !rollout.trigger.is_empty();
     let was_rolled_back = |task: &v1::Task| {
         let has_run = task.phase == "stopped" && task.exit_code.is_some();
-        is_back && has_run && task.revision == rollout.to_revision
+        is_rollback && has_run && task.revision == rollout.to_revision
     };
+
     let shown = Slot::all(tasks).into_iter().take(SLOTS_SHOWN).flat_map(|slot| slot.tasks);
     let dead =
         shown.filter(|task| task.phase == "failed" || is_unhealthy(task) || was_rolled_back(task));
@@ -27,11 +28,14 @@ pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a 
 }
 
 /// All slots as a table. The last lines of a dead task are right below it.
-pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, last: &Last) -> Markup {
-    let (from, to, service) = (rollout.from_revision, rollout.to_revision, &rollout.service);
+pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, last: &LinesByTask) -> Markup {
+    let from = rollout.from_revision;
+    let to = rollout.to_revision;
+    let service = &rollout.service;
     let slots = Slot::all(tasks);
     let columns = if from == 0 { 2 } else { 3 };
     let (shown, hidden) = slots.split_at(slots.len().min(SLOTS_SHOWN));
+
     html! {
         h2 { "Tasks" }
         p {
@@ -60,7 +64,8 @@ pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, last: &Last) -> M
 }
 
 fn row(slot: &Slot<'_>, rollout: &v1::Rollout) -> Markup {
-    let (from, to) = (rollout.from_revision, rollout.to_revision);
+    let from = rollout.from_revision;
+    let to = rollout.to_revision;
     let (old, new) = slot.pair(rollout);
     html! {
         tr {
@@ -92,20 +97,20 @@ fn cell(tasks: &[&v1::Task], version: u32) -> Markup {
 }
 
 /// What the dead tasks of a slot have written last. `columns` is the width of the table.
-fn last_lines(slot: &Slot<'_>, last: &Last, columns: u8) -> Markup {
+fn last_lines(slot: &Slot<'_>, last: &LinesByTask, columns: u8) -> Markup {
     let known = slot.tasks.iter().filter_map(|task| Some((task, last.get(&task.id)?)));
     html! {
-        @for (task, wrote) in known {
+        @for (task, output) in known {
             tr {
                 td colspan=(columns) {
                     "Last lines of " (task.service) "." (task.slot) " v" (task.revision) " · "
                     a href={ "logs/" (task.service) "?task=" (task.id) } data-row {
                         "All its lines"
                     }
-                    @if !wrote.lines.is_empty() { pre.log { (wrote.lines.join("\n")) } }
-                    @if !wrote.problem.is_empty() {
-                        p { "Lines are missing: " (wrote.problem) "." }
-                    } @else if wrote.lines.is_empty() {
+                    @if !output.lines.is_empty() { pre.log { (output.lines.join("\n")) } }
+                    @if !output.problem.is_empty() {
+                        p { "Lines are missing: " (output.problem) "." }
+                    } @else if output.lines.is_empty() {
                         p { "It has written nothing." }
                     }
                 }
@@ -149,7 +154,7 @@ mod tests {
             ..task("t1", 1, 1, "running")
         };
         let tasks = [task("t3", 1, 2, "running"), draining, task("t2", 2, 1, "running")];
-        let text = table(&tasks, &canary(), &Last::new()).into_string();
+        let text = table(&tasks, &canary(), &LinesByTask::new()).into_string();
         for part in [
             "<th>v1</th><th>v2 (new)</th>",
             r#"<th scope="row">1</th><td><div>draining on <a href="nodes/n1">worker-1</a><small>"#,
@@ -161,9 +166,9 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         let first = v1::Rollout { from_revision: 0, ..canary() };
-        let text = table(&tasks[..1], &first, &Last::new()).into_string();
+        let text = table(&tasks[..1], &first, &LinesByTask::new()).into_string();
         assert!(text.contains("<th>Slot</th><th>v2 (new)</th>"), "{text}");
-        let none = table(&[], &canary(), &Last::new()).into_string();
+        let none = table(&[], &canary(), &LinesByTask::new()).into_string();
         assert!(none.contains("There are no tasks."), "{none}");
     }
 
@@ -178,7 +183,7 @@ mod tests {
         let problem = "worker-1 did not send them within 2s".to_owned();
         let silent = LastLines { problem, ..LastLines::default() };
         let wrote = LastLines { lines, ..LastLines::default() };
-        let last = Last::from([("t9".to_owned(), wrote), ("t7".to_owned(), silent)]);
+        let last = LinesByTask::from([("t9".to_owned(), wrote), ("t7".to_owned(), silent)]);
         let text = table(&tasks, &canary(), &last).into_string();
         let of = |part: &str| text.find(part).unwrap_or_else(|| panic!("{part}: {text}"));
         let failed = of("worker-1</a><small>exit code 1</small>");
@@ -202,7 +207,7 @@ mod tests {
         let phase = |slot: u32| if slot > 990 { "failed" } else { "running" };
         let tasks: Vec<v1::Task> =
             (1..=1_000).map(|slot| task(&format!("t{slot}"), slot, 2, phase(slot))).collect();
-        let text = table(&tasks, &canary(), &Last::new()).into_string();
+        let text = table(&tasks, &canary(), &LinesByTask::new()).into_string();
         assert_eq!(text.matches(r#"<th scope="row">"#).count(), SLOTS_SHOWN);
         assert_eq!(text.matches("<strong>failed</strong>").count(), 10);
         assert!(text.contains("<p>950 more slots without problems.</p>"), "{text}");
