@@ -59,89 +59,111 @@ fn walk(
     visit: &dyn Fn(&mut Object, Object),
 ) -> Result<(), FieldError> {
     if let (Shape::List(shape), Some(items)) = (shape.full(), value.as_array_mut()) {
-        return items.iter_mut().enumerate().try_for_each(|(i, item)| {
-            walk(key, shape, item, None, visit).map_err(|error| error.within(&format!("[{i}]")))
-        });
+        for (i, item) in items.iter_mut().enumerate() {
+            walk(key, shape, item, None, visit).map_err(|error| error.within(&format!("[{i}]")))?;
+        }
+        return Ok(());
     }
-    let overrides = [Some(contextual(key, value)?), inherited.cloned()];
+
+    let contextual_defaults = contextual(key, value)?;
     let Some(object) = value.as_object_mut() else { return Ok(()) };
     let mut defaults = Object::new();
     for field in shape.fields() {
         let name = &field.name;
-        let overridden = overrides.iter().flatten().find_map(|one| one.get(name));
+        let overridden = contextual_defaults.get(name).or_else(|| inherited?.get(name));
         let default = overridden.or(field.default.as_ref());
+
         // A default has nothing to fill in, and once its items are pruned, it can't be recognized as the default.
-        if let Some(value) = object.get_mut(name).filter(|value| Some(&**value) != default) {
+        if let Some(value) = object.get_mut(name)
+            && Some(&*value) != default
+        {
             walk(name, &field.shape, value, overridden, visit).map_err(|e| e.within(name))?;
         }
-        defaults.extend(default.map(|default| (name.clone(), default.clone())));
+        if let Some(default) = default {
+            defaults.insert(name.clone(), default.clone());
+        }
     }
+
     visit(object, defaults);
     Ok(())
 }
 
 /// The defaults of the object at `key` that depend on where it is, or on its other keys.
 fn contextual(key: &str, object: &Value) -> Result<Value, FieldError> {
-    fn read<T: std::str::FromStr>(value: &Value) -> Option<T> {
-        value.as_str()?.parse().ok()
-    }
     let defaults = match key {
         "" => object.get("schedule").map(|_| json!({ "mode": "job" })),
         "readiness" => Some(json!({ "retries": 1 })),
-        "secrets" => {
-            read(&object["name"]).map(|name| json!({ "target": FileRef::secret_target(&name) }))
-        }
-        "restart" => read::<Span>(&object["delay"]).map(
+        "secrets" => parse_str(&object["name"])
+            .map(|name| json!({ "target": FileRef::secret_target(&name) })),
+        "restart" => parse_str::<Span>(&object["delay"]).map(
             |delay| json!({ "delay_max": Span(delay.0.max(RestartPolicy::default().delay_max)) }),
         ),
         "steps" => {
             object.get("weight").map(|_| json!({ "hold": Span(UpdateSettings::CANARY_WINDOW) }))
         }
-        "metrics" => match read::<MetricName>(&object["name"]) {
-            Some(name) => {
-                let check = MetricCheck::of(name.clone(), read(&object["source"]));
-                let query = check.map_err(|problem| FieldError::new("name", problem))?.query;
-                Some(match MetricCheck::built_in(name) {
-                    Ok(known) => json!({ "query": query, "source": known.source }),
-                    Err(_) => json!({ "query": query }),
-                })
-            }
-            None => None,
-        },
+        "metrics" => metric_defaults(object)?,
         _ => None,
     };
     Ok(defaults.unwrap_or_default())
 }
 
+/// A metric's default query and, for a built-in one, its source.
+fn metric_defaults(metric: &Value) -> Result<Option<Value>, FieldError> {
+    let Some(name) = parse_str::<MetricName>(&metric["name"]) else { return Ok(None) };
+    let check = MetricCheck::of(name.clone(), parse_str(&metric["source"]));
+    let query = check.map_err(|problem| FieldError::new("name", problem))?.query;
+
+    Ok(Some(match MetricCheck::built_in(name) {
+        Ok(built_in) => json!({ "query": query, "source": built_in.source }),
+        Err(_) => json!({ "query": query }),
+    }))
+}
+
+fn parse_str<T: std::str::FromStr>(value: &Value) -> Option<T> {
+    value.as_str()?.parse().ok()
+}
+
 /// Replaces shorthands with what they stand for.
 pub(crate) fn expand(document: &mut Value) -> Result<(), FieldError> {
-    let into_list = |rules: Option<&mut Value>| {
-        if let Some(rule) = rules.filter(|rules| rules.is_object()) {
-            *rule = json!([rule.take()]);
-        }
-    };
     for (i, route) in items(document, "/routes").enumerate() {
         if let Some(parsed) = route.as_str().map(str::parse::<IngressRoute>) {
             *route = json!(parsed.map_err(|e| FieldError::new(format!("routes[{i}]"), e))?);
         }
     }
+
     if let Some(cron) = document.get_mut("schedule").filter(|schedule| schedule.is_string()) {
         *cron = json!({ "cron": cron.take() });
     }
-    into_list(document.pointer_mut("/update/match"));
+
+    wrap_in_list(document.pointer_mut("/update/match"));
     for step in items(document, "/canary/steps") {
-        if step.is_string() {
-            *step = json!({ "weight": step.take() });
-        }
-        into_list(step.get_mut("match"));
-        let Some(step) = step.as_object_mut() else { continue };
-        match step.get("analyze").and_then(Value::as_bool) {
-            Some(true) => step.insert("analyze".to_owned(), json!({})),
-            Some(false) => step.shift_remove("analyze"),
-            None => None,
-        };
+        expand_step(step);
     }
     Ok(())
+}
+
+fn expand_step(step: &mut Value) {
+    if step.is_string() {
+        *step = json!({ "weight": step.take() });
+    }
+    wrap_in_list(step.get_mut("match"));
+
+    let Some(step) = step.as_object_mut() else { return };
+    let Some(analyze) = step.get("analyze").and_then(Value::as_bool) else { return };
+    if analyze {
+        step.insert("analyze".to_owned(), json!({}));
+    } else {
+        step.shift_remove("analyze");
+    }
+}
+
+/// A single rule is short for a list of one.
+fn wrap_in_list(rules: Option<&mut Value>) {
+    if let Some(rule) = rules
+        && rule.is_object()
+    {
+        *rule = json!([rule.take()]);
+    }
 }
 
 /// The opposite of [`expand`], where a shorthand is easier to read.
@@ -154,11 +176,13 @@ pub(crate) fn abbreviate(document: &mut Value) {
             }
         }
     }
+
     for analyze in items(document, "/canary/steps").filter_map(|step| step.get_mut("analyze")) {
         if *analyze == json!({}) {
             *analyze = true.into();
         }
     }
+
     if let Some(keys) = document.as_object_mut()
         && let Some(image) = keys.shift_remove("image")
     {
@@ -170,13 +194,17 @@ pub(crate) fn abbreviate(document: &mut Value) {
 /// stays, and later applies to all steps that the service already has.
 pub(crate) fn spread_window(document: &mut Value) -> Result<(), FieldError> {
     expand(document)?;
-    let has_steps = items(document, "/canary/steps").next().is_some();
+    if items(document, "/canary/steps").next().is_none() {
+        return Ok(());
+    }
+
     let canary = document.get_mut("canary").and_then(Value::as_object_mut);
-    let Some(canary) = canary.filter(|_| has_steps) else { return Ok(()) };
+    let Some(canary) = canary else { return Ok(()) };
     if canary.contains_key("weight") {
         let problem = "a canary has either a weight or steps: keep one of them";
         return Err(FieldError::new("canary.weight", problem));
     }
+
     let Some(Value::String(window)) = canary.shift_remove("window") else { return Ok(()) };
     check_text("Span", &window).map_err(|problem| FieldError::new("canary.window", problem))?;
     for step in items(document, "/canary/steps").filter_map(Value::as_object_mut) {

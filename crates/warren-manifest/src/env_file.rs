@@ -1,6 +1,8 @@
 //! Environment files, in the format of Docker Compose: `export`, quotes, values with several lines, comments and
 //! variables.
 
+use std::collections::BTreeMap;
+
 /// The maximum size of the file, and of all its values after expansion: a few lines of `A=$A$A` would otherwise fill
 /// the memory (a "billion laughs" attack). A service's environment has at most 128 KiB.
 pub const BYTES_MAX: usize = 1024 * 1024;
@@ -36,9 +38,11 @@ pub fn parse_with(
     lookup: Lookup<'_>,
     unset: Unset<'_>,
 ) -> Result<Vec<(String, String)>, String> {
-    let mut found: Vec<(String, String)> = Vec::new();
-    // The index in `found` of each name's last value.
-    let (mut room, mut last) = (BYTES_MAX, std::collections::BTreeMap::<&str, usize>::new());
+    let mut variables: Vec<(String, String)> = Vec::new();
+    // The index in `variables` of each name's last value.
+    let mut last = BTreeMap::<&str, usize>::new();
+    let mut budget = BYTES_MAX;
+
     // Editors on Windows put a byte order mark in front, which would become part of the first name.
     let mut lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
     while let Some((number, line)) = lines.next() {
@@ -46,47 +50,58 @@ pub fn parse_with(
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let at = |why: String| format!("line {number}: {why}");
+
+        let at_line = |why: String| format!("line {number}: {why}");
         let line = line.strip_prefix("export ").unwrap_or(line);
         // Compose also takes `KEY: value`.
         let Some((key, value)) = line.split_once(['=', ':']) else {
             let name = without_comment(line);
-            if name.is_empty() || !name.chars().all(is_name) {
-                return Err(at("expected KEY=VALUE".to_owned()));
+            if name.is_empty() || !name.chars().all(is_name_char) {
+                return Err(at_line("expected KEY=VALUE".to_owned()));
             }
             if let Some(value) = lookup(name) {
-                room = room.checked_sub(value.len()).ok_or_else(|| at(too_large()))?;
-                found.push((name.to_owned(), value));
+                budget = budget.checked_sub(value.len()).ok_or_else(|| at_line(too_large()))?;
+                variables.push((name.to_owned(), value));
             }
             continue;
         };
+
         let key = key.trim();
         if key.is_empty() || key.contains(char::is_whitespace) {
-            return Err(at(format!("`{key}` is not the name of a variable")));
+            return Err(at_line(format!("`{key}` is not the name of a variable")));
         }
+
         let known = |name: &str| {
-            let earlier = last.get(name).and_then(|index| found.get(*index));
+            let earlier = last.get(name).and_then(|index| variables.get(*index));
             lookup(name).or_else(|| earlier.map(|(_, value)| value.clone()))
         };
-        let (trimmed, scope) =
-            (value.trim_start(), Scope { lookup: &known, unset, room, depth: 0 });
-        let value = if let Some(rest) = trimmed.strip_prefix('\'') {
-            quoted(rest, '\'', &mut lines).map(|value| value.replace("\\'", "'"))
-        } else if let Some(rest) = trimmed.strip_prefix('"') {
-            quoted(rest, '"', &mut lines).and_then(|value| expand(&value, true, scope))
-        } else {
-            expand(without_comment(trimmed), false, scope)
-        };
-        let value = value.map_err(at)?;
-        room = room.checked_sub(value.len()).ok_or_else(|| at(too_large()))?;
-        last.insert(key, found.len());
-        found.push((key.to_owned(), value));
+        let scope = Scope { lookup: &known, unset, budget, depth: 0 };
+        let value = parse_value(value.trim_start(), &mut lines, scope).map_err(at_line)?;
+
+        budget = budget.checked_sub(value.len()).ok_or_else(|| at_line(too_large()))?;
+        last.insert(key, variables.len());
+        variables.push((key.to_owned(), value));
     }
-    Ok(found)
+    Ok(variables)
+}
+
+/// Parses the value that starts with `text`. A quoted one may continue in the following `lines`.
+fn parse_value<'t>(
+    text: &'t str,
+    lines: &mut impl Iterator<Item = (u32, &'t str)>,
+    scope: Scope<'_>,
+) -> Result<String, String> {
+    if let Some(rest) = text.strip_prefix('\'') {
+        Ok(quoted(rest, '\'', lines)?.replace("\\'", "'"))
+    } else if let Some(rest) = text.strip_prefix('"') {
+        expand(&quoted(rest, '"', lines)?, Backslash::Escapes, scope)
+    } else {
+        expand(without_comment(text), Backslash::Literal, scope)
+    }
 }
 
 /// Whether `letter` is valid in a variable name.
-fn is_name(letter: char) -> bool {
+fn is_name_char(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || letter == '_'
 }
 
@@ -105,22 +120,34 @@ fn quoted<'t>(
 ) -> Result<String, String> {
     let mut value = String::new();
     loop {
-        let mut escaped = false;
-        let end = line.char_indices().find(|(_, letter)| {
-            let ends = *letter == quote && !escaped;
-            escaped = *letter == '\\' && !escaped;
-            ends
-        });
-        let parts = end.and_then(|(at, _)| Some((line.get(..at)?, line.get(at + 1..)?.trim())));
-        match parts {
-            Some((last, after)) if after.is_empty() || after.starts_with('#') => {
-                return Ok(value + last);
+        if let Some(end) = closing_quote(line, quote) {
+            let after = line[end + 1..].trim();
+            if !after.is_empty() && !after.starts_with('#') {
+                return Err(format!("`{after}` follows the closing quote"));
             }
-            Some((_, after)) => return Err(format!("`{after}` follows the closing quote")),
-            None => value = value + line + "\n",
+            value.push_str(&line[..end]);
+            return Ok(value);
         }
-        line = lines.next().ok_or_else(|| format!("the quote {quote} is not closed"))?.1;
+
+        value.push_str(line);
+        value.push('\n');
+        let Some((_, next)) = lines.next() else {
+            return Err(format!("the quote {quote} is not closed"));
+        };
+        line = next;
     }
+}
+
+/// The offset of the first `quote` that isn't escaped with a backslash.
+fn closing_quote(line: &str, quote: char) -> Option<usize> {
+    let mut is_escaped = false;
+    for (offset, letter) in line.char_indices() {
+        if letter == quote && !is_escaped {
+            return Some(offset);
+        }
+        is_escaped = letter == '\\' && !is_escaped;
+    }
+    None
 }
 
 fn too_large() -> String {
@@ -135,7 +162,7 @@ fn too_large() -> String {
 /// # Errors
 /// The syntax is invalid, a required variable is missing, `unset` fails, or the result exceeds [`BYTES_MAX`].
 pub fn interpolate(text: &str, lookup: Lookup<'_>, unset: Unset<'_>) -> Result<String, String> {
-    expand(text, false, Scope { lookup, unset, room: BYTES_MAX, depth: 0 })
+    expand(text, Backslash::Literal, Scope { lookup, unset, budget: BYTES_MAX, depth: 0 })
 }
 
 #[derive(Clone, Copy)]
@@ -143,26 +170,36 @@ struct Scope<'a> {
     lookup: Lookup<'a>,
     unset: Unset<'a>,
     /// The maximum size of the result, in bytes.
-    room: usize,
+    budget: usize,
     depth: usize,
 }
 
-/// Replaces variables and, if `escapes`, characters after a backslash.
-fn expand(raw: &str, escapes: bool, scope: Scope<'_>) -> Result<String, String> {
-    let (mut value, mut rest) = (String::new(), raw.chars());
+/// What a backslash in a value means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Backslash {
+    Literal,
+    /// It starts an escape sequence, as it does in double quotes.
+    Escapes,
+}
+
+/// Replaces variables and escape sequences.
+fn expand(raw: &str, backslash: Backslash, scope: Scope<'_>) -> Result<String, String> {
+    let mut value = String::new();
+    let mut rest = raw.chars();
     while let Some(letter) = rest.next() {
         match letter {
-            '\\' if escapes => match rest.next() {
+            '\\' if backslash == Backslash::Escapes => match rest.next() {
                 Some('n') => value.push('\n'),
                 Some('r') => value.push('\r'),
                 Some('t') => value.push('\t'),
                 Some(same @ ('"' | '\\' | '$')) => value.push(same),
-                other => value.extend(['\\'].into_iter().chain(other)),
+                Some(other) => value.extend(['\\', other]),
+                None => value.push('\\'),
             },
             '$' => {
                 let (text, after) = variable(rest.as_str(), scope)?;
                 value.push_str(&text);
-                if value.len() > scope.room {
+                if value.len() > scope.budget {
                     return Err(too_large());
                 }
                 rest = after.chars();
@@ -180,27 +217,33 @@ fn variable<'t>(text: &'t str, scope: Scope<'_>) -> Result<(String, &'t str), St
     }
     let (inner, after) = match text.strip_prefix('{') {
         Some(inner) => braced(inner).ok_or("`${` without `}`")?,
-        None if !text.starts_with(|first: char| is_name(first) && !first.is_ascii_digit()) => {
+        None if !text.starts_with(|first: char| is_name_char(first) && !first.is_ascii_digit()) => {
             return Ok(("$".to_owned(), text));
         }
-        None => text.split_at(text.find(|letter| !is_name(letter)).unwrap_or(text.len())),
+        None => split_name(text),
     };
-    let (name, operation) =
-        inner.split_at(inner.find(|letter| !is_name(letter)).unwrap_or(inner.len()));
+
+    let (name, operation) = split_name(inner);
     let invalid = || format!("`${{{inner:.80}}}`: write ${{NAME}} or ${{NAME:-default}}");
     if name.is_empty() || scope.depth == DEPTH_MAX {
         return Err(invalid());
     }
+
     // With a colon, an empty value counts as none.
     let known =
         (scope.lookup)(name).filter(|value| !value.is_empty() || !operation.starts_with(':'));
     let mut rest = operation.strip_prefix(':').unwrap_or(operation).chars();
     let operator = rest.next();
-    let operand = || expand(rest.as_str(), false, Scope { depth: scope.depth + 1, ..scope });
+    let operand =
+        || expand(rest.as_str(), Backslash::Literal, Scope { depth: scope.depth + 1, ..scope });
+
     let value = match (operator, known) {
         (None, _) if !operation.is_empty() => return Err(invalid()),
         (None | Some('-' | '?'), Some(value)) => value,
-        (None, None) => (scope.unset)(name).map(|()| String::new())?,
+        (None, None) => {
+            (scope.unset)(name)?;
+            String::new()
+        }
         (Some('-'), None) | (Some('+'), Some(_)) => operand()?,
         (Some('+'), None) => String::new(),
         (Some('?'), None) => return Err(format!("${name} is required: {}", operand()?)),
@@ -209,15 +252,25 @@ fn variable<'t>(text: &'t str, scope: Scope<'_>) -> Result<(String, &'t str), St
     Ok((value, after))
 }
 
+/// Splits `text` after the variable name that it starts with.
+fn split_name(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|letter| !is_name_char(letter)).unwrap_or(text.len()))
+}
+
 /// Splits the text after `${` at the matching brace. If the braces don't balance, it's the last one.
 fn braced(text: &str) -> Option<(&str, &str)> {
-    let mut open = 1;
-    let end = text.find(|letter| {
-        open += i32::from(letter == '{') - i32::from(letter == '}');
-        open == 0
-    });
-    let end = end.or_else(|| text.rfind('}'))?;
-    Some((&text[..end], &text[end + 1..]))
+    let mut depth = 1;
+    for (offset, letter) in text.char_indices() {
+        match letter {
+            '{' => depth += 1,
+            '}' => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some((&text[..offset], &text[offset + 1..]));
+        }
+    }
+    text.rsplit_once('}')
 }
 
 #[cfg(test)]

@@ -49,17 +49,20 @@ impl ManifestFile {
         if documents.is_empty() {
             return Err(Error::new(source, "there is no service in it", ""));
         }
-        let (mut services, mut names) = (Vec::new(), BTreeSet::new());
+
+        let mut services = Vec::new();
+        let mut names = BTreeSet::new();
         for (index, mut document) in documents.into_iter().enumerate() {
             let subject = subject("service", &document);
-            let spec = service(&mut document).and_then(|spec| {
-                let is_new = names.insert(spec.name.clone());
-                is_new.then_some(spec).ok_or_else(|| FieldError::new("name", "appears twice"))
-            });
-            let spec = spec.map_err(|error| Error {
+            let located = |error: FieldError| Error {
                 message: locate(source, text, index, &subject, &error),
                 hint: ServiceSpec::EXAMPLE.hint_for(&error),
-            })?;
+            };
+
+            let spec = service(&mut document).map_err(located)?;
+            if !names.insert(spec.name.clone()) {
+                return Err(located(FieldError::new("name", "appears twice")));
+            }
             services.push((document, spec));
         }
         Ok(Self { source: source.to_owned(), text: text.to_owned(), services })
@@ -84,6 +87,7 @@ pub fn analysis_templates(source: &str, bytes: &[u8]) -> Result<Vec<AnalysisTemp
     if documents.is_empty() {
         return Err(Error::new(source, "there is no template in it", ""));
     }
+
     let templates = documents.into_iter().enumerate().map(|(index, document)| {
         let subject = subject("template", &document);
         parse_analysis_template(document).map_err(|error| Error {
@@ -102,18 +106,20 @@ fn service(document: &mut Value) -> Result<ServiceSpec, FieldError> {
     if spec.autoscale.is_some() && document.get("replicas").is_some() {
         return Err(FieldError::new("replicas", crate::AUTOSCALED));
     }
+
     let strategy = spec.update.strategy;
-    let (field, why) =
-        if document["update"]["standby"].is_string() && strategy != Strategy::BlueGreen {
-            ("update.standby", "only blue-green keeps the old version ready")
-        } else if document["canary"]["steps"][0].is_object() && !spec.update.uses_its_steps() {
-            ("canary", "only a canary has traffic weights")
-        } else {
-            return Ok(spec);
-        };
-    let problem =
-        format!("{why}, and update.strategy is {strategy}: change it, or leave {field} out");
-    Err(FieldError::new(field, problem))
+    let no_effect = |field: &str, why: &str| {
+        let problem =
+            format!("{why}, and update.strategy is {strategy}: change it, or leave {field} out");
+        FieldError::new(field, problem)
+    };
+    if document["update"]["standby"].is_string() && strategy != Strategy::BlueGreen {
+        return Err(no_effect("update.standby", "only blue-green keeps the old version ready"));
+    }
+    if document["canary"]["steps"][0].is_object() && !spec.update.uses_its_steps() {
+        return Err(no_effect("canary", "only a canary has traffic weights"));
+    }
+    Ok(spec)
 }
 
 fn subject(kind: &str, document: &Value) -> String {

@@ -27,29 +27,41 @@ pub fn patch(
     mask: &[String],
 ) -> Result<ServiceSpec, FieldError> {
     if mask == [REPLACE] {
-        if let (Mode::Replicated { replicas }, Some(keys)) = (current.mode, given.as_object_mut())
-            && keys
-                .get("mode")
-                .map_or_else(|| !keys.contains_key("schedule"), |mode| mode == "replicated")
-        {
-            keys.entry("replicas").or_insert(replicas.into());
-        }
+        keep_replicas(current, &mut given);
         return parse(given);
     }
+
     defaults::spread_window(&mut given)?;
     let mut paths = mask.to_vec();
     if paths.is_empty() {
-        differences(Shape::service(), None, Some(&given), "", true, &mut paths);
+        differences(Shape::service(), None, Some(&given), "", Descend::ObjectsAndMaps, &mut paths);
     }
     if paths.len() > PATHS_MAX {
         return Err(FieldError::new("", format!("changes more than {PATHS_MAX} fields at once")));
     }
-    let edits = paths.iter().map(|text| {
-        let path = Path::parse(text)?;
+
+    let mut edits = Vec::new();
+    for field in &paths {
+        let path = Path::parse(field)?;
         let value = path.get(&given).cloned();
-        Ok((text.as_str(), path, value))
-    });
-    edit(current, &edits.collect::<Result<Vec<_>, FieldError>>()?)
+        edits.push(Edit { field, path, value });
+    }
+    edit(current, &edits)
+}
+
+/// Gives a replacement for a replicated service the current number of replicas, unless it has its own.
+fn keep_replicas(current: &ServiceSpec, given: &mut Value) {
+    let Mode::Replicated { replicas } = current.mode else { return };
+    let Some(keys) = given.as_object_mut() else { return };
+
+    let stays_replicated = match keys.get("mode") {
+        Some(mode) => mode == "replicated",
+        // With a schedule, the default mode is `job`.
+        None => !keys.contains_key("schedule"),
+    };
+    if stays_replicated {
+        keys.entry("replicas").or_insert(replicas.into());
+    }
 }
 
 /// Applies assignments such as `resources.memory=64Mi`. Values other than strings are YAML. An empty value restores a
@@ -58,16 +70,18 @@ pub fn patch(
 /// # Errors
 /// The first unknown path or invalid field.
 pub fn set(spec: &ServiceSpec, values: &[(String, String)]) -> Result<ServiceSpec, FieldError> {
-    let edits = values.iter().map(|(key, text)| {
+    let mut edits = Vec::new();
+    for (key, text) in values {
         let path = Path::parse(key)?;
         let value = match path.shape {
             _ if text.is_empty() && !path.is_map_entry() => Value::Null,
             Shape::Text(_) => text.as_str().into(),
             shape => yaml::value(shape, text).map_err(|problem| FieldError::new(key, problem))?,
         };
-        Ok((key.as_str(), path, Some(value).filter(|value| !value.is_null())))
-    });
-    edit(spec, &edits.collect::<Result<Vec<_>, FieldError>>()?)
+        let value = if value.is_null() { None } else { Some(value) };
+        edits.push(Edit { field: key, path, value });
+    }
+    edit(spec, &edits)
 }
 
 /// The field mask with which [`patch`] turns `before` into `after`. It's never empty.
@@ -77,8 +91,17 @@ pub fn changed_paths(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     if before.update.profile != after.update.profile {
         paths.push("update.profile".to_owned());
     }
-    let (before, after) = (document(&with_profile(before, after.update.profile)), document(after));
-    differences(Shape::service(), Some(&before), Some(&after), "", false, &mut paths);
+
+    let before = document(&with_profile(before, after.update.profile));
+    let after = document(after);
+    differences(
+        Shape::service(),
+        Some(&before),
+        Some(&after),
+        "",
+        Descend::CommonObjects,
+        &mut paths,
+    );
     paths
 }
 
@@ -88,80 +111,118 @@ pub fn changed_paths(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
 /// `seen` is `current` as the client decoded it.
 #[must_use]
 pub fn dropped_field(current: &Value, seen: &Value, next: &Value) -> Option<String> {
-    let known: BTreeSet<_> = leaves(seen).into_keys().map(|(path, _)| path).collect();
+    let known: BTreeSet<_> = leaves(seen).into_keys().map(|leaf| leaf.path).collect();
     let kept = leaves(next);
-    let mut unknown = leaves(current).into_iter().filter(|((path, _), _)| !known.contains(path));
+    let mut unknown = leaves(current).into_iter().filter(|(leaf, _)| !known.contains(&leaf.path));
     let dropped = unknown.find(|(leaf, count)| kept.get(leaf).is_none_or(|kept| kept < count));
-    dropped.map(|((path, _), _)| path)
+    dropped.map(|(leaf, _)| leaf.path)
 }
 
-/// Counts the scalars of a document by path and value. Paths have no indexes, because items may move.
-fn leaves(document: &Value) -> BTreeMap<(String, String), usize> {
-    let (mut leaves, mut open) = (BTreeMap::new(), vec![(String::new(), document)]);
-    while let Some((path, value)) = open.pop() {
+/// A scalar in a document.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Leaf {
+    /// Its path without indexes, because items may move.
+    path: String,
+    value: String,
+}
+
+/// Counts the scalars of a document.
+fn leaves(document: &Value) -> BTreeMap<Leaf, usize> {
+    let mut leaves = BTreeMap::new();
+    let mut unvisited = vec![(String::new(), document)];
+    while let Some((path, value)) = unvisited.pop() {
         match value {
-            Value::Object(keys) => open.extend(keys.iter().map(|(k, v)| (join(&path, k), v))),
-            Value::Array(items) => open.extend(items.iter().map(|one| (format!("{path}[]"), one))),
-            scalar => *leaves.entry((path, scalar.to_string())).or_default() += 1,
+            Value::Object(keys) => unvisited.extend(keys.iter().map(|(k, v)| (join(&path, k), v))),
+            Value::Array(items) => {
+                unvisited.extend(items.iter().map(|item| (format!("{path}[]"), item)))
+            }
+            scalar => *leaves.entry(Leaf { path, value: scalar.to_string() }).or_default() += 1,
         }
     }
     leaves
 }
 
-fn edit(
-    current: &ServiceSpec,
-    edits: &[(&str, Path, Option<Value>)],
-) -> Result<ServiceSpec, FieldError> {
+/// A change to one field.
+struct Edit<'a> {
+    /// The path as the user wrote it.
+    field: &'a str,
+    path: Path,
+    /// `None` removes the field, which restores its default.
+    value: Option<Value>,
+}
+
+fn edit(current: &ServiceSpec, edits: &[Edit<'_>]) -> Result<ServiceSpec, FieldError> {
     let edited = |base: &ServiceSpec| {
         let mut next = document(base);
-        for (text, path, value) in edits {
+        for Edit { field, path, value } in edits {
             path.put(&mut next, value.clone())
-                .map_err(|problem| FieldError::new(*text, problem))?;
+                .map_err(|problem| FieldError::new(*field, problem))?;
         }
         Ok::<_, FieldError>(next)
     };
+
+    // The edits may switch the profile. If so, apply them again on top of its settings.
     let mut next = edited(current)?;
     let profile = next["update"]["profile"].as_str().and_then(|name| name.parse().ok());
     if profile != current.update.profile {
         next = edited(&with_profile(current, profile))?;
     }
+
     let has_replicas = next["mode"] != "global" && next["mode"] != "job";
-    let sets_replicas = edits.iter().any(|(text, ..)| *text == "replicas");
+    let sets_replicas = edits.iter().any(|edit| edit.field == "replicas");
     if sets_replicas && next["autoscale"].is_object() {
         return Err(FieldError::new("replicas", crate::AUTOSCALED));
     }
-    if !has_replicas && !sets_replicas {
-        next.as_object_mut().and_then(|keys| keys.shift_remove("replicas"));
+    if !has_replicas
+        && !sets_replicas
+        && let Some(keys) = next.as_object_mut()
+    {
+        keys.shift_remove("replicas");
     }
+
     build(next)
 }
 
 /// Switching to another profile replaces the rollout settings before the other fields of an update apply.
 fn with_profile(spec: &ServiceSpec, profile: Option<ProfileName>) -> ServiceSpec {
     let mut spec = spec.clone();
-    if let Some(name) = profile.filter(|_| profile != spec.update.profile) {
+    if let Some(name) = profile
+        && profile != spec.update.profile
+    {
         spec.update = spec.update.with_profile(name);
     }
     spec
 }
 
-/// Collects the paths at which two documents differ. With `merges`, it descends into values that only one of them has,
-/// and into maps.
+/// How far [`differences`] descends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Descend {
+    /// Only into objects that both documents have. Anything else is replaced as a whole.
+    CommonObjects,
+    /// Also into new objects, and into maps, so that they're merged.
+    ObjectsAndMaps,
+}
+
+/// Collects the paths at which two documents differ.
 fn differences(
     shape: &Shape,
     before: Option<&Value>,
     after: Option<&Value>,
     path: &str,
-    merges: bool,
+    descend: Descend,
     paths: &mut Vec<String>,
 ) {
+    if before == after {
+        return;
+    }
+
+    let merges = descend == Descend::ObjectsAndMaps;
     match (shape.full(), after) {
-        _ if before == after => {}
         (Shape::Object(fields), Some(after)) if merges || before.is_some() => {
             for field in fields {
                 let before = before.and_then(|before| before.get(&field.name));
                 let path = join(path, &field.name);
-                differences(&field.shape, before, after.get(&field.name), &path, merges, paths);
+                differences(&field.shape, before, after.get(&field.name), &path, descend, paths);
             }
         }
         (Shape::Map(..), Some(Value::Object(map))) if merges => {

@@ -1,7 +1,7 @@
 //! Paths into a document, such as `resources.memory`, `env.LOG` or `routes[0].tls`.
 
 use crate::shape::Shape;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use warren_core::spec::FieldError;
 
 /// A path that exists in the shape of a service manifest.
@@ -20,7 +20,9 @@ enum Segment {
 impl Path {
     /// Parses a path. In a map such as `labels`, the whole rest of the path is the key, because keys may contain dots.
     pub(crate) fn parse(text: &str) -> Result<Self, FieldError> {
-        let (mut segments, mut shape, mut rest) = (Vec::new(), Shape::service(), text);
+        let mut segments = Vec::new();
+        let mut shape = Shape::service();
+        let mut rest = text;
         loop {
             let parent = text[..text.len() - rest.len()].trim_end_matches('.');
             let (segment, inner, after) = match shape.full() {
@@ -38,6 +40,7 @@ impl Path {
                     (Segment::Key(key.to_owned()), &field.shape, after)
                 }
             };
+
             segments.push((shape, segment));
             shape = inner;
             if after.is_empty() {
@@ -68,6 +71,7 @@ impl Path {
         if new.is_none() && self.get(document).is_none() {
             return Ok(());
         }
+
         let mut value = document;
         for (depth, (parent, segment)) in self.segments.iter().enumerate() {
             let removes = new.is_none() && depth + 1 == self.segments.len();
@@ -77,12 +81,7 @@ impl Path {
                     return Ok(());
                 }
                 (Segment::Key(key), Value::Object(object)) => {
-                    // A TCP probe replaces an HTTP probe.
-                    let exclusive = parent.fields().iter().filter(|field| field.is_exclusive);
-                    if exclusive.clone().any(|field| field.name == *key) {
-                        let mut others = exclusive.filter(|field| field.name != *key);
-                        others.find_map(|other| object.shift_remove(&other.name));
-                    }
+                    remove_alternative(parent, object, key);
                     object.entry(key).or_insert_with(|| json!({}))
                 }
                 (Segment::Index(index), Value::Array(items)) if removes => {
@@ -95,7 +94,22 @@ impl Path {
                 (_, _) => return Err("the list has no such item: set the whole list".to_owned()),
             };
         }
+
         *value = new.unwrap_or_default();
         Ok(())
+    }
+}
+
+/// If `key` is one of several mutually exclusive keys, removes the one that it replaces, as a TCP probe replaces an
+/// HTTP probe.
+fn remove_alternative(shape: &Shape, object: &mut Map<String, Value>, key: &str) {
+    let exclusive = shape.fields().iter().filter(|field| field.is_exclusive);
+    if !exclusive.clone().any(|field| field.name == key) {
+        return;
+    }
+
+    let mut others = exclusive.filter(|field| field.name != key);
+    if let Some(replaced) = others.find(|field| object.contains_key(&field.name)) {
+        object.shift_remove(&replaced.name);
     }
 }

@@ -100,11 +100,14 @@ impl Shape {
         if let Some(field) = fields.iter().find(|field| field.name == key) {
             return Ok(field);
         }
+
         let key: String = key.chars().take(80).collect();
         let names = fields.iter().map(|field| field.name.as_str());
         let closest = names.clone().min_by_key(|name| strsim::damerau_levenshtein(name, &key));
         let closest = closest.filter(|name| strsim::damerau_levenshtein(name, &key) <= 2);
-        let parent = fields.iter().find(|it| it.shape.fields().iter().any(|it| it.name == key));
+        let parent =
+            fields.iter().find(|field| field.shape.fields().iter().any(|inner| inner.name == key));
+
         let advice = match (misplaced(&key), closest, parent) {
             (Some(advice), ..) => advice.to_owned(),
             (_, Some(name), _) => format!("did you mean {name}?"),
@@ -116,22 +119,24 @@ impl Shape {
     }
 
     fn of(schema: &Value) -> Self {
-        let of = |schema| Box::new(Self::of(schema));
-        let alternatives = items(&schema["anyOf"]).filter(|one| one["type"] != "null");
+        let boxed = |schema| Box::new(Self::of(schema));
+        let alternatives =
+            items(&schema["anyOf"]).filter(|alternative| alternative["type"] != "null");
         match alternatives.collect::<Vec<_>>()[..] {
             [only] => return Self::of(only),
-            [full, short] => return Self::Either(of(full), of(short)),
+            [full, short] => return Self::Either(boxed(full), boxed(short)),
             _ => {}
         }
+
         if has_type(schema, "integer") {
             let bound = |key: &str, default| schema[key].as_u64().unwrap_or(default);
             Self::Integer(bound("minimum", 0)..=bound("maximum", u32::MAX.into()))
         } else if has_type(schema, "boolean") {
             Self::Boolean
         } else if has_type(schema, "array") {
-            Self::List(of(&schema["items"]))
+            Self::List(boxed(&schema["items"]))
         } else if schema["additionalProperties"].is_object() {
-            Self::Map(of(&schema["propertyNames"]), of(&schema["additionalProperties"]))
+            Self::Map(boxed(&schema["propertyNames"]), boxed(&schema["additionalProperties"]))
         } else if has_type(schema, "object") {
             let exclusive = items(&schema["oneOf"]).flat_map(|variant| fields(variant, true));
             Self::Object(exclusive.chain(fields(schema, false)).collect())

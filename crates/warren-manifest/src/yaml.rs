@@ -62,15 +62,21 @@ pub(crate) fn text<'b>(source: &str, bytes: &'b [u8]) -> Result<&'b str, Error> 
 /// Reads each document of a file.
 pub(crate) fn documents<K: Kind>(source: &str, text: &str) -> Result<Vec<Value>, Error> {
     let documents = serde_saphyr::from_multiple_with_options::<Document<K>>(text, options());
-    documents.map(|all| all.into_iter().map(|one| one.0).collect()).map_err(|error| {
-        let message = error.render_with_formatter(&Wording);
-        let line = wrong_type(error.without_snippet()).and_then(|_| Some(error.location()?.line()));
-        let above =
-            line.map(|line| text.lines().take(usize::try_from(line).unwrap_or(0)).collect());
-        let hint = above.and_then(|above: Vec<_>| K::EXAMPLE.quote(&above));
+    let documents = documents.map_err(|error| {
+        let message = error.render_with_formatter(&ErrorFormatter);
+        let hint = type_hint(&error, text, &K::EXAMPLE);
         let hint = hint.unwrap_or_else(|| K::EXAMPLE.hint.to_owned());
         Error::new(source, message.strip_prefix("error: ").unwrap_or(&message), hint)
-    })
+    })?;
+    Ok(documents.into_iter().map(|document| document.0).collect())
+}
+
+/// If `error` is about a value of the wrong type, quotes the same setting from `example`.
+fn type_hint(error: &Yaml, text: &str, example: &Example) -> Option<String> {
+    wrong_type(error.without_snippet())?;
+    let line = usize::try_from(error.location()?.line()).unwrap_or(0);
+    let above: Vec<_> = text.lines().take(line).collect();
+    example.quote(&above)
 }
 
 /// Parses and validates an image policy. Its keys are still the names of files.
@@ -78,13 +84,16 @@ pub(crate) fn documents<K: Kind>(source: &str, text: &str) -> Result<Vec<Value>,
 /// # Errors
 /// The first problem, with its line.
 pub fn image_policy(source: &str, bytes: &[u8]) -> Result<ImagePolicy, Error> {
-    let (text, hint) = (text(source, bytes)?, "docs/guides/signed-images.md shows a whole policy");
+    let text = text(source, bytes)?;
+    let hint = "docs/guides/signed-images.md shows a whole policy";
     let policy: ImagePolicy = serde_saphyr::from_str_with_options(text, options())
-        .map_err(|error| Error::new(source, error.render_with_formatter(&Wording), hint))?;
-    policy.check().map(|()| policy).map_err(|error| {
+        .map_err(|error| Error::new(source, error.render_with_formatter(&ErrorFormatter), hint))?;
+
+    policy.check().map_err(|error| {
         let line = line(text, 0, &error.field).map(|line| format!("line {line}: "));
         Error::new(source, format_args!("{}{error}", line.unwrap_or_default()), hint)
-    })
+    })?;
+    Ok(policy)
 }
 
 /// Reads one value, such as that of a flag.
@@ -92,16 +101,18 @@ pub(crate) fn value(shape: &'static Shape, text: &str) -> Result<Value, String> 
     serde_saphyr::with_deserializer_from_str_with_options(text, options(), |from| {
         Reader(shape).deserialize(from)
     })
-    .map_err(|error| Wording.format_message(error.without_snippet()).into_owned())
+    .map_err(|error| ErrorFormatter.format_message(error.without_snippet()).into_owned())
 }
 
 /// The line of `field` in the document at `index`, or else of the closest key above it.
 pub(crate) fn line(text: &str, index: usize, field: &str) -> Option<u64> {
     let documents: Vec<Lines> = serde_saphyr::from_multiple_with_options(text, options()).ok()?;
-    let (mut lines, mut found) = (documents.get(index)?, None);
+    let mut lines = documents.get(index)?;
+    let mut found = None;
     for key in field.split(['.', '[', ']', ' ']).filter(|key| !key.is_empty()) {
-        let Some((_, line, inner)) = lines.0.iter().find(|(name, ..)| name == key) else { break };
-        (lines, found) = (inner, Some(*line));
+        let Some(entry) = lines.0.iter().find(|entry| entry.key == key) else { break };
+        found = Some(entry.line);
+        lines = &entry.children;
     }
     found
 }
@@ -174,8 +185,8 @@ impl<'de> Visitor<'de> for Reader {
             Shape::List(_) => "a list",
             Shape::Map(..) | Shape::Object(_) => "a map of keys and values",
             Shape::Either(full, short) => {
-                let (full, short): (&dyn de::Expected, &dyn de::Expected) =
-                    (&Self(full), &Self(short));
+                let full: &dyn de::Expected = &Self(full);
+                let short: &dyn de::Expected = &Self(short);
                 return write!(f, "{short}, or {full}");
             }
         })
@@ -226,11 +237,12 @@ impl<'de> Visitor<'de> for Reader {
         let shape = self.choose(|shape| matches!(shape, Shape::Map(..) | Shape::Object(_)))?;
         let mut object = Map::new();
         while let Some((key, inner)) = map.next_key_seed(Key(shape))? {
-            match map.next_value_seed(Self(inner))? {
-                // Like an absent key, null stands for the default.
-                Value::Null if matches!(shape, Shape::Object(_)) => None,
-                value => object.insert(key, Self::item(value)?),
-            };
+            let value = map.next_value_seed(Self(inner))?;
+            // Like an absent key, null stands for the default.
+            if value.is_null() && matches!(shape, Shape::Object(_)) {
+                continue;
+            }
+            object.insert(key, Self::item(value)?);
         }
         Ok(object.into())
     }
@@ -254,7 +266,13 @@ impl<'de> DeserializeSeed<'de> for Key {
 
 /// The keys or indexes of a YAML value, each with its line.
 #[derive(Default)]
-struct Lines(Vec<(String, u64, Lines)>);
+struct Lines(Vec<KeyLine>);
+
+struct KeyLine {
+    key: String,
+    line: u64,
+    children: Lines,
+}
 
 impl<'de> Deserialize<'de> for Lines {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -282,23 +300,24 @@ impl<'de> Visitor<'de> for Lines {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self, A::Error> {
         while let Some(item) = list.next_element::<Spanned<Self>>()? {
-            self.0.push((self.0.len().to_string(), item.referenced.line(), item.value));
+            let key = self.0.len().to_string();
+            self.0.push(KeyLine { key, line: item.referenced.line(), children: item.value });
         }
         Ok(self)
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some((key, inner)) = map.next_entry::<Spanned<String>, Self>()? {
-            self.0.push((key.value, key.referenced.line(), inner));
+            self.0.push(KeyLine { key: key.value, line: key.referenced.line(), children: inner });
         }
         Ok(self)
     }
 }
 
 /// Rewords the YAML parser's errors for people who write manifests.
-struct Wording;
+struct ErrorFormatter;
 
-impl MessageFormatter for Wording {
+impl MessageFormatter for ErrorFormatter {
     fn format_message<'a>(&self, error: &'a Yaml) -> Cow<'a, str> {
         match (wrong_type(error), error) {
             (Some(message), _) => message.into(),
@@ -329,11 +348,14 @@ fn wrong_type(error: &Yaml) -> Option<&'static str> {
 impl Example {
     /// Quotes the setting from which a required key is missing. Other errors already say what to write.
     pub(crate) fn hint_for(&self, error: &FieldError) -> String {
+        if !error.problem.starts_with("is missing") {
+            return String::new();
+        }
+
         let keys = error.field.split('.').filter_map(|key| key.split('[').next()).enumerate();
         let lines: Vec<_> = keys.map(|(depth, key)| format!("{:depth$}{key}:", "")).collect();
         let lines: Vec<_> = lines.iter().map(String::as_str).collect();
-        let quote = self.quote(&lines).filter(|_| error.problem.starts_with("is missing"));
-        quote.unwrap_or_default()
+        self.quote(&lines).unwrap_or_default()
     }
 
     /// Quotes how the example writes the setting in the last of the lines `above`.
@@ -350,16 +372,19 @@ impl Example {
             std::iter::once(top).chain(example.take_while(|line| !is_top(line))).collect();
 
         // The innermost key that both have.
-        let names = |above: &str, line: &str| {
+        let shares_key = |above: &str, line: &str| {
             line.split_once(':').is_some_and(|(key, _)| above.contains(&format!("{}:", key.trim())))
         };
-        let find = |above: &&str| section.iter().rposition(|line| names(above, line));
+        let find = |above: &&str| section.iter().rposition(|line| shares_key(above, line));
         let at = above.iter().rev().find_map(find)?;
+
         let mut rest = section.iter().skip(at).copied();
         let own = rest.next()?;
         let below = rest.take_while(|line| indent(line) > indent(own));
-        let lines = (at > 0).then_some(top).into_iter().chain([own]).chain(below).take(LINES_MAX);
-        let lines: String = lines.map(|line| format!("\n    {line}")).collect();
+        let mut lines = if at == 0 { vec![own] } else { vec![top, own] };
+        lines.extend(below);
+        let lines: String =
+            lines.iter().take(LINES_MAX).map(|line| format!("\n    {line}")).collect();
         Some(format!("write it as in{lines}"))
     }
 }
