@@ -70,7 +70,12 @@ pub enum Support {
     Refused(&'static str),
 }
 
-pub(crate) struct Key(pub(crate) &'static str, pub(crate) Kind, pub(crate) Support);
+/// A key of a [`Kind::Record`].
+pub(crate) struct Key {
+    pub(crate) name: &'static str,
+    pub(crate) kind: Kind,
+    pub(crate) support: Support,
+}
 
 /// Every key that Warren knows, by its path, such as `services.*.ports.target`. What's below a noted or refused key
 /// isn't listed.
@@ -83,7 +88,7 @@ pub fn key_support() -> BTreeMap<String, Support> {
             Short(_, inner) | ListOf(inner, _) => unvisited.push((prefix, *inner)),
             MapOf(inner) => unvisited.push((format!("{prefix}*."), *inner)),
             Record(keys) => {
-                for Key(name, inner, support) in keys {
+                for Key { name, kind: inner, support } in keys {
                     found.insert(format!("{prefix}{name}"), *support);
                     if *support == Honoured {
                         unvisited.push((format!("{prefix}{name}."), *inner));
@@ -96,12 +101,16 @@ pub fn key_support() -> BTreeMap<String, Support> {
     found
 }
 
+const fn entry(name: &'static str, kind: Kind, support: Support) -> Key {
+    Key { name, kind, support }
+}
+
 const fn key(name: &'static str, kind: Kind) -> Key {
-    Key(name, kind, Honoured)
+    entry(name, kind, Honoured)
 }
 
 const fn refused(name: &'static str, kind: Kind) -> Key {
-    Key(name, kind, Refused("Warren can't honour this key: remove it"))
+    entry(name, kind, Refused("Warren can't honour this key: remove it"))
 }
 
 const TEXTS: Kind = ListOf(&Text, &[]);
@@ -120,7 +129,7 @@ const HOOK: Support = Refused(
 /// The top level of a file.
 pub(crate) const PROJECT: Kind = Record(&[
     key("name", Text),
-    Key("version", Text, Noted("is obsolete")),
+    entry("version", Text, Noted("is obsolete")),
     key("include", ListOf(&Short(Form::Key("path"), &INCLUDE), &["path"])),
     key("services", MapOf(&SERVICE)),
     key("networks", MapOf(&Short(Form::External, &NETWORK))),
@@ -139,8 +148,8 @@ const INCLUDE: Kind = Record(&[
 pub(crate) const SERVICE: Kind = Record(SERVICE_KEYS);
 
 const SERVICE_KEYS: &[Key] = &[
-    Key("annotations", Mapping, METADATA),
-    Key("attach", Bool, LOCAL),
+    entry("annotations", Mapping, METADATA),
+    entry("attach", Bool, LOCAL),
     refused("blkio_config", Any),
     key("build", Short(Form::Key("context"), &BUILD)),
     key("cap_add", TEXTS),
@@ -150,19 +159,19 @@ const SERVICE_KEYS: &[Key] = &[
     key("command", Command),
     key("configs", FILE_MOUNTS),
     key("container_name", Text),
-    Key("cpu_count", Int, WINDOWS),
-    Key("cpu_percent", Float, WINDOWS),
+    entry("cpu_count", Int, WINDOWS),
+    entry("cpu_percent", Float, WINDOWS),
     key("cpu_period", Int),
     key("cpu_quota", Int),
-    Key("cpu_rt_period", Any, CPU),
-    Key("cpu_rt_runtime", Any, CPU),
+    entry("cpu_rt_period", Any, CPU),
+    entry("cpu_rt_runtime", Any, CPU),
     key("cpu_shares", Int),
     key("cpus", Float),
     key("cpuset", Text),
     refused("credential_spec", Any),
     key("depends_on", Short(Form::DependsOn, &MapOf(&DEPENDENCY))),
     key("deploy", DEPLOY),
-    Key("develop", DEVELOP, LOCAL),
+    entry("develop", DEVELOP, LOCAL),
     key("device_cgroup_rules", TEXTS),
     key("devices", ListOf(&Short(Form::Device, &DEVICE), &["target"])),
     key("dns", TEXTS),
@@ -177,7 +186,7 @@ const SERVICE_KEYS: &[Key] = &[
         "extends",
         Short(Form::Key("service"), &Record(&[key("service", Text), key("file", Path)])),
     ),
-    Key(
+    entry(
         "external_links",
         TEXTS,
         Refused("tasks can't link to other containers: share an external network"),
@@ -190,20 +199,20 @@ const SERVICE_KEYS: &[Key] = &[
     key("image", Text),
     key("init", Bool),
     key("ipc", Text),
-    Key("isolation", Text, WINDOWS),
+    entry("isolation", Text, WINDOWS),
     key("label_file", ListOf(&Path, &[])),
     key("labels", Mapping),
     key("links", TEXTS),
     key("logging", Record(&[key("driver", Text), key("options", Mapping)])),
-    Key("mac_address", Text, FIXED),
+    entry("mac_address", Text, FIXED),
     key("mem_limit", Bytes),
     key("mem_reservation", Bytes),
-    Key("mem_swappiness", Int, CGROUP_V1),
+    entry("mem_swappiness", Int, CGROUP_V1),
     key("memswap_limit", Bytes),
     refused("models", Short(Form::Names, &Any)),
     key("network_mode", Text),
     key("networks", Short(Form::Names, &MapOf(&ATTACHMENT))),
-    Key("oom_kill_disable", Bool, CGROUP_V1),
+    entry("oom_kill_disable", Bool, CGROUP_V1),
     refused("oom_score_adj", Int),
     key("pid", Text),
     key("pids_limit", Int),
@@ -212,18 +221,18 @@ const SERVICE_KEYS: &[Key] = &[
         "ports",
         Short(Form::Ports, &ListOf(&PORT, &["host_ip", "published", "target", "protocol"])),
     ),
-    Key("post_start", HOOKS, HOOK),
+    entry("post_start", HOOKS, HOOK),
     key("pre_start", HOOKS),
-    Key("pre_stop", HOOKS, HOOK),
+    entry("pre_stop", HOOKS, HOOK),
     key("privileged", Bool),
     key("profiles", TEXTS),
-    Key(
+    entry(
         "provider",
         Record(&[key("type", Text), key("options", MapOf(&TEXTS))]),
         Refused("Warren only runs images"),
     ),
     key("pull_policy", Text),
-    Key("pull_refresh_after", Text, Noted("every deploy looks up the tag again")),
+    entry("pull_refresh_after", Text, Noted("every deploy looks up the tag again")),
     key("read_only", Bool),
     key("restart", Text),
     key("runtime", Text),
@@ -239,7 +248,7 @@ const SERVICE_KEYS: &[Key] = &[
     key("tmpfs", TEXTS),
     key("tty", Bool),
     key("ulimits", ULIMITS),
-    Key("use_api_socket", Bool, Refused("mount /var/run/docker.sock instead")),
+    entry("use_api_socket", Bool, Refused("mount /var/run/docker.sock instead")),
     key("user", Text),
     key("userns_mode", Text),
     key("uts", Text),
@@ -259,16 +268,16 @@ const BUILD: Kind = Record(&[
     key("dockerfile_inline", Text),
     key("entitlements", TEXTS),
     key("extra_hosts", HOSTS),
-    Key("isolation", Text, WINDOWS),
+    entry("isolation", Text, WINDOWS),
     key("labels", Mapping),
     key("network", Text),
     key("no_cache", Bool),
     key("no_cache_filter", TEXTS),
-    Key("platforms", TEXTS, Noted("the image is built for the nodes' platform")),
-    Key("privileged", Bool, Refused("build the image yourself, and use `warren image push`")),
-    Key("provenance", Text, Noted("a pushed image has no attestations")),
+    entry("platforms", TEXTS, Noted("the image is built for the nodes' platform")),
+    entry("privileged", Bool, Refused("build the image yourself, and use `warren image push`")),
+    entry("provenance", Text, Noted("a pushed image has no attestations")),
     key("pull", Bool),
-    Key("sbom", Text, Noted("a pushed image has no attestations")),
+    entry("sbom", Text, Noted("a pushed image has no attestations")),
     key("secrets", ListOf(&Short(Form::Key("source"), &BUILD_SECRET), &["target"])),
     key("shm_size", Bytes),
     key("ssh", Mapping),
@@ -279,11 +288,11 @@ const BUILD: Kind = Record(&[
 
 const IN_DOCKERFILE: Support = Noted("the Dockerfile's `--mount` decides that");
 const BUILD_SECRET: Kind = Record(&[
-    Key("gid", Text, IN_DOCKERFILE),
-    Key("mode", Kind::Mode, IN_DOCKERFILE),
+    entry("gid", Text, IN_DOCKERFILE),
+    entry("mode", Kind::Mode, IN_DOCKERFILE),
     key("source", Text),
     key("target", Text),
-    Key("uid", Text, IN_DOCKERFILE),
+    entry("uid", Text, IN_DOCKERFILE),
 ]);
 
 const DEPLOY: Kind = Record(&[
@@ -323,7 +332,7 @@ const DEPLOY: Kind = Record(&[
             key("window", Duration),
         ]),
     ),
-    Key("rollback_config", UPDATE, Noted("a rollback uses the settings of the update")),
+    entry("rollback_config", UPDATE, Noted("a rollback uses the settings of the update")),
     key("update_config", UPDATE),
 ]);
 
@@ -356,7 +365,7 @@ const HEALTHCHECK: Kind = Record(&[
     key("disable", Bool),
     key("interval", Duration),
     key("retries", Int),
-    Key("start_interval", Duration, Noted("until its first success, a check runs every second")),
+    entry("start_interval", Duration, Noted("until its first success, a check runs every second")),
     key("start_period", Duration),
     key("test", Short(Form::Test, &Command)),
     key("timeout", Duration),
@@ -368,7 +377,7 @@ const HOOK_KEYS: &[Key] = &[
     key("command", Command),
     key("environment", Mapping),
     key("image", Text),
-    Key("per_replica", Bool, Refused("a step runs once for each version: use the entrypoint")),
+    entry("per_replica", Bool, Refused("a step runs once for each version: use the entrypoint")),
     refused("privileged", Bool),
     key("user", Text),
     key("working_dir", Text),
@@ -378,7 +387,7 @@ const PORT: Kind = Record(&[
     key("app_protocol", Text),
     key("host_ip", Text),
     key("mode", Text),
-    Key("name", Text, METADATA),
+    entry("name", Text, METADATA),
     key("protocol", Text),
     key("published", Text),
     key("target", Int),
@@ -391,10 +400,10 @@ const MOUNT: Kind = Record(&[
             key("create_host_path", Bool),
             key("propagation", Text),
             refused("recursive", Text),
-            Key("selinux", Text, Noted("Warren doesn't relabel files")),
+            entry("selinux", Text, Noted("Warren doesn't relabel files")),
         ]),
     ),
-    Key("consistency", Text, LOCAL),
+    entry("consistency", Text, LOCAL),
     refused("image", Any),
     key("read_only", Bool),
     key("source", Text),
@@ -404,8 +413,8 @@ const MOUNT: Kind = Record(&[
     key(
         "volume",
         Record(&[
-            Key("labels", Mapping, METADATA),
-            Key("nocopy", Bool, Noted("a new volume gets the image's files")),
+            entry("labels", Mapping, METADATA),
+            entry("nocopy", Bool, Noted("a new volume gets the image's files")),
             refused("subpath", Text),
         ]),
     ),
@@ -438,26 +447,26 @@ const GPUS: Kind = ListOf(
 
 const ATTACHMENT: Kind = Record(&[
     key("aliases", TEXTS),
-    Key("driver_opts", Mapping, ADDRESSING),
-    Key("gw_priority", Int, ADDRESSING),
+    entry("driver_opts", Mapping, ADDRESSING),
+    entry("gw_priority", Int, ADDRESSING),
     refused("interface_name", Text),
     // `networks.rs` refuses an address that anything may depend on.
-    Key("ipv4_address", Text, ADDRESSING),
-    Key("ipv6_address", Text, ADDRESSING),
-    Key("link_local_ips", TEXTS, FIXED),
-    Key("mac_address", Text, FIXED),
-    Key("priority", Int, ADDRESSING),
+    entry("ipv4_address", Text, ADDRESSING),
+    entry("ipv6_address", Text, ADDRESSING),
+    entry("link_local_ips", TEXTS, FIXED),
+    entry("mac_address", Text, FIXED),
+    entry("priority", Int, ADDRESSING),
 ]);
 
 const NETWORK: Kind = Record(&[
-    Key("attachable", Bool, ADDRESSING),
+    entry("attachable", Bool, ADDRESSING),
     key("driver", Text),
     key("driver_opts", Mapping),
-    Key("enable_ipv4", Bool, ADDRESSING),
-    Key("enable_ipv6", Bool, Noted("tasks only have IPv4 addresses")),
+    entry("enable_ipv4", Bool, ADDRESSING),
+    entry("enable_ipv6", Bool, Noted("tasks only have IPv4 addresses")),
     key("external", Bool),
     key("internal", Bool),
-    Key(
+    entry(
         "ipam",
         Record(&[
             key("config", ListOf(&Any, &["subnet"])),
@@ -466,7 +475,7 @@ const NETWORK: Kind = Record(&[
         ]),
         ADDRESSING,
     ),
-    Key("labels", Mapping, METADATA),
+    entry("labels", Mapping, METADATA),
     key("name", Text),
 ]);
 
@@ -474,7 +483,7 @@ const VOLUME: Kind = Record(&[
     key("driver", Text),
     key("driver_opts", Mapping),
     key("external", Bool),
-    Key("labels", Mapping, METADATA),
+    entry("labels", Mapping, METADATA),
     key("name", Text),
 ]);
 
@@ -485,7 +494,7 @@ const FILE: Kind = Record(&[
     key("environment", Text),
     key("external", Bool),
     key("file", Path),
-    Key("labels", Mapping, METADATA),
+    entry("labels", Mapping, METADATA),
     key("name", Text),
     refused("template_driver", Text),
 ]);

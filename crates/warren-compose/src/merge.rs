@@ -9,26 +9,26 @@ pub(crate) fn merge(base: &mut Node, over: Node, kind: Kind) {
     if let Kind::Short(_, long) = kind {
         return merge(base, over, *long);
     }
-    // The options of one logging driver mean nothing to another.
-    let drivers =
-        base.str_at("driver").zip(over.str_at("driver")).filter(|_| base.get("options").is_some());
-    let is_other_driver =
-        matches!(kind, Kind::Record(_)) && drivers.is_some_and(|(old, new)| old != new);
+
     if over.tag != Tag::Merge
         || base.tag == Tag::Reset
         || matches!(kind, Kind::Command)
-        || is_other_driver
+        || switches_driver(base, &over, kind)
     {
         *base = over;
         return;
     }
+
     match (&mut base.value, over.value) {
         (_, Value::Null) => {}
         (Value::Map(map), Value::Map(more)) => {
             for (name, node) in more {
-                match map.get_mut(&name).filter(|_| !matches!(kind, Kind::Mapping)) {
-                    Some(old) => merge(old, node, kind.of(&name)),
-                    None => drop(map.insert(name, node)),
+                if !matches!(kind, Kind::Mapping)
+                    && let Some(old) = map.get_mut(&name)
+                {
+                    merge(old, node, kind.of(&name));
+                } else {
+                    map.insert(name, node);
                 }
             }
         }
@@ -42,11 +42,19 @@ pub(crate) fn merge(base: &mut Node, over: Node, kind: Kind) {
     }
 }
 
+/// Whether `over` names another driver than the one that `base` has options for. The options of one logging driver
+/// mean nothing to another.
+fn switches_driver(base: &Node, over: &Node, kind: Kind) -> bool {
+    let Some(old) = base.str_at("driver") else { return false };
+    let Some(new) = over.str_at("driver") else { return false };
+    matches!(kind, Kind::Record(_)) && base.get("options").is_some() && old != new
+}
+
 impl Kind {
     /// The type of the value of a key in a map of this type.
     fn of(self, name: &str) -> Self {
         if let Self::Record(keys) = self {
-            return keys.iter().find(|key| key.0 == name).map_or(Self::Any, |key| key.1);
+            return keys.iter().find(|key| key.name == name).map_or(Self::Any, |key| key.kind);
         }
         if let Self::MapOf(item) = self { *item } else { Self::Any }
     }
@@ -55,24 +63,46 @@ impl Kind {
 /// Lets each item replace an earlier one that has the same values at the keys `identity`, or without keys an equal one.
 /// An item with none of these keys is identified by its `source`, if it has one.
 pub(crate) fn unique(items: Vec<Node>, identity: &[&str]) -> Vec<Node> {
-    let (mut kept, mut places) = (Vec::<Node>::new(), BTreeMap::new());
-    for (index, item) in items.into_iter().enumerate() {
-        let values: Vec<_> = identity
-            .iter()
-            .map(|key| item.get(key).map(|node| node.to_json().to_string()))
-            .collect();
-        let values = match item.str_at("source") {
-            _ if identity.is_empty() => vec![Some(item.to_json().to_string())],
-            _ if values.iter().any(Option::is_some) => values,
-            Some(source) => vec![None, Some(source.to_owned())],
-            None => vec![None, None, Some(index.to_string())],
+    let mut kept: Vec<Node> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for item in items {
+        let Some(id) = item_id(&item, identity) else {
+            kept.push(item);
+            continue;
         };
-        match *places.entry(values).or_insert(kept.len()) {
-            place if place == kept.len() => kept.push(item),
-            place => kept[place] = item,
+
+        let position = *positions.entry(id).or_insert(kept.len());
+        if position == kept.len() {
+            kept.push(item);
+        } else {
+            kept[position] = item;
         }
     }
     kept
+}
+
+/// What makes two items of a list the same.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum ItemId {
+    /// The whole item, as JSON.
+    Whole(String),
+    /// Its values at the identifying keys, as JSON.
+    Keys(Vec<Option<String>>),
+    Source(String),
+}
+
+/// `None` for an item that nothing identifies, and that therefore never replaces another.
+fn item_id(item: &Node, identity: &[&str]) -> Option<ItemId> {
+    let json = |node: &Node| node.to_json().to_string();
+    if identity.is_empty() {
+        return Some(ItemId::Whole(json(item)));
+    }
+
+    let values: Vec<_> = identity.iter().map(|key| item.get(key).map(json)).collect();
+    if values.iter().any(Option::is_some) {
+        return Some(ItemId::Keys(values));
+    }
+    item.str_at("source").map(|source| ItemId::Source(source.to_owned()))
 }
 
 /// Removes what `!reset` has marked, once nothing more is merged.
@@ -82,5 +112,7 @@ pub(crate) fn remove_resets(node: &mut Node) {
     } else if let Value::List(items) = &mut node.value {
         items.retain(|node| node.tag != Tag::Reset);
     }
-    node.children_mut().into_iter().for_each(remove_resets);
+    for child in node.children_mut() {
+        remove_resets(child);
+    }
 }

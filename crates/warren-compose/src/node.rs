@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use warren_core::safe_text;
 
 /// A place in a file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -36,9 +37,11 @@ impl Position {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Position { file, line, column } = &self.at;
-        let place = if *line == 0 { file.to_string() } else { format!("{file}:{line}:{column}") };
-        let [place, key] = [&place, &self.key].map(|it| warren_core::safe_text::line(it));
-        let parts = [&*place, &*key, &self.message].into_iter().filter(|part| !part.is_empty());
+        let location =
+            if *line == 0 { file.to_string() } else { format!("{file}:{line}:{column}") };
+        let location = safe_text::line(&location);
+        let key = safe_text::line(&self.key);
+        let parts = [&*location, &*key, &self.message].into_iter().filter(|part| !part.is_empty());
         f.write_str(&parts.collect::<Vec<_>>().join(": "))
     }
 }
@@ -235,7 +238,7 @@ pub(crate) fn child(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
-/// The way from `base` to `path`, which are both absolute.
+/// The relative path from `base` to `path`, which are both absolute.
 pub(crate) fn relative_to(path: &Path, base: &Path) -> String {
     let found = base
         .ancestors()

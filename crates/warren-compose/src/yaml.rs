@@ -10,84 +10,132 @@ const DEPTH_MAX: usize = 64;
 /// The approximate memory of a node apart from its text, in bytes.
 const NODE_BYTES: usize = 100;
 
-/// A node with its size in bytes and its height, once aliases are expanded.
+/// The parser's anchor ID for a node without an anchor.
+const NO_ANCHOR: usize = 0;
+
+const TOO_LARGE: &str = "the project is too large once its aliases are expanded: check for aliases that repeat each other";
+
+/// A node with its size, once aliases are expanded.
 #[derive(Clone)]
-struct Measured(Node, usize, usize);
+struct Measured {
+    node: Node,
+    bytes: usize,
+    /// The number of levels below it.
+    height: usize,
+}
 
 /// A list or a map whose end hasn't been read yet.
 struct Open {
-    node: Measured,
+    measured: Measured,
     anchor: usize,
     /// The keys and values of a map alternate.
     children: Vec<Node>,
 }
 
-/// Parses all documents of a file. Their size is subtracted from `room`, which stops a "billion laughs" attack.
-pub(crate) fn parse(file: &Arc<str>, text: &str, room: &mut usize) -> Result<Vec<Node>, Problem> {
+/// Assembles documents from the parser's events.
+struct TreeBuilder<'a> {
+    /// How many more bytes the project may take.
+    budget: &'a mut usize,
+    documents: Vec<Node>,
+    /// The collections around the next node, outermost first.
+    open: Vec<Open>,
+    anchors: BTreeMap<usize, Measured>,
+}
+
+/// Parses all documents of a file. Their size is subtracted from `budget`, which stops a "billion laughs" attack.
+pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut usize) -> Result<Vec<Node>, Problem> {
     let position =
         |line, column: usize| Position { file: Arc::clone(file), line, column: column + 1 };
-    let (mut documents, mut open) = (Vec::new(), Vec::<Open>::new());
-    let mut anchors = BTreeMap::<usize, Measured>::new();
+
+    let mut builder =
+        TreeBuilder { budget, documents: Vec::new(), open: Vec::new(), anchors: BTreeMap::new() };
     for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
         let (event, span) = event.map_err(|error| {
             position(error.marker().line(), error.marker().col()).problem("", error.info())
         })?;
-        let at = position(span.start.line(), span.start.col());
-        let node = |value, tag: Option<&YamlTag>| Node {
+        builder.handle(event, &position(span.start.line(), span.start.col()))?;
+    }
+    Ok(builder.documents)
+}
+
+impl TreeBuilder<'_> {
+    fn handle(&mut self, event: Event<'_>, at: &Position) -> Result<(), Problem> {
+        let new_node = |value, tag: Option<&YamlTag>| Node {
             value,
             at: at.clone(),
             tag: tag_of(tag),
             is_private: false,
         };
-        let is_list = matches!(event, Event::SequenceStart(..));
-        let (done, anchor, cost) = match event {
-            Event::SequenceStart(_, anchor, tag) | Event::MappingStart(_, anchor, tag) => {
-                let value = if is_list { Value::List(Vec::new()) } else { Value::Map(Map::new()) };
-                let node = Measured(node(value, tag.as_deref()), NODE_BYTES, 0);
-                open.push(Open { node, anchor, children: Vec::new() });
-                continue;
+
+        match event {
+            Event::SequenceStart(_, anchor, tag) => {
+                self.start_collection(new_node(Value::List(Vec::new()), tag.as_deref()), anchor);
             }
+            Event::MappingStart(_, anchor, tag) => {
+                self.start_collection(new_node(Value::Map(Map::new()), tag.as_deref()), anchor);
+            }
+            Event::SequenceEnd | Event::MappingEnd => self.end_collection(at)?,
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = tag.as_ref().is_some_and(|tag| tag.suffix() == "str");
                 let is_typed = style == ScalarStyle::Plain && !is_text;
                 let value = if is_typed { scalar(&text) } else { (*text).into() };
+
+                let node = new_node(value, tag.as_deref());
                 let bytes = NODE_BYTES + text.len();
-                (Measured(node(value, tag.as_deref()), bytes, 0), anchor, bytes)
-            }
-            Event::SequenceEnd | Event::MappingEnd => {
-                let Some(Open { node: Measured(node, bytes, height), anchor, children }) =
-                    open.pop()
-                else {
-                    continue;
-                };
-                (Measured(close(node, children)?, bytes, height), anchor, NODE_BYTES)
+                self.add_node(Measured { node, bytes, height: 0 }, anchor, bytes, at)?;
             }
             Event::Alias(anchor) => {
-                let known = anchors
-                    .get(&anchor)
-                    .ok_or_else(|| at.problem("", "an alias can't contain itself"))?;
-                (known.clone(), 0, known.1)
+                let Some(copy) = self.anchors.get(&anchor).cloned() else {
+                    return Err(at.problem("", "an alias can't contain itself"));
+                };
+                let cost = copy.bytes;
+                self.add_node(copy, NO_ANCHOR, cost, at)?;
             }
-            _ => continue,
-        };
-        *room = room.checked_sub(cost + if anchor == 0 { 0 } else { done.1 }).ok_or_else(|| {
-            at.problem("", "the project is too large once its aliases are expanded: check for aliases that repeat each other")
-        })?;
-        if open.len() + done.2 > DEPTH_MAX {
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn start_collection(&mut self, node: Node, anchor: usize) {
+        let measured = Measured { node, bytes: NODE_BYTES, height: 0 };
+        self.open.push(Open { measured, anchor, children: Vec::new() });
+    }
+
+    fn end_collection(&mut self, at: &Position) -> Result<(), Problem> {
+        let Some(Open { mut measured, anchor, children }) = self.open.pop() else { return Ok(()) };
+        measured.node = fill_collection(measured.node, children)?;
+        // The children were charged when they were added.
+        self.add_node(measured, anchor, NODE_BYTES, at)
+    }
+
+    /// Adds a complete node to its parent, or as a document, and charges `cost` bytes for it.
+    fn add_node(
+        &mut self,
+        measured: Measured,
+        anchor: usize,
+        cost: usize,
+        at: &Position,
+    ) -> Result<(), Problem> {
+        // An anchor keeps a second copy of the whole node.
+        let cost = if anchor == NO_ANCHOR { cost } else { cost + measured.bytes };
+        *self.budget = self.budget.checked_sub(cost).ok_or_else(|| at.problem("", TOO_LARGE))?;
+        if self.open.len() + measured.height > DEPTH_MAX {
             return Err(at.problem("", format!("is nested more than {DEPTH_MAX} levels deep")));
         }
-        if anchor != 0 {
-            anchors.insert(anchor, done.clone());
+
+        if anchor != NO_ANCHOR {
+            self.anchors.insert(anchor, measured.clone());
         }
-        match open.last_mut() {
-            Some(Open { node: Measured(_, bytes, height), children, .. }) => {
-                (*bytes, *height) = (*bytes + done.1, (*height).max(done.2 + 1));
-                children.push(done.0);
+        match self.open.last_mut() {
+            Some(parent) => {
+                parent.measured.bytes += measured.bytes;
+                parent.measured.height = parent.measured.height.max(measured.height + 1);
+                parent.children.push(measured.node);
             }
-            None => documents.push(done.0),
+            None => self.documents.push(measured.node),
         }
+        Ok(())
     }
-    Ok(documents)
 }
 
 fn tag_of(tag: Option<&YamlTag>) -> Tag {
@@ -99,12 +147,16 @@ fn tag_of(tag: Option<&YamlTag>) -> Tag {
 }
 
 /// Fills a list or a map. A map's own keys win over those from `<<`, and among these the first wins.
-fn close(mut node: Node, children: Vec<Node>) -> Result<Node, Problem> {
+fn fill_collection(mut node: Node, children: Vec<Node>) -> Result<Node, Problem> {
     let Value::Map(map) = &mut node.value else {
         return Ok(Node { value: Value::List(children), ..node });
     };
-    let (mut children, mut inherited) = (children.into_iter(), Vec::new());
-    while let Some((key, value)) = children.next().zip(children.next()) {
+
+    let mut children = children.into_iter();
+    let mut inherited = Vec::new();
+    while let Some(key) = children.next()
+        && let Some(value) = children.next()
+    {
         let name = key.text().ok_or_else(|| key.at.problem("", "a key must be a string"))?;
         if name == "<<" {
             inherited.extend(if let Value::List(maps) = value.value { maps } else { vec![value] });
@@ -115,6 +167,7 @@ fn close(mut node: Node, children: Vec<Node>) -> Result<Node, Problem> {
             ));
         }
     }
+
     for other in inherited {
         let Value::Map(other) = other.value else {
             return Err(other.at.problem("<<", "only merges maps"));
@@ -137,14 +190,23 @@ fn scalar(text: &str) -> Value {
         }
         _ => {}
     }
-    let plain = text.replace('_', "");
-    let (sign, digits) = plain.split_at(usize::from(plain.starts_with(['+', '-'])));
+
+    let number = text.replace('_', "");
+    if let Some(integer) = parse_integer(&number) {
+        return Value::Int(integer);
+    }
+    match number.parse::<f64>() {
+        Ok(float) if float.is_finite() => Value::Float(float),
+        Ok(_) | Err(_) => text.into(),
+    }
+}
+
+fn parse_integer(text: &str) -> Option<i64> {
+    let (sign, digits) = if text.starts_with(['+', '-']) { text.split_at(1) } else { ("", text) };
     let prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)];
-    let int = prefixes.into_iter().find_map(|(prefix, radix)| {
+    prefixes.into_iter().find_map(|(prefix, radix)| {
         let digits =
             digits.strip_prefix(prefix).filter(|rest| rest.starts_with(char::is_alphanumeric))?;
         i64::from_str_radix(&format!("{sign}{digits}"), radix).ok()
-    });
-    let float = || plain.parse().ok().filter(|number: &f64| number.is_finite()).map(Value::Float);
-    int.map(Value::Int).or_else(float).unwrap_or_else(|| text.into())
+    })
 }

@@ -121,7 +121,7 @@ impl ServiceReader<'_, '_> {
         }
 
         // Otherwise, repeating only some of the flags would be a change.
-        routes.sort_by_cached_key(|route| place_of(route));
+        routes.sort_by_cached_key(|route| host_and_path(route));
         routes
     }
 
@@ -133,16 +133,15 @@ impl ServiceReader<'_, '_> {
             .entries("services")
             .flat_map(|(_, service)| service.items("x-warren.routes"));
         let of_files = entries.filter_map(|entry| {
-            entry.text().or_else(|| {
-                Some(format!(
-                    "{}{}",
-                    entry.str_at("host")?,
-                    entry.str_at("path").unwrap_or_default()
-                ))
-            })
+            if let Some(text) = entry.text() {
+                return Some(text);
+            }
+            let host = entry.str_at("host")?;
+            let path = entry.str_at("path").unwrap_or_default();
+            Some(format!("{host}{path}"))
         });
 
-        of_flags.chain(of_files).any(|text| place_of(&text) == Some(route.place()))
+        of_flags.chain(of_files).any(|text| host_and_path(&text) == Some(route.place()))
     }
 
     fn overlay(&mut self, manifest: &mut Json, key: &str, node: &Node) {
@@ -167,8 +166,10 @@ impl ServiceReader<'_, '_> {
         let section = field.split('.').next().unwrap_or_default();
 
         let extension = format!("x-warren.{section}");
-        let origins =
-            ORIGINS.iter().filter(|(ours, _)| [field, section].contains(ours)).map(|(_, key)| *key);
+        let origins = ORIGINS
+            .iter()
+            .filter(|(manifest_field, _)| [field, section].contains(manifest_field))
+            .map(|(_, key)| *key);
         let mut keys = [extension.as_str()].into_iter().chain(origins).chain([section]);
         let key = keys.find(|key| self.node.find(key).is_some()).unwrap_or_default();
 
@@ -193,6 +194,6 @@ impl ServiceReader<'_, '_> {
 }
 
 /// The hostname and path of a route, if it's valid.
-fn place_of(route: &str) -> Option<String> {
+fn host_and_path(route: &str) -> Option<String> {
     Some(route.parse::<IngressRoute>().ok()?.place())
 }

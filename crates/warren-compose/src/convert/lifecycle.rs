@@ -106,10 +106,10 @@ impl ServiceReader<'_, '_> {
             return;
         }
 
-        match self
+        let order = self
             .value("x-warren.update.order")
-            .or_else(|| self.value("deploy.update_config.order"))
-        {
+            .or_else(|| self.value("deploy.update_config.order"));
+        match order {
             Some(Order::StartFirst) => return,
             Some(Order::StopFirst) => {}
             None => {

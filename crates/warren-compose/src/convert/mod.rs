@@ -16,7 +16,7 @@ mod reader;
 mod readiness;
 mod service;
 
-use crate::keys::{Kind, PROJECT, Support};
+use crate::keys::{Key, Kind, PROJECT, Support};
 use crate::load::Project;
 use crate::node::{Node, Problem, Value, child};
 use reader::ServiceReader;
@@ -56,7 +56,7 @@ pub enum PathKind {
 
 /// What the caller knows or decides beyond the project's files.
 pub struct Facts<'a> {
-    /// Looks at an absolute path.
+    /// Classifies an absolute path.
     pub path: &'a dyn Fn(&Path) -> PathKind,
     /// The config of an image, of which `Volumes` and `Healthcheck` are read. `null` if it's unknown.
     pub image: &'a dyn Fn(&str) -> Json,
@@ -103,17 +103,18 @@ impl Plan {
     /// read-only mount.
     #[must_use]
     pub fn mount_points(&self, name: &str) -> Vec<PathBuf> {
-        let templates = self.members.iter().map(|member| &member.spec.template);
-        let inside = templates.flat_map(|template| {
-            let files = template.files.iter().filter(|file| file.name.as_str() == name);
-            files.flat_map(|file| {
-                template
-                    .mounts
-                    .iter()
-                    .filter_map(|it| Path::new(&it.target).strip_prefix(&file.target).ok())
-            })
-        });
-        inside.map(Path::to_owned).collect()
+        let mut mount_points = Vec::new();
+        for member in &self.members {
+            let template = &member.spec.template;
+            for file in template.files.iter().filter(|file| file.name.as_str() == name) {
+                for mount in &template.mounts {
+                    if let Ok(inside) = Path::new(&mount.target).strip_prefix(&file.target) {
+                        mount_points.push(inside.to_owned());
+                    }
+                }
+            }
+        }
+        mount_points
     }
 }
 
@@ -247,9 +248,10 @@ pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem
 /// The name of the app that a project becomes.
 #[must_use]
 pub fn app_name(project: &str) -> String {
-    let is_odd =
-        !project.trim_start_matches(['_', '-']).starts_with(|it: char| it.is_ascii_alphabetic());
-    label(&format!("{}{project}", if is_odd { "app-" } else { "" }), APP_BYTES_MAX)
+    let starts_with_letter =
+        project.trim_start_matches(['_', '-']).starts_with(|c: char| c.is_ascii_alphabetic());
+    let prefix = if starts_with_letter { "" } else { "app-" };
+    label(&format!("{prefix}{project}"), APP_BYTES_MAX)
 }
 
 /// The name in the cluster of a service in an app's compose file.
@@ -279,27 +281,34 @@ impl<'a> Converter<'a> {
     fn triage(&mut self, node: &Node, kind: Kind, path: &str) {
         match (kind, &node.value) {
             (Kind::Short(_, long), _) => self.triage(node, *long, path),
-            (Kind::ListOf(item, _), Value::List(items)) => {
-                items.iter().for_each(|node| self.triage(node, *item, path))
-            }
-            (Kind::MapOf(item), Value::Map(map)) => {
-                map.iter().for_each(|(name, node)| self.triage(node, *item, &child(path, name)))
-            }
-            (Kind::Record(keys), _) => {
-                let is_set = |node: &&Node| node.value != Value::Bool(false);
-                for (key, node) in
-                    keys.iter().filter_map(|key| Some((key, node.get(key.0).filter(is_set)?)))
-                {
-                    match key.2 {
-                        Support::Honoured => self.triage(node, key.1, &child(path, key.0)),
-                        Support::Noted(why) => {
-                            self.note(node, &child(path, key.0), format!("has no effect: {why}"))
-                        }
-                        Support::Refused(why) => self.refuse(node, &child(path, key.0), why),
-                    }
+            (Kind::ListOf(item_kind, _), Value::List(items)) => {
+                for item in items {
+                    self.triage(item, *item_kind, path);
                 }
             }
+            (Kind::MapOf(value_kind), Value::Map(map)) => {
+                for (name, value) in map {
+                    self.triage(value, *value_kind, &child(path, name));
+                }
+            }
+            (Kind::Record(keys), _) => self.triage_record(node, keys, path),
             _ => {}
+        }
+    }
+
+    fn triage_record(&mut self, record: &Node, keys: &[Key], path: &str) {
+        for key in keys {
+            let Some(node) = record.get(key.name) else { continue };
+            if node.value == Value::Bool(false) {
+                continue;
+            }
+
+            let path = child(path, key.name);
+            match key.support {
+                Support::Honoured => self.triage(node, key.kind, &path),
+                Support::Noted(why) => self.note(node, &path, format!("has no effect: {why}")),
+                Support::Refused(why) => self.refuse(node, &path, why),
+            }
         }
     }
 
@@ -317,17 +326,18 @@ impl<'a> Converter<'a> {
 
     /// The name of a network, a secret or a config in the cluster: `APP_KEY`, unless it's external or has a name.
     fn object_name(&self, key: &str, declared: &Node) -> String {
-        match declared.str_at("name") {
-            Some(name)
-                if name != format!("{}_{key}", self.project.name)
-                    || declared.is_true("external") =>
-            {
-                name.to_owned()
-            }
-            Some(_) | None if self.plan.app.len() + key.len() < 63 => {
-                format!("{}_{key}", self.plan.app)
-            }
-            Some(_) | None => self.name_for(key),
+        // The loader has already given every unnamed object Compose's default name.
+        let default_name = format!("{}_{key}", self.project.name);
+        if let Some(name) = declared.str_at("name")
+            && (name != default_name || declared.is_true("external"))
+        {
+            return name.to_owned();
+        }
+
+        if self.plan.app.len() + key.len() < 63 {
+            format!("{}_{key}", self.plan.app)
+        } else {
+            self.name_for(key)
         }
     }
 
@@ -354,9 +364,12 @@ fn label(name: &str, length: usize) -> String {
 
 /// The 32-bit FNV-1a hash, as eight digits. It names volumes, so it must never change.
 fn hash(text: &str) -> String {
-    format!(
-        "{:08x}",
-        text.bytes()
-            .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
-    )
+    const OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const PRIME: u32 = 0x0100_0193;
+
+    let mut hash = OFFSET_BASIS;
+    for byte in text.bytes() {
+        hash = (hash ^ u32::from(byte)).wrapping_mul(PRIME);
+    }
+    format!("{hash:08x}")
 }

@@ -112,13 +112,13 @@ impl<'a> ServiceReader<'_, 'a> {
         };
 
         let mut lender = ServiceReader { converter: self.converter, name, node };
-        let mut theirs = Template::new(lender.image());
-        lender.add_declared_mounts(&mut theirs, true);
-        lender.add_image_volumes(&mut theirs);
+        let mut borrowed = Template::new(lender.image());
+        lender.add_declared_mounts(&mut borrowed, true);
+        lender.add_image_volumes(&mut borrowed);
 
-        theirs.files.retain(|file| !template.has_mount_at(&file.target));
-        template.files.append(&mut theirs.files);
-        for mut mount in theirs.mounts {
+        borrowed.files.retain(|file| !template.has_mount_at(&file.target));
+        template.files.append(&mut borrowed.files);
+        for mut mount in borrowed.mounts {
             if !matches!(mount.kind, MountKind::Tmpfs { .. })
                 && !template.has_mount_at(&mount.target)
             {
@@ -332,10 +332,11 @@ fn short_tmpfs(text: &str) -> Mount {
 }
 
 fn long_tmpfs(mount: &Node) -> MountKind {
-    MountKind::Tmpfs {
-        size: mount.int_at("tmpfs.size").and_then(size_limit),
-        options: mount.int_at("tmpfs.mode").iter().map(|mode| format!("mode={mode:o}")).collect(),
-    }
+    let options = match mount.int_at("tmpfs.mode") {
+        Some(mode) => vec![format!("mode={mode:o}")],
+        None => Vec::new(),
+    };
+    MountKind::Tmpfs { size: mount.int_at("tmpfs.size").and_then(size_limit), options }
 }
 
 fn size_limit(bytes: i64) -> Option<Bytes> {

@@ -160,11 +160,8 @@ impl<'a> ServiceReader<'_, 'a> {
     /// The address of published ports that name none, if one of the service's networks sets it.
     pub(super) fn default_host_address(&self) -> Option<&'a str> {
         self.node.entries("networks").find_map(|(key, _)| {
-            self.converter
-                .declared("networks", key)?
-                .get("driver_opts")?
-                .get(HOST_BINDING)?
-                .as_str()
+            let network = self.converter.declared("networks", key)?;
+            network.get("driver_opts")?.get(HOST_BINDING)?.as_str()
         })
     }
 

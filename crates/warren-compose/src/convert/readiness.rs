@@ -66,12 +66,8 @@ impl ServiceReader<'_, '_> {
         let mut test: Vec<_> =
             self.node.items("healthcheck.test").iter().filter_map(Node::text).collect();
         if test.is_empty() {
-            test = inherited["Test"]
-                .as_array()?
-                .iter()
-                .filter_map(Json::as_str)
-                .map(str::to_owned)
-                .collect();
+            let image_test = inherited["Test"].as_array()?;
+            test = image_test.iter().filter_map(Json::as_str).map(str::to_owned).collect();
         }
 
         let (form, words) = test.split_first()?;

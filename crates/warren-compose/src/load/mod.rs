@@ -7,7 +7,7 @@ use crate::long_form::Reader;
 use crate::merge::{merge, remove_resets};
 use crate::node::{Map, Node, Position, Problem, Value, child, join};
 use crate::yaml;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,21 @@ use warren_manifest::env_file;
 /// The default files, in the order in which Compose looks for them.
 const NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The files that override a default file beside them. Only the first that exists is used.
+const OVERRIDE_NAMES: [&str; 4] = [
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
+];
 /// The memory that a project's files may take once aliases, variables and `extends` are expanded.
 const BYTES_MAX: usize = 64 << 20;
 /// The maximum length of a chain of `extends` or `include`.
 const CHAIN_MAX: usize = 32;
+/// What a file costs on top of its content. Without it, a few empty files could include each other a billion times.
+const FILE_OVERHEAD_BYTES: usize = 4096;
+
+const TOO_LARGE: &str = "the project is too large";
 
 pub(crate) type Variables = BTreeMap<String, String>;
 
@@ -82,22 +93,27 @@ pub fn load(
     let mut loader = Loader {
         options,
         read,
-        room: BYTES_MAX,
+        budget: BYTES_MAX,
         files: Vec::new(),
         problems: Vec::new(),
         chain: Vec::new(),
     };
     let project = loader.project();
+
     let mut problems = loader.problems;
     problems.sort();
     problems.dedup();
-    project.filter(|_| problems.is_empty()).ok_or(problems)
+    match project {
+        Some(project) if problems.is_empty() => Ok(project),
+        Some(_) | None => Err(problems),
+    }
 }
 
 pub(crate) struct Loader<'a> {
     options: &'a Options,
     read: &'a dyn Fn(&Path) -> io::Result<String>,
-    room: usize,
+    /// How much of [`BYTES_MAX`] is left.
+    budget: usize,
     files: Vec<PathBuf>,
     pub(crate) problems: Vec<Problem>,
     /// The files that are being included, and the services that are being extended.
@@ -106,38 +122,44 @@ pub(crate) struct Loader<'a> {
 
 impl Loader<'_> {
     fn project(&mut self) -> Option<Project> {
-        let (options, nowhere) = (self.options, Position::default());
+        let options = self.options;
+        let nowhere = Position::default();
         let absolute = |paths: &[PathBuf]| {
             paths.iter().map(|path| join(&options.directory, path)).collect::<Vec<_>>()
         };
-        let (mut files, env_files) = (absolute(&options.files), absolute(&options.env_files));
+        let mut files = absolute(&options.files);
+        let env_files = absolute(&options.env_files);
         let mut variables = options.environment.clone();
+
         // A `.env` in the working directory may name the files.
-        let first =
+        let env_directory =
             files.first().and_then(|file| file.parent()).unwrap_or(&options.directory).to_owned();
-        self.add_variables(&mut variables, &env_files, &first, &nowhere);
+        self.add_variables(&mut variables, &env_files, &env_directory, &nowhere);
         if files.is_empty() {
             files = self.default_files(&variables)?;
         }
         let directory = files.first()?.parent()?.to_owned();
-        if env_files.is_empty() && directory != first {
+        if env_files.is_empty() && directory != env_directory {
             self.add_variables(&mut variables, &[], &directory, &nowhere);
         }
-        let documents: Vec<_> = files.iter().flat_map(|file| self.parse(file, &nowhere)).collect();
+
+        let documents = self.parse_all(&files, &nowhere);
         let name = self.name(&documents, &directory, &variables)?;
         variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+
         let mut root = self.merged(documents, &directory, &variables);
         remove_resets(&mut root);
         resolve::set_build_contexts(&mut root, &directory);
         root.or_insert("name", "").value = name.as_str().into();
+
         let listed = variables.get("COMPOSE_PROFILES").into_iter().flat_map(|list| list.split(','));
         let listed: Vec<_> = listed.map(|profile| profile.trim().to_owned()).collect();
         let profiles = if options.profiles.is_empty() { &listed } else { &options.profiles };
         let external_volumes = resolve::external_volumes(&root);
 
         // If a file is missing or broken, every reference into it would be reported too.
-        let is_whole = self.problems.iter().all(|problem| !problem.key.is_empty());
-        if is_whole {
+        let are_files_intact = self.problems.iter().all(|problem| !problem.key.is_empty());
+        if are_files_intact {
             resolve::resolve(self, &mut root, profiles, &variables);
         }
         Some(Project {
@@ -156,15 +178,12 @@ impl Loader<'_> {
             let separator = variables.get("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
             return Some(list.split(separator).map(|file| join(here, file)).collect());
         }
-        let find = |directory: &Path, names: [String; 4]| {
-            names
-                .into_iter()
-                .map(|name| directory.join(name))
-                .find(|file| (self.read)(file).is_ok())
+
+        let find = |directory: &Path, names: [&str; 4]| {
+            let mut candidates = names.into_iter().map(|name| directory.join(name));
+            candidates.find(|file| (self.read)(file).is_ok())
         };
-        let Some(file) =
-            here.ancestors().find_map(|directory| find(directory, NAMES.map(str::to_owned)))
-        else {
+        let Some(file) = here.ancestors().find_map(|directory| find(directory, NAMES)) else {
             let message = format!(
                 "there is no compose.yaml in {} or above it: name a file with -f",
                 here.display()
@@ -172,46 +191,45 @@ impl Loader<'_> {
             self.problems.push(Position::default().problem("", message));
             return None;
         };
-        let overrides = [
-            "compose.override.yml",
-            "compose.override.yaml",
-            "docker-compose.override.yml",
-            "docker-compose.override.yaml",
-        ];
-        let second = find(file.parent()?, overrides.map(str::to_owned));
-        Some([file].into_iter().chain(second).collect())
+
+        match find(file.parent()?, OVERRIDE_NAMES) {
+            Some(override_file) => Some(vec![file, override_file]),
+            None => Some(vec![file]),
+        }
     }
 
+    /// The project's normalized name. See [`Options::name`] for where it comes from.
     fn name(
         &mut self,
         documents: &[Node],
         directory: &Path,
         variables: &Variables,
     ) -> Option<String> {
-        let mut written = documents
-            .iter()
-            .rev()
-            .find_map(|document| document.get("name"))
-            .cloned()
-            .unwrap_or_default();
+        let declared = documents.iter().rev().find_map(|document| document.get("name"));
+        let mut declared = declared.cloned().unwrap_or_default();
+
         let given = self.options.name.as_ref().or_else(|| variables.get("COMPOSE_PROJECT_NAME"));
-        let name = given.filter(|name| !name.is_empty()).cloned().or_else(|| {
-            self.interpolate(&mut written, "name", variables);
-            written.text().filter(|name| !name.is_empty())
-        });
-        let name = name.unwrap_or_else(|| {
-            directory.file_name().unwrap_or_default().to_string_lossy().into_owned()
-        });
-        let name = name
-            .to_lowercase()
-            .replace(|it: char| !it.is_ascii_alphanumeric() && !"_-".contains(it), "");
-        let name = name.trim_start_matches(['_', '-']);
-        if name.is_empty() && self.problems.is_empty() {
-            self.problems.push(
-                written.at.problem("name", "the project needs a name with a letter or a digit"),
-            );
+        let mut name = given.cloned().unwrap_or_default();
+        if name.is_empty() {
+            self.interpolate(&mut declared, "name", variables);
+            name = declared.text().unwrap_or_default();
         }
-        (!name.is_empty()).then(|| name.to_owned())
+        if name.is_empty() {
+            name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        }
+
+        let is_invalid = |c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c);
+        let name = name.to_lowercase().replace(is_invalid, "");
+        let name = name.trim_start_matches(['_', '-']);
+        if !name.is_empty() {
+            return Some(name.to_owned());
+        }
+
+        if self.problems.is_empty() {
+            let message = "the project needs a name with a letter or a digit";
+            self.problems.push(declared.at.problem("name", message));
+        }
+        None
     }
 
     fn position(&self, file: &Path) -> Position {
@@ -221,43 +239,52 @@ impl Loader<'_> {
 
     /// Charges for a copy of a value. It's a problem if that exceeds the project's size limit.
     pub(crate) fn spend(&mut self, bytes: usize, at: &Position) -> bool {
-        let left = self.room.checked_sub(bytes);
-        self.problems.extend(left.is_none().then(|| at.problem("", "the project is too large")));
-        self.room = left.unwrap_or(0);
-        left.is_some()
+        let fits = self.try_spend(bytes);
+        if !fits {
+            self.problems.push(at.problem("", TOO_LARGE));
+            self.budget = 0;
+        }
+        fits
     }
 
-    /// Reads a file that is named at `named`. It's a problem if that fails, unless it's optional and doesn't exist.
-    pub(crate) fn text(
+    /// Subtracts `bytes` from the budget. If they exceed it, returns `false` and changes nothing.
+    fn try_spend(&mut self, bytes: usize) -> bool {
+        let Some(left) = self.budget.checked_sub(bytes) else { return false };
+        self.budget = left;
+        true
+    }
+
+    /// Reads a file that is named at `origin`. It's a problem if that fails, unless it's optional and doesn't exist.
+    pub(crate) fn read_file(
         &mut self,
         file: &Path,
         is_required: bool,
-        named: &Position,
+        origin: &Position,
     ) -> Option<String> {
-        let text = (self.read)(file).and_then(|text| {
-            // Even an empty file has a cost, or a few files could include each other a billion times.
-            self.room = self
-                .room
-                .checked_sub(text.len() + 4096)
-                .ok_or_else(|| io::Error::other("the project is too large"))?;
-            Ok(text)
-        });
-        match &text {
-            Ok(_) if !self.files.iter().any(|known| known == file) => {
-                self.files.push(file.to_owned())
+        match self.try_read_file(file) {
+            Ok(text) => Some(text),
+            Err(error) => {
+                let is_absent =
+                    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory);
+                if is_required || !is_absent {
+                    let message = format!("can't read {}: {error}", self.position(file).file);
+                    self.problems.push(origin.problem("", message));
+                }
+                None
             }
-            Err(error)
-                if is_required
-                    || ![io::ErrorKind::NotFound, io::ErrorKind::IsADirectory]
-                        .contains(&error.kind()) =>
-            {
-                self.problems.push(
-                    named.problem("", format!("can't read {}: {error}", self.position(file).file)),
-                );
-            }
-            Ok(_) | Err(_) => {}
         }
-        text.ok()
+    }
+
+    fn try_read_file(&mut self, file: &Path) -> io::Result<String> {
+        let text = (self.read)(file)?;
+        if !self.try_spend(text.len() + FILE_OVERHEAD_BYTES) {
+            return Err(io::Error::other(TOO_LARGE));
+        }
+
+        if !self.files.iter().any(|known| known == file) {
+            self.files.push(file.to_owned());
+        }
+        Ok(text)
     }
 
     /// Parses an environment file, in which `known` variables win over its own.
@@ -267,14 +294,18 @@ impl Loader<'_> {
         text: &str,
         known: &dyn Fn(&str) -> Option<String>,
     ) -> Variables {
-        let (at, unset) = (self.position(file), RefCell::new(Vec::new()));
+        let at = self.position(file);
+        let unset = RefCell::new(Vec::new());
         let parsed = env_file::parse_with(text, known, &|name| note_unset(&unset, name));
         self.report_unset(&at, "", unset.into_inner());
-        parsed
-            .map_err(|why| self.problems.push(at.problem("", why)))
-            .into_iter()
-            .flatten()
-            .collect()
+
+        match parsed {
+            Ok(variables) => variables.into_iter().collect(),
+            Err(why) => {
+                self.problems.push(at.problem("", why));
+                Variables::new()
+            }
+        }
     }
 
     /// Adds the variables in `files`, or else in the directory's `.env`. Existing ones stay, and a later file wins.
@@ -283,22 +314,29 @@ impl Loader<'_> {
         variables: &mut Variables,
         files: &[PathBuf],
         directory: &Path,
-        named: &Position,
+        origin: &Position,
     ) {
+        let is_required = !files.is_empty();
+        let files = if is_required { files.to_vec() } else { vec![directory.join(".env")] };
+
         let mut found = Variables::new();
-        for file in if files.is_empty() { vec![directory.join(".env")] } else { files.to_vec() } {
-            let Some(text) = self.text(&file, !files.is_empty(), named) else { continue };
+        for file in files {
+            let Some(text) = self.read_file(&file, is_required, origin) else { continue };
             let more = self.env_file(&file, &text, &|name| {
                 variables.get(name).or_else(|| found.get(name)).cloned()
             });
             found.extend(more);
         }
+
         found.append(variables);
         *variables = found;
     }
 
     fn report_unset(&mut self, at: &Position, key: &str, names: Vec<String>) {
-        for name in names.into_iter().filter(|_| !self.options.allow_unset) {
+        if self.options.allow_unset {
+            return;
+        }
+        for name in names {
             let message = format!(
                 "${name} is not set: set it in .env, where `{name}=` means empty, or write $$ for a dollar"
             );
@@ -306,41 +344,76 @@ impl Loader<'_> {
         }
     }
 
-    fn parse(&mut self, file: &Path, named: &Position) -> Vec<Node> {
-        let Some(text) = self.text(file, true, named) else { return Vec::new() };
-        let parsed = yaml::parse(&self.position(file).file, &text, &mut self.room);
-        parsed.map_err(|problem| self.problems.push(problem)).unwrap_or_default()
+    fn parse_all(&mut self, files: &[PathBuf], origin: &Position) -> Vec<Node> {
+        let mut documents = Vec::new();
+        for file in files {
+            documents.extend(self.parse(file, origin));
+        }
+        documents
     }
 
-    fn interpolate(&mut self, node: &mut Node, path: &str, variables: &Variables) {
-        if let Value::Map(map) = &mut node.value {
-            return map
-                .iter_mut()
-                .for_each(|(key, node)| self.interpolate(node, &child(path, key), variables));
+    fn parse(&mut self, file: &Path, origin: &Position) -> Vec<Node> {
+        let Some(text) = self.read_file(file, true, origin) else { return Vec::new() };
+        let position = self.position(file);
+        match yaml::parse(&position.file, &text, &mut self.budget) {
+            Ok(documents) => documents,
+            Err(problem) => {
+                self.problems.push(problem);
+                Vec::new()
+            }
         }
-        let Some(text) = node.as_str().filter(|text| text.contains('$')) else {
-            return node
-                .children_mut()
-                .into_iter()
-                .for_each(|node| self.interpolate(node, path, variables));
+    }
+
+    /// Replaces the variables in every string below `node`.
+    fn interpolate(&mut self, node: &mut Node, path: &str, variables: &Variables) {
+        match &mut node.value {
+            Value::Map(map) => {
+                for (key, value) in map {
+                    self.interpolate(value, &child(path, key), variables);
+                }
+            }
+            Value::List(items) => {
+                for item in items {
+                    self.interpolate(item, path, variables);
+                }
+            }
+            Value::Text(_) => self.interpolate_text(node, path, variables),
+            Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => {}
+        }
+    }
+
+    /// A string that can't be interpolated is reported, and becomes null.
+    fn interpolate_text(&mut self, node: &mut Node, path: &str, variables: &Variables) {
+        let Some(text) = node.as_str().filter(|text| text.contains('$')) else { return };
+
+        let unset = RefCell::new(Vec::new());
+        let uses_variable = Cell::new(false);
+        let lookup = |name: &str| {
+            let value = variables.get(name)?;
+            uses_variable.set(true);
+            Some(value.clone())
         };
-        let (unset, is_private) = (RefCell::new(Vec::new()), std::cell::Cell::new(false));
-        let lookup = |name: &str| variables.get(name).inspect(|_| is_private.set(true)).cloned();
-        let text = env_file::interpolate(text, &lookup, &|name| note_unset(&unset, name)).and_then(
-            |text| {
-                self.room = self.room.checked_sub(text.len()).ok_or("the project is too large")?;
-                Ok(text)
-            },
-        );
+        let mut result = env_file::interpolate(text, &lookup, &|name| note_unset(&unset, name));
+        if let Ok(text) = &result
+            && !self.try_spend(text.len())
+        {
+            result = Err(TOO_LARGE.to_owned());
+        }
+
         let unset = unset.into_inner();
-        // What follows from a missing variable, such as an invalid port, isn't a problem of its own.
-        let is_known = unset.is_empty() || self.options.allow_unset;
+        let is_complete = unset.is_empty() || self.options.allow_unset;
         self.report_unset(&node.at, path, unset);
-        let text = text
-            .map_err(|why| self.problems.push(node.at.problem(path, why)))
-            .ok()
-            .filter(|_| is_known);
-        (node.value, node.is_private) = (text.map_or(Value::Null, Value::Text), is_private.get());
+
+        node.is_private = uses_variable.get();
+        node.value = match result {
+            Ok(text) if is_complete => Value::Text(text),
+            // What follows from a missing variable, such as an invalid port, isn't a problem of its own.
+            Ok(_) => Value::Null,
+            Err(why) => {
+                self.problems.push(node.at.problem(path, why));
+                Value::Null
+            }
+        };
     }
 
     /// Interpolates a document, and brings it into long form.
@@ -350,10 +423,12 @@ impl Loader<'_> {
         Reader { directory, home, problems: &mut self.problems }.read(document, PROJECT, "");
     }
 
+    /// Merges documents in order, each on top of what it includes.
     fn merged(&mut self, documents: Vec<Node>, directory: &Path, variables: &Variables) -> Node {
         let mut root = Node::default();
         for mut document in documents {
             self.prepare(&mut document, directory, variables);
+
             let includes = document.items("include").to_vec();
             document.map_mut().remove("include");
             let mut whole = Node::default();
@@ -361,20 +436,20 @@ impl Loader<'_> {
                 let included = self.include(include, variables);
                 merge(&mut whole, included, PROJECT);
             }
+
             // A service may extend one that the file includes.
             let mut siblings = whole.clone();
             merge(&mut siblings, document.clone(), PROJECT);
-            let extending = document
-                .entries("services")
-                .filter(|(_, service)| service.get("extends").is_some());
-            let extended: Map = extending
-                .map(|(name, service)| {
-                    (name.clone(), self.extend(name, service, &siblings, variables))
-                })
-                .collect();
+            let mut extended = Map::new();
+            for (name, service) in document.entries("services") {
+                if service.get("extends").is_some() {
+                    extended.insert(name.clone(), self.extend(name, service, &siblings, variables));
+                }
+            }
             if !extended.is_empty() {
                 document.or_insert("services", Value::Null).map_mut().extend(extended);
             }
+
             merge(&mut whole, document, PROJECT);
             merge(&mut root, whole, PROJECT);
         }
@@ -382,7 +457,7 @@ impl Loader<'_> {
     }
 
     /// Runs `work` unless `link` is already on the way here, which would be a cycle.
-    fn guarded(
+    fn with_cycle_check(
         &mut self,
         link: String,
         at: &Position,
@@ -395,6 +470,7 @@ impl Loader<'_> {
             );
             return Node::default();
         }
+
         self.chain.push(link);
         let node = work(self);
         self.chain.pop();
@@ -403,26 +479,23 @@ impl Loader<'_> {
 
     /// Loads another project, with its own directory and variables.
     fn include(&mut self, include: &Node, variables: &Variables) -> Node {
-        let paths = |key| {
-            include
-                .items(key)
-                .iter()
-                .filter_map(Node::as_str)
-                .map(PathBuf::from)
-                .collect::<Vec<_>>()
+        let paths = |key: &str| -> Vec<PathBuf> {
+            include.items(key).iter().filter_map(Node::as_str).map(PathBuf::from).collect()
         };
         let files = paths("path");
         let Some(first) = files.first() else { return Node::default() };
-        let directory = include
-            .str_at("project_directory")
-            .map(Path::new)
-            .or_else(|| first.parent())
-            .unwrap_or(first);
-        self.guarded(self.position(first).file.to_string(), &include.at, "include", |loader| {
+        let directory = match include.str_at("project_directory") {
+            Some(directory) => Path::new(directory),
+            None => first.parent().unwrap_or(first),
+        };
+
+        let link = self.position(first).file.to_string();
+        self.with_cycle_check(link, &include.at, "include", |loader| {
             let mut variables = variables.clone();
             loader.add_variables(&mut variables, &paths("env_file"), directory, &include.at);
-            let documents = files.iter().flat_map(|file| loader.parse(file, &include.at)).collect();
+            let documents = loader.parse_all(&files, &include.at);
             let mut included = loader.merged(documents, directory, &variables);
+
             included.map_mut().retain(|key, _| {
                 !["name", "version"].contains(&key.as_str()) && !key.starts_with("x-")
             });
@@ -443,42 +516,51 @@ impl Loader<'_> {
         variables: &Variables,
     ) -> Node {
         let mut own = service.clone();
-        let Some(extends) = own.map_mut().remove("extends").filter(|it| it.value != Value::Null)
-        else {
+        let extends = own.map_mut().remove("extends").unwrap_or_default();
+        if extends.value == Value::Null {
             return own;
-        };
-        let (key, wanted) =
-            (format!("services.{name}.extends"), extends.str_at("service").unwrap_or_default());
-        let mut base =
-            self.guarded(format!("{name} in {}", extends.at.file), &extends.at, &key, |loader| {
-                let other = extends.str_at("file").map(Path::new).map(|file| {
-                    let mut other = loader.parse(file, &extends.at).pop().unwrap_or_default();
-                    loader.prepare(&mut other, file.parent().unwrap_or(file), variables);
-                    other
-                });
-                let document = other.as_ref().unwrap_or(document);
-                let Some((_, base)) =
-                    document.entries("services").find(|(name, _)| *name == wanted)
-                else {
-                    loader.problems.push(
-                        extends
-                            .at
-                            .problem(&key, format!("there is no service {wanted:?} to extend")),
-                    );
-                    return Node::default();
-                };
-                match loader.room.checked_sub(base.to_json().to_string().len() * 20) {
-                    Some(room) => loader.room = room,
-                    None => {
-                        loader.problems.push(extends.at.problem(&key, "the project is too large"));
-                        return Node::default();
-                    }
-                }
-                loader.extend(wanted, base, document, variables)
-            });
+        }
+
+        let key = format!("services.{name}.extends");
+        let link = format!("{name} in {}", extends.at.file);
+        let mut base = self.with_cycle_check(link, &extends.at, &key, |loader| {
+            loader.base_service(&extends, &key, document, variables)
+        });
+
         base.at = own.at.clone();
         merge(&mut base, own, SERVICE);
         base
+    }
+
+    /// The service that `extends` names, with everything that it extends in turn. Problems are reported at `key`.
+    fn base_service(
+        &mut self,
+        extends: &Node,
+        key: &str,
+        document: &Node,
+        variables: &Variables,
+    ) -> Node {
+        let mut other_document = None;
+        if let Some(file) = extends.str_at("file").map(Path::new) {
+            let mut other = self.parse(file, &extends.at).pop().unwrap_or_default();
+            self.prepare(&mut other, file.parent().unwrap_or(file), variables);
+            other_document = Some(other);
+        }
+        let document = other_document.as_ref().unwrap_or(document);
+
+        let wanted = extends.str_at("service").unwrap_or_default();
+        let Some((_, base)) = document.entries("services").find(|(name, _)| *name == wanted) else {
+            let message = format!("there is no service {wanted:?} to extend");
+            self.problems.push(extends.at.problem(key, message));
+            return Node::default();
+        };
+
+        let estimated_bytes = base.to_json().to_string().len() * 20;
+        if !self.try_spend(estimated_bytes) {
+            self.problems.push(extends.at.problem(key, TOO_LARGE));
+            return Node::default();
+        }
+        self.extend(wanted, base, document, variables)
     }
 }
 

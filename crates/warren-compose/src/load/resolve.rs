@@ -12,15 +12,10 @@ pub(crate) fn resolve(
     profiles: &[String],
     variables: &Variables,
 ) {
-    let is_on = |profile: &Node| {
-        profiles.iter().any(|on| on == "*" || Some(on.as_str()) == profile.as_str())
-    };
-    let is_enabled = |service: &Node| {
-        service.items("profiles").is_empty() || service.items("profiles").iter().any(is_on)
-    };
     let all = std::mem::take(root.or_insert("services", Value::Null).map_mut());
     let (mut services, disabled): (Map, Map) =
-        all.into_iter().partition(|(_, service)| is_enabled(service));
+        all.into_iter().partition(|(_, service)| is_enabled(service, profiles));
+
     for service in services.values_mut() {
         inherit(loader, service, "environment", variables);
         read_files(loader, service, "env_file", "environment", variables);
@@ -28,21 +23,31 @@ pub(crate) fn resolve(
         set_defaults(loader, service, variables);
         add_dependencies(service);
         if let Some(dependencies) = service.map_mut().get_mut("depends_on") {
-            dependencies
-                .map_mut()
-                .retain(|name, it| it.is_true("required") || !disabled.contains_key(name));
+            dependencies.map_mut().retain(|name, dependency| {
+                dependency.is_true("required") || !disabled.contains_key(name)
+            });
         }
     }
-    // A value that is invalid or unknown was removed, so it would be reported again as missing.
-    let known: Vec<String> = loader.problems.iter().map(|problem| problem.key.clone()).collect();
+
     let mut problems = check_services(&services, &disabled);
     // A service that uses one is refused by its own key.
     root.map_mut().remove("models");
     for kind in ["networks", "volumes", "secrets", "configs"] {
         keep_used(root, kind, &services, &mut problems);
     }
-    loader.problems.extend(problems.into_iter().filter(|problem| !known.contains(&problem.key)));
+
+    // A value that is invalid or unknown was removed, so it would be reported again as missing.
+    let reported: Vec<String> = loader.problems.iter().map(|problem| problem.key.clone()).collect();
+    loader.problems.extend(problems.into_iter().filter(|problem| !reported.contains(&problem.key)));
+
     root.or_insert("services", Value::Null).value = Value::Map(services);
+}
+
+fn is_enabled(service: &Node, profiles: &[String]) -> bool {
+    let is_active = |profile: &Node| {
+        profiles.iter().any(|active| active == "*" || Some(active.as_str()) == profile.as_str())
+    };
+    service.items("profiles").is_empty() || service.items("profiles").iter().any(is_active)
 }
 
 /// A build without a context uses its project's `directory`. An included project has its own.
@@ -65,8 +70,11 @@ pub(crate) fn inherit(
         return;
     };
     for (name, node) in map.iter_mut().filter(|(_, node)| node.value == Value::Null) {
-        if let Some(value) = variables.get(name).filter(|it| loader.spend(it.len(), &node.at)) {
-            (node.value, node.is_private) = (value.as_str().into(), true);
+        if let Some(value) = variables.get(name)
+            && loader.spend(value.len(), &node.at)
+        {
+            node.value = value.as_str().into();
+            node.is_private = true;
         }
     }
 }
@@ -83,28 +91,27 @@ fn read_files(
     for file in service.items(files) {
         let path = Path::new(file.as_str().or_else(|| file.str_at("path")).unwrap_or_default());
         let is_required = file.get("required").is_none() || file.is_true("required");
-        let Some(text) = loader.text(path, is_required, &file.at) else { continue };
+        let Some(text) = loader.read_file(path, is_required, &file.at) else { continue };
+
         let known = |name: &str| {
             let own = service.get(key).and_then(|own| own.get(name));
             variables.get(name).cloned().or_else(|| own.or_else(|| found.get(name))?.text())
         };
         let entries: Variables = if file.str_at("format") == Some("raw") {
-            let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-            lines
-                .filter_map(|line| line.trim_start().split_once('='))
-                .map(|(key, value)| (key.into(), value.into()))
-                .collect()
+            parse_raw(&text)
         } else {
             loader.env_file(path, &text, &known)
         };
+
         let size = entries.values().map(String::len).sum();
         if !loader.spend(size, &file.at) {
             break;
         }
-        found.extend(entries.into_iter().map(|(name, value)| {
-            (name, Node { is_private: true, ..file.with(Value::Text(value)) })
-        }));
+        for (name, value) in entries {
+            found.insert(name, Node { is_private: true, ..file.with(Value::Text(value)) });
+        }
     }
+
     service.map_mut().remove(files);
     if !found.is_empty() {
         let own = service.or_insert(key, Value::Null).map_mut();
@@ -113,9 +120,16 @@ fn read_files(
     }
 }
 
+/// Parses an environment file with `format: raw`, in which quotes and variables have no meaning.
+fn parse_raw(text: &str) -> Variables {
+    let lines = text.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
+    let entries = lines.filter_map(|line| line.split_once('='));
+    entries.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
 fn set_defaults(loader: &mut Loader<'_>, service: &mut Node, variables: &Variables) {
-    if let Some(build) =
-        service.map_mut().get_mut("build").filter(|build| build.value != Value::Null)
+    if let Some(build) = service.map_mut().get_mut("build")
+        && build.value != Value::Null
     {
         if build.get("dockerfile_inline").is_none() {
             build.or_insert("dockerfile", "Dockerfile");
@@ -125,6 +139,7 @@ fn set_defaults(loader: &mut Loader<'_>, service: &mut Node, variables: &Variabl
             args.map_mut().retain(|_, value| value.value != Value::Null);
         }
     }
+
     if service.str_at("pull_policy") == Some("if_not_present") {
         service.or_insert("pull_policy", "").value = "missing".into();
     }
@@ -138,131 +153,150 @@ fn set_defaults(loader: &mut Loader<'_>, service: &mut Node, variables: &Variabl
         let target = format!("/run/secrets/{}", secret.str_at("source").unwrap_or_default());
         secret.or_insert("target", target.as_str());
     }
+
     let image = service.get("image").map(|image| image.value.clone()).unwrap_or_default();
     for step in service.each_mut("pre_start") {
         step.or_insert("image", image.clone());
     }
+
     for dependency in service.each_mut("depends_on") {
         dependency.or_insert("condition", "service_started");
         dependency.or_insert("required", true);
     }
-    let has_own = ["network_mode", "provider"].iter().any(|key| service.get(key).is_some());
-    if !has_own && service.entries("networks").next().is_none() {
+
+    let has_own_network = ["network_mode", "provider"].iter().any(|key| service.get(key).is_some());
+    if !has_own_network && service.entries("networks").next().is_none() {
         service.or_insert("networks", Value::Null).or_insert("default", Value::Null);
     }
 }
 
 /// Adds the dependencies that links and shared namespaces imply.
 fn add_dependencies(service: &mut Node) {
-    let first = |node: &Node| Some(node.as_str()?.split(':').next()?.to_owned());
-    let linked = service.items("links").iter().filter_map(first);
+    let service_name = |node: &Node| Some(node.as_str()?.split(':').next()?.to_owned());
+    let linked = service.items("links").iter().filter_map(service_name);
     let shared = ["network_mode", "ipc", "pid", "uts", "cgroup"].into_iter();
     let shared =
         shared.filter_map(|key| Some(service.str_at(key)?.strip_prefix("service:")?.to_owned()));
-    let lenders =
-        service.items("volumes_from").iter().filter_map(first).filter(|name| name != "container");
-    let implied: Vec<_> = linked
-        .chain(shared)
-        .map(|name| (name, true))
-        .chain(lenders.map(|name| (name, false)))
-        .collect();
-    for (name, restart) in implied {
+    let lenders = service
+        .items("volumes_from")
+        .iter()
+        .filter_map(service_name)
+        .filter(|name| name != "container");
+    let restarts_with: Vec<_> = linked.chain(shared).collect();
+    let lenders: Vec<_> = lenders.collect();
+
+    let dependency = |restart: bool| {
         let entries = [
             ("condition", "service_started".into()),
             ("restart", Value::Bool(restart)),
             ("required", true.into()),
         ];
-        let dependency = service.with_map(entries).value;
-        service.or_insert("depends_on", Value::Null).or_insert(&name, dependency);
+        service.with_map(entries).value
+    };
+    let with_restart = dependency(true);
+    let without_restart = dependency(false);
+
+    for name in restarts_with {
+        service.or_insert("depends_on", Value::Null).or_insert(&name, with_restart.clone());
+    }
+    for name in lenders {
+        service.or_insert("depends_on", Value::Null).or_insert(&name, without_restart.clone());
     }
 }
 
 fn check_services(services: &Map, disabled: &Map) -> Vec<Problem> {
-    const CONDITIONS: [&str; 3] =
-        ["service_started", "service_healthy", "service_completed_successfully"];
     let mut problems = Vec::new();
-    let mut waiting = BTreeMap::new();
+    let mut dependencies: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, service) in services {
-        if ["image", "build", "provider"]
-            .iter()
-            .all(|key| service.find(key).is_none_or(|it| it.as_str() == Some("")))
-        {
-            problems.push(
-                service.at.problem(
-                    &format!("services.{name}.image"),
-                    "a service needs an image or a build",
-                ),
-            );
-        }
-        for mount in service
-            .items("volumes")
-            .iter()
-            .filter(|it| it.get("target").is_none() || it.get("type").is_none())
-        {
-            problems.push(
-                mount.at.problem(
-                    &format!("services.{name}.volumes"),
-                    "a mount needs a type and a target",
-                ),
-            );
-        }
-        for port in service.items("ports").iter().filter(|port| port.get("target").is_none()) {
-            problems
-                .push(port.at.problem(&format!("services.{name}.ports"), "a port needs a target"));
-        }
+        check_required_keys(name, service, &mut problems);
+
         for (other, dependency) in service.entries("depends_on") {
-            let message = if !CONDITIONS
-                .contains(&dependency.str_at("condition").unwrap_or_default())
-            {
-                format!("write one of the conditions {}", CONDITIONS.join(", "))
-            } else if disabled.contains_key(other) {
-                format!(
-                    "{other} is in a profile that isn't enabled: add --profile, or write `required: false`"
-                )
-            } else if !services.contains_key(other) {
-                format!("there is no service {other}")
-            } else {
-                waiting.entry(name).or_insert_with(Vec::new).push(other);
-                continue;
-            };
-            problems.push(
-                dependency.at.problem(&format!("services.{name}.depends_on.{other}"), message),
-            );
+            match check_dependency(other, dependency, services, disabled) {
+                Ok(()) => dependencies.entry(name.as_str()).or_default().push(other.as_str()),
+                Err(message) => {
+                    let key = format!("services.{name}.depends_on.{other}");
+                    problems.push(dependency.at.problem(&key, message));
+                }
+            }
         }
     }
-    // Services that could start are removed until only cycles, and what depends on them, are left.
-    while let Some(free) = waiting
-        .iter()
-        .find(|(_, others)| others.iter().all(|it| !waiting.contains_key(it)))
-        .map(|it| *it.0)
-    {
-        waiting.remove(free);
-    }
-    if let Some((name, service)) = waiting.keys().find_map(|name| services.get_key_value(*name)) {
-        let names: Vec<_> = waiting.keys().map(|name| name.as_str()).collect();
+
+    let blocked = blocked_by_cycles(dependencies);
+    if let Some(&name) = blocked.first() {
         let message = format!(
             "none of {} can start, because their dependencies form a cycle",
-            names.join(", ")
+            blocked.join(", ")
         );
-        problems.push(service.at.problem(&format!("services.{name}.depends_on"), message));
+        problems.push(services[name].at.problem(&format!("services.{name}.depends_on"), message));
     }
     problems
+}
+
+fn check_required_keys(name: &str, service: &Node, problems: &mut Vec<Problem>) {
+    let mut report = |node: &Node, key: &str, message: &str| {
+        problems.push(node.at.problem(&format!("services.{name}.{key}"), message));
+    };
+
+    let lacks = |key: &str| service.find(key).is_none_or(|node| node.as_str() == Some(""));
+    if lacks("image") && lacks("build") && lacks("provider") {
+        report(service, "image", "a service needs an image or a build");
+    }
+    for mount in service.items("volumes") {
+        if mount.get("target").is_none() || mount.get("type").is_none() {
+            report(mount, "volumes", "a mount needs a type and a target");
+        }
+    }
+    for port in service.items("ports") {
+        if port.get("target").is_none() {
+            report(port, "ports", "a port needs a target");
+        }
+    }
+}
+
+/// Checks an entry of `depends_on` that names the service `other`.
+fn check_dependency(
+    other: &str,
+    dependency: &Node,
+    services: &Map,
+    disabled: &Map,
+) -> Result<(), String> {
+    const CONDITIONS: [&str; 3] =
+        ["service_started", "service_healthy", "service_completed_successfully"];
+
+    if !CONDITIONS.contains(&dependency.str_at("condition").unwrap_or_default()) {
+        return Err(format!("write one of the conditions {}", CONDITIONS.join(", ")));
+    }
+    if disabled.contains_key(other) {
+        return Err(format!(
+            "{other} is in a profile that isn't enabled: add --profile, or write `required: false`"
+        ));
+    }
+    if !services.contains_key(other) {
+        return Err(format!("there is no service {other}"));
+    }
+    Ok(())
+}
+
+/// The services that are in a dependency cycle or depend on one, given what each service is `waiting` for. As in a
+/// topological sort, those that could start are removed until only the blocked ones are left.
+fn blocked_by_cycles<'a>(mut waiting: BTreeMap<&'a str, Vec<&'a str>>) -> Vec<&'a str> {
+    loop {
+        let startable = waiting
+            .iter()
+            .find(|(_, others)| others.iter().all(|other| !waiting.contains_key(other)));
+        let Some((&name, _)) = startable else { return waiting.into_keys().collect() };
+        waiting.remove(name);
+    }
 }
 
 /// Names the networks, volumes, secrets or configs that services use, and removes the others.
 fn keep_used(root: &mut Node, kind: &str, services: &Map, problems: &mut Vec<Problem>) {
     let project = root.str_at("name").unwrap_or_default().to_owned();
     let declared = root.or_insert(kind, Value::Null);
+
     let mut used = BTreeSet::new();
     for (name, service) in services {
-        let mounts = service.items(kind).iter().chain(service.items(&format!("build.{kind}")));
-        let mounts =
-            mounts.filter(|mount| kind != "volumes" || mount.str_at("type") == Some("volume"));
-        let mounts = mounts
-            .filter_map(|mount| Some((mount.str_at("source").filter(|it| !it.is_empty())?, mount)));
-        for (source, node) in
-            mounts.chain(service.entries(kind).map(|(network, node)| (network.as_str(), node)))
-        {
+        for (source, node) in references(service, kind) {
             if (kind, source) == ("networks", "default") {
                 declared.or_insert(source, Value::Null);
             } else if !declared.map_mut().contains_key(source) {
@@ -272,12 +306,32 @@ fn keep_used(root: &mut Node, kind: &str, services: &Map, problems: &mut Vec<Pro
             used.insert(source);
         }
     }
+
     declared.map_mut().retain(|key, _| used.contains(key.as_str()));
     for (key, resource) in declared.map_mut() {
         let name =
             if resource.is_true("external") { key.clone() } else { format!("{project}_{key}") };
         resource.or_insert("name", name.as_str());
     }
+}
+
+/// The networks, volumes, secrets or configs that a service refers to, each with the node that names it.
+fn references<'a>(service: &'a Node, kind: &str) -> Vec<(&'a str, &'a Node)> {
+    let mut references = Vec::new();
+    for mount in service.items(kind).iter().chain(service.items(&format!("build.{kind}"))) {
+        if kind == "volumes" && mount.str_at("type") != Some("volume") {
+            continue;
+        }
+        if let Some(source) = mount.str_at("source")
+            && !source.is_empty()
+        {
+            references.push((source, mount));
+        }
+    }
+
+    // Networks are a map, whereas the others are lists of mounts.
+    references.extend(service.entries(kind).map(|(network, node)| (network.as_str(), node)));
+    references
 }
 
 /// The names of the volumes that are declared as external. Call this before [`resolve`] removes the unused ones.

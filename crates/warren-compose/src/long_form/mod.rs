@@ -31,12 +31,14 @@ impl Reader<'_> {
         let scalar = |what: &str, parse: &dyn Fn(&str) -> Option<Value>| {
             node.text().and_then(|text| parse(&text)).ok_or_else(|| format!("write {what}"))
         };
+
         node.value = match (kind, &node.value) {
             (Kind::Any, _) => return Ok(()),
             (Kind::Short(form, long), _) => {
                 short_form::expand(form, node, self)?;
                 return self.try_read(node, *long, path);
             }
+
             (Kind::Text, _) => scalar("a string", &|text| Some(text.into()))?,
             (Kind::Path, _) => scalar("a path", &|text| Some(Value::Text(self.absolute(text))))?,
             (Kind::Bool, _) => scalar("true or false", &|text| boolean(text).map(Value::Bool))?,
@@ -50,81 +52,93 @@ impl Reader<'_> {
             }
             (Kind::Mode, Value::Int(mode)) => Value::Text(format!("{mode:04o}")),
             (Kind::Mode, _) => scalar("permissions in octal, such as 0440", &|text| {
-                Some(Value::Text(format!(
-                    "{:04o}",
-                    u32::from_str_radix(text.trim_start_matches("0o"), 8).ok()?
-                )))
+                octal_mode(text).map(Value::Text)
             })?,
+
             (Kind::Command, Value::Text(line)) => {
-                let words = short_form::words(line).ok_or("a quote isn't closed")?;
+                let words = short_form::split_command(line).ok_or("a quote isn't closed")?;
                 Value::List(words.iter().map(|word| node.with(word.as_str())).collect())
             }
-            (Kind::Command, Value::List(_)) => return self.each(node, Kind::Text, path),
+            (Kind::Command, Value::List(_)) => return self.read_children(node, Kind::Text, path),
             (Kind::Command, _) => return Err("write a string or a list of strings".to_owned()),
+
             (Kind::Mapping, Value::List(items)) => Value::Map(pairs(items)?),
-            (Kind::Mapping, Value::Map(_)) => return self.each(node, Kind::Text, path),
+            (Kind::Mapping, Value::Map(_)) => return self.read_children(node, Kind::Text, path),
             (Kind::Mapping, _) => return Err("write a map, or a list of KEY=VALUE".to_owned()),
-            (Kind::MapOf(item), Value::Map(_)) => return self.each(node, *item, path),
-            (Kind::Record(keys), Value::Map(_)) => return self.record(node, keys, path),
+            (Kind::MapOf(item), Value::Map(_)) => return self.read_children(node, *item, path),
+            (Kind::Record(keys), Value::Map(_)) => return self.read_record(node, keys, path),
             (Kind::MapOf(_) | Kind::Record(_), _) => {
                 return Err("write a map of keys and values".to_owned());
             }
+
             (Kind::ListOf(..), Value::Map(_)) => return Err("write a list".to_owned()),
-            (Kind::ListOf(item, identity), value) => {
-                let mut items = if let Value::List(items) = value {
-                    items.clone()
-                } else {
-                    vec![node.with(value.clone())]
-                };
-                items.iter_mut().for_each(|node| self.read(node, *item, path));
-                items.retain(|item| item.value != Value::Null);
-                Value::List(merge::unique(items, identity))
+            (Kind::ListOf(item, identity), _) => {
+                Value::List(merge::unique(self.read_items(node, *item, path), identity))
             }
         };
         Ok(())
     }
 
-    fn each(&mut self, node: &mut Node, kind: Kind, path: &str) -> Result<(), String> {
-        match &mut node.value {
-            Value::Map(map) => {
-                map.iter_mut().for_each(|(key, node)| self.read(node, kind, &child(path, key)))
+    /// The valid items of a list. A single value counts as a list of one.
+    fn read_items(&mut self, node: &Node, kind: Kind, path: &str) -> Vec<Node> {
+        let mut items = if let Value::List(items) = &node.value {
+            items.clone()
+        } else {
+            vec![node.with(node.value.clone())]
+        };
+        for item in &mut items {
+            self.read(item, kind, path);
+        }
+        items.retain(|item| item.value != Value::Null);
+        items
+    }
+
+    fn read_children(&mut self, node: &mut Node, kind: Kind, path: &str) -> Result<(), String> {
+        if let Value::Map(map) = &mut node.value {
+            for (key, value) in map {
+                self.read(value, kind, &child(path, key));
             }
-            _ => node.children_mut().into_iter().for_each(|node| self.read(node, kind, path)),
+        } else {
+            for item in node.children_mut() {
+                self.read(item, kind, path);
+            }
         }
         Ok(())
     }
 
-    fn record(&mut self, node: &mut Node, keys: &[Key], path: &str) -> Result<(), String> {
+    fn read_record(&mut self, node: &mut Node, keys: &[Key], path: &str) -> Result<(), String> {
         for (name, node) in node.map_mut().iter_mut().filter(|(name, _)| !name.starts_with("x-")) {
             let path = child(path, name);
-            if let Some(key) = keys.iter().find(|key| key.0 == name) {
-                self.read(node, key.1, &path);
-                continue;
+            match keys.iter().find(|key| key.name == name) {
+                Some(key) => self.read(node, key.kind, &path),
+                None => self.problems.push(node.at.problem(&path, unknown_key(name, keys))),
             }
-            let nearest = keys.iter().map(|key| (strsim::osa_distance(name, key.0), key.0)).min();
-            self.problems.push(match nearest.filter(|(distance, _)| *distance <= 2) {
-                Some((_, key)) => {
-                    node.at.problem(&path, format!("is not a key of Compose: did you mean {key}?"))
-                }
-                None => node.at.problem(
-                    &path,
-                    "is not a key of Compose: remove it, or start its name with x-",
-                ),
-            });
         }
         Ok(())
     }
 
     /// Resolves a path against the file's directory, or `~` against the home directory.
     pub(crate) fn absolute(&self, path: &str) -> String {
-        let resolved = match path.strip_prefix('~').zip(self.home) {
-            Some((rest, home)) => join(Path::new(home), rest.trim_start_matches('/')),
-            None if path.starts_with('/') || path.is_empty() || path.get(1..3) == Some(":\\") => {
-                return path.to_owned();
-            }
-            None => join(self.directory, path),
+        let is_windows_path = path.get(1..3) == Some(":\\");
+        let resolved = if let Some(rest) = path.strip_prefix('~')
+            && let Some(home) = self.home
+        {
+            join(Path::new(home), rest.trim_start_matches('/'))
+        } else if path.starts_with('/') || path.is_empty() || is_windows_path {
+            return path.to_owned();
+        } else {
+            join(self.directory, path)
         };
         resolved.to_string_lossy().into_owned()
+    }
+}
+
+/// The error for a key that isn't one of `keys`, with a suggestion if it looks like a typo.
+fn unknown_key(name: &str, keys: &[Key]) -> String {
+    let nearest = keys.iter().map(|key| (strsim::osa_distance(name, key.name), key.name)).min();
+    match nearest.filter(|(distance, _)| *distance <= 2) {
+        Some((_, key)) => format!("is not a key of Compose: did you mean {key}?"),
+        None => "is not a key of Compose: remove it, or start its name with x-".to_owned(),
     }
 }
 
@@ -141,6 +155,12 @@ pub(crate) fn pairs(items: &[Node]) -> Result<Map, String> {
     pairs.collect()
 }
 
+/// Normalizes file permissions to four octal digits.
+fn octal_mode(text: &str) -> Option<String> {
+    let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).ok()?;
+    Some(format!("{mode:04o}"))
+}
+
 fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "y" | "yes" | "on" => Some(true),
@@ -151,15 +171,13 @@ fn boolean(text: &str) -> Option<bool> {
 
 /// Multiplies the decimal number at the start of a text by the `factor` of the unit after it.
 fn scaled(text: &str, factor: impl Fn(&str) -> Option<i128>) -> Option<i128> {
-    let (number, unit) = text.split_at(
-        text.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(text.len()),
-    );
+    let unit_start = text.find(|letter: char| !letter.is_ascii_digit() && letter != '.');
+    let (number, unit) = text.split_at(unit_start.unwrap_or(text.len()));
+
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-    Some(
-        digits.checked_mul(factor(unit)?)?
-            / 10_i128.checked_pow(fraction.len().try_into().ok()?)?,
-    )
+    let divisor = 10_i128.checked_pow(fraction.len().try_into().ok()?)?;
+    Some(digits.checked_mul(factor(unit)?)? / divisor)
 }
 
 /// Parses a size as Docker does: every unit is a power of 1024, and -1 is unlimited.
@@ -167,7 +185,8 @@ pub(crate) fn bytes(text: &str) -> Option<i64> {
     let factor = |unit: &str| {
         let unit = unit.trim_start().to_ascii_lowercase();
         let unit = unit.strip_suffix("ib").or_else(|| unit.strip_suffix('b')).unwrap_or(&unit);
-        Some(1 << (10 * ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == unit)?))
+        let power = ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == unit)?;
+        Some(1 << (10 * power))
     };
     if text == "-1" { Some(-1) } else { scaled(text, factor)?.try_into().ok() }
 }
@@ -185,16 +204,19 @@ fn millis(text: &str) -> Option<i64> {
         ("d", 86_400_000_000_000),
         ("w", 604_800_000_000_000),
     ];
-    let (mut rest, mut nanos) = (if text == "0" { "0s" } else { text }, 0_i128);
+    let nanos_per =
+        |unit: &str| UNITS.iter().find(|(name, _)| *name == unit).map(|(_, nanos)| *nanos);
+
+    // Each term is a number and its unit, such as the `1m` of `1m30s`.
+    let mut rest = if text == "0" { "0s" } else { text };
+    let mut nanos = 0_i128;
     loop {
-        let unit = rest.find(char::is_alphabetic)?;
-        let end = rest[unit..]
-            .find(|letter: char| !letter.is_alphabetic())
-            .map_or(rest.len(), |end| unit + end);
-        nanos = nanos.checked_add(scaled(&rest[..end], |unit| {
-            Some(UNITS.iter().find(|it| it.0 == unit)?.1)
-        })?)?;
-        rest = &rest[end..];
+        let unit_start = rest.find(char::is_alphabetic)?;
+        let after = rest[unit_start..].trim_start_matches(char::is_alphabetic);
+        let term = &rest[..rest.len() - after.len()];
+        nanos = nanos.checked_add(scaled(term, nanos_per)?)?;
+
+        rest = after;
         if rest.is_empty() {
             return (nanos / 1_000_000).try_into().ok();
         }

@@ -12,18 +12,28 @@ const PORTS_MAX: usize = 20_000;
 
 /// Replaces a short form with the long one. A long form only gets the defaults that tell its items apart.
 pub(crate) fn expand(form: Form, node: &mut Node, reader: &Reader<'_>) -> Result<(), String> {
-    let (text, is_map) = (node.text(), matches!(node.value, Value::Map(_)));
+    node.value = long_form(form, node, reader)?.value;
+
+    if form == Form::Context {
+        for context in node.children_mut() {
+            expand(form, context, reader)?;
+        }
+    } else if form == Form::Volume && node.get("target").is_some() {
+        resolve_mount_paths(node, reader);
+    } else if form == Form::External {
+        flatten_external(node);
+    }
+    Ok(())
+}
+
+fn long_form(form: Form, node: &Node, reader: &Reader<'_>) -> Result<Node, String> {
+    let text = node.text();
+    let is_map = matches!(node.value, Value::Map(_));
+
     let long = match (form, text.as_deref(), &node.value) {
         (Form::Key(key), _, _) if !is_map => node.with_map([(key, node.value.clone())]),
         (Form::Names, _, Value::List(names)) => node.with(Value::Map(pairs(names)?)),
-        (Form::DependsOn, _, Value::List(names)) => {
-            let started = |name: Node| {
-                name.with_map([("condition", "service_started".into()), ("required", true.into())])
-            };
-            node.with(Value::Map(
-                pairs(names)?.into_iter().map(|(key, name)| (key, started(name))).collect(),
-            ))
-        }
+        (Form::DependsOn, _, Value::List(names)) => node.with(Value::Map(dependencies(names)?)),
         (Form::Ports, _, Value::List(items)) => node.with(Value::List(ports(items)?)),
         (Form::Volume, Some(text), _) => volume(node, text)?,
         (Form::Device, Some(text), _) => device(node, text)?,
@@ -42,42 +52,51 @@ pub(crate) fn expand(form: Form, node: &mut Node, reader: &Reader<'_>) -> Result
         (Form::Context, None, Value::List(items)) => node.with(Value::Map(pairs(items)?)),
         _ => node.clone(),
     };
-    node.value = long.value;
-    if form == Form::Context {
-        for context in node.children_mut() {
-            expand(form, context, reader)?;
-        }
-    } else if form == Form::Volume && node.get("target").is_some() {
-        if let Some(source) = node.str_at("source").filter(|_| node.str_at("type") == Some("bind"))
-        {
-            let (written, source) = (source.to_owned(), reader.absolute(source));
-            // A relative path is on the client, and any other on the node.
-            if !written.starts_with(['/', '~']) {
-                node.or_insert("x-relative", written.as_str());
-            }
-            node.or_insert("source", "").value = Value::Text(source);
-        }
-        let target = join(Path::new(""), node.str_at("target").unwrap_or_default());
-        node.or_insert("target", "").value = (*target.to_string_lossy()).into();
-    } else if form == Form::External
-        && matches!(node.get("external"), Some(Node { value: Value::Map(_), .. }))
+    Ok(long)
+}
+
+/// Makes a bind mount's source absolute, and normalizes every mount's target.
+fn resolve_mount_paths(mount: &mut Node, reader: &Reader<'_>) {
+    if mount.str_at("type") == Some("bind")
+        && let Some(source) = mount.str_at("source").map(str::to_owned)
     {
+        // A relative path is on the client, and any other on the node.
+        if !source.starts_with(['/', '~']) {
+            mount.or_insert("x-relative", source.as_str());
+        }
+        mount.or_insert("source", "").value = Value::Text(reader.absolute(&source));
+    }
+
+    let target = join(Path::new(""), mount.str_at("target").unwrap_or_default());
+    mount.or_insert("target", "").value = (*target.to_string_lossy()).into();
+}
+
+/// Turns `external: {name: NAME}` into `external: true` and `name: NAME`.
+fn flatten_external(node: &mut Node) {
+    if matches!(node.get("external"), Some(Node { value: Value::Map(_), .. })) {
         let name = node.find("external.name").map(|name| name.value.clone());
         node.or_insert("external", true).value = true.into();
         node.or_insert("name", name.unwrap_or_default());
     }
-    Ok(())
+}
+
+/// Turns a list of services into required dependencies that only have to start.
+fn dependencies(names: &[Node]) -> Result<Map, String> {
+    let started = |name: Node| {
+        name.with_map([("condition", "service_started".into()), ("required", true.into())])
+    };
+    Ok(pairs(names)?.into_iter().map(|(key, name)| (key, started(name))).collect())
 }
 
 /// Splits a command like a shell. Unlike for a shell, `#` starts no comment.
-pub(crate) fn words(line: &str) -> Option<Vec<String>> {
+pub(crate) fn split_command(line: &str) -> Option<Vec<String>> {
     let words = shlex::split(&line.replace('#', "\0"))?;
     Some(words.iter().map(|word| word.replace('\0', "#")).collect())
 }
 
 fn build_context(context: &str, reader: &Reader<'_>) -> String {
     let is_remote = context.contains("://")
-        || ["git@", "github.com/", "service:"].iter().any(|it| context.starts_with(it));
+        || ["git@", "github.com/", "service:"].iter().any(|prefix| context.starts_with(prefix));
     if is_remote { context.to_owned() } else { reader.absolute(context) }
 }
 
@@ -94,6 +113,7 @@ fn ports(items: &[Node]) -> Result<Vec<Node>, String> {
             return Err(format!("has more than {PORTS_MAX} ports: use smaller ranges"));
         }
     }
+
     for port in &mut ports {
         port.or_insert("protocol", "tcp");
     }
@@ -102,49 +122,65 @@ fn ports(items: &[Node]) -> Result<Vec<Node>, String> {
 
 /// Parses `[[ADDRESS:]PUBLISHED[-LAST]:]TARGET[-LAST][/PROTOCOL]`, with one entry for each target.
 fn port_range(node: &Node, text: &str) -> Option<Vec<Node>> {
-    let range = |text: &str| -> Option<RangeInclusive<u16>> {
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
-    };
     let (text, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol =
         ["tcp", "udp", "sctp"].into_iter().find(|known| known.eq_ignore_ascii_case(protocol))?;
+
+    // Split from the right, because an IPv6 address has colons of its own.
     let mut parts = text.rsplitn(3, ':');
-    let (targets, published) = (range(parts.next()?)?, parts.next().unwrap_or_default());
+    let targets = parse_range(parts.next()?)?;
+    let published = parts.next().unwrap_or_default();
     let address = parts.next().unwrap_or_default().trim_matches(['[', ']']);
-    let outside = if published.is_empty() { None } else { Some(range(published)?) };
-    let fits =
-        outside.as_ref().is_none_or(|outside| targets.len() == 1 || outside.len() == targets.len());
-    if !fits || !(address.is_empty() || address.parse::<IpAddr>().is_ok()) {
+    if !address.is_empty() && address.parse::<IpAddr>().is_err() {
         return None;
     }
-    let ports = targets.clone().map(|target| {
-        // One target with several published ports gets any free one of them.
-        let own = outside
-            .as_ref()
-            .filter(|_| targets.len() > 1)
-            .map(|it| (it.start() + (target - targets.start())).to_string());
-        let texts = [
-            ("host_ip", address),
-            ("published", own.as_deref().unwrap_or(published)),
-            ("protocol", protocol),
-        ];
-        let texts = texts
-            .into_iter()
-            .filter(|(_, text)| !text.is_empty())
-            .map(|(key, text)| (key, text.into()));
-        node.with_map(texts.chain([("target", Value::Int(target.into()))]))
-    });
-    Some(ports.collect())
+
+    let published_range = if published.is_empty() { None } else { Some(parse_range(published)?) };
+    if let Some(range) = &published_range
+        && targets.len() > 1
+        && range.len() != targets.len()
+    {
+        return None;
+    }
+
+    let mut ports = Vec::new();
+    for target in targets.clone() {
+        let published = match &published_range {
+            Some(range) if targets.len() > 1 => {
+                (range.start() + (target - targets.start())).to_string()
+            }
+            // One target with several published ports gets any free one of them.
+            Some(_) | None => published.to_owned(),
+        };
+
+        let mut port =
+            node.with_map([("target", Value::Int(target.into())), ("protocol", protocol.into())]);
+        if !address.is_empty() {
+            port.or_insert("host_ip", address);
+        }
+        if !published.is_empty() {
+            port.or_insert("published", Value::Text(published));
+        }
+        ports.push(port);
+    }
+    Some(ports)
+}
+
+/// Parses `FIRST[-LAST]`. The range is never empty.
+fn parse_range(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first: u16 = first.parse().ok()?;
+    let last: u16 = last.parse().ok()?;
+    (first <= last).then_some(first..=last)
 }
 
 /// Parses `[SOURCE:]TARGET[:OPTIONS]`.
 fn volume(node: &Node, text: &str) -> Result<Node, String> {
     let parts: Vec<&str> = text.split(':').collect();
+    if parts.contains(&"") {
+        return Err(format!("{text:.80?} has an empty part: is a variable empty?"));
+    }
     let (source, target, options) = match parts[..] {
-        _ if parts.contains(&"") => {
-            return Err(format!("{text:.80?} has an empty part: is a variable empty?"));
-        }
         [target] => {
             return Ok(node.with_map([("type", "volume".into()), ("target", target.into())]));
         }
@@ -152,12 +188,14 @@ fn volume(node: &Node, text: &str) -> Result<Node, String> {
         [source, target, options] => (source, target, options),
         _ => return Err(format!("{text:.80?} is not a mount: write [SOURCE:]TARGET[:ro]")),
     };
+
     let kind = if source.starts_with(['.', '/', '~']) { "bind" } else { "volume" };
     let mut mount = node.with_map([
         ("type", kind.into()),
         ("source", source.into()),
         ("target", target.into()),
     ]);
+
     for option in options.split(',') {
         let (map, key, value) = match option {
             "ro" | "rw" => (&mut mount, "read_only", Value::Bool(option == "ro")),
@@ -199,6 +237,7 @@ fn hosts(node: &Node) -> Result<Vec<Node>, String> {
     let entry = |node: &Node, name: &str, address: &str| {
         node.with(Value::Text(format!("{name}={}", address.trim_matches(['[', ']']))))
     };
+
     let mut hosts = Vec::new();
     match &node.value {
         Value::Map(map) => {
@@ -208,9 +247,9 @@ fn hosts(node: &Node) -> Result<Vec<Node>, String> {
                 } else {
                     std::slice::from_ref(value)
                 };
-                hosts.extend(
-                    addresses.iter().map(|it| entry(it, name, &it.text().unwrap_or_default())),
-                );
+                for address in addresses {
+                    hosts.push(entry(address, name, &address.text().unwrap_or_default()));
+                }
             }
         }
         Value::List(items) => {
