@@ -3,7 +3,7 @@
 //! A repository is untrusted. It's fetched into a temporary bare repository by an unprivileged process with limits on
 //! its time, disk and memory. It's never checked out or listed recursively: 88 kB can hold a billion files.
 
-use crate::hook::first_words;
+use crate::hook::body_excerpt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use nix::unistd::{User, geteuid};
@@ -278,7 +278,7 @@ impl Repository {
                 "the host's SSH key has changed: if that's expected, run `warren source add` again with --host-keys".to_owned()
             }
             _ if errors.contains("could not read Username") => "the server refused the login: check --username and the password".to_owned(),
-            _ => first_words(errors.as_bytes()),
+            _ => body_excerpt(errors.as_bytes()),
         };
         Err(io::Error::other(why))
     }

@@ -16,8 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 /// A TLS connector that trusts the system's CA certificates, which are only loaded once.
-pub(crate) fn trusting_machine() -> TlsConnector {
-    static OF_MACHINE: OnceLock<TlsConnector> = OnceLock::new();
+pub(crate) fn system_connector() -> TlsConnector {
+    static CONNECTOR: OnceLock<TlsConnector> = OnceLock::new();
     let read = || {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
@@ -26,13 +26,13 @@ pub(crate) fn trusting_machine() -> TlsConnector {
         if found.certs.is_empty() {
             tracing::warn!("this machine trusts no certificate authority, https calls will fail");
         }
-        trusting(found.certs)
+        connector_with_roots(found.certs)
     };
-    OF_MACHINE.get_or_init(read).clone()
+    CONNECTOR.get_or_init(read).clone()
 }
 
 /// A TLS connector that trusts these CA certificates. Invalid ones are ignored.
-pub(crate) fn trusting(authorities: Vec<CertificateDer<'static>>) -> TlsConnector {
+pub(crate) fn connector_with_roots(authorities: Vec<CertificateDer<'static>>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -57,7 +57,7 @@ where
 {
     let read = |response: Response<Incoming>| async move {
         let (response, body) = response.into_parts();
-        Ok(Response::from_parts(response, read_start(body, bytes_max).await?))
+        Ok(Response::from_parts(response, read_limited(body, bytes_max).await?))
     };
     exchange_with(stream, request, read).await
 }
@@ -78,20 +78,21 @@ where
     F: Future<Output = Result<T, hyper::Error>>,
 {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+
     // The connection only makes progress while it is polled. Its errors are also returned by the request.
     let drive = async {
         let _ = connection.await;
         future::pending::<Infallible>().await
     };
-    let talk = async { read(sender.send_request(request).await?).await };
+    let round_trip = async { read(sender.send_request(request).await?).await };
     tokio::select! {
         biased;
-        talked = talk => talked,
+        result = round_trip => result,
         never = drive => match never {},
     }
 }
 
-async fn read_start(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, hyper::Error> {
+async fn read_limited(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, hyper::Error> {
     let mut kept = Vec::new();
     while kept.len() < bytes_max {
         let Some(frame) = body.frame().await else { break };

@@ -1,6 +1,6 @@
 //! Reads one repository with the OCI distribution API. A registry is untrusted, so there's a budget for everything.
 
-use crate::hook::{Message, Poster, Reply, Targets, first_words};
+use crate::hook::{HttpClient, Message, Reply, Targets, body_excerpt};
 use crate::https;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -29,9 +29,9 @@ const TOKEN_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Registry {
     /// For the registry's own host, which an administrator's rule may vouch for.
-    own: Poster,
+    own: HttpClient,
     /// For hosts that the registry names, which must not be the manager's machine.
-    others: Poster,
+    others: HttpClient,
     /// As in `https://registry.example`.
     origin: String,
     /// Whether the registry may refer to other hosts without TLS. That would let it reach internal servers (SSRF).
@@ -48,10 +48,10 @@ impl Registry {
     /// `name` is an image's full name, and `login` a username and a password.
     pub(crate) fn new(name: &str, rule: &PolicyRule, login: Option<(&str, &str)>) -> Self {
         let tls = match rule.ca.as_str() {
-            "" => https::trusting_machine(),
-            pem => {
-                https::trusting(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect())
-            }
+            "" => https::system_connector(),
+            pem => https::connector_with_roots(
+                CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
+            ),
         };
 
         // With a wildcard in the rule's host, it's the deployer who chooses it.
@@ -60,7 +60,7 @@ impl Registry {
 
         let scheme = if rule.plain_http { "http" } else { "https" };
         Self {
-            own: Poster::new(tls, targets),
+            own: HttpClient::new(tls, targets),
             follows_plain_http: rule.plain_http,
             ..Self::without_rule(scheme, name, login)
         }
@@ -71,8 +71,8 @@ impl Registry {
         let (host, repository) = name.split_once('/').unwrap_or_default();
         let host = if host == DOCKER_HUB { &format!("registry-1.{host}") } else { host };
         Self {
-            own: Poster::new(https::trusting_machine(), Targets::default()),
-            others: Poster::new(https::trusting_machine(), Targets::default()),
+            own: HttpClient::new(https::system_connector(), Targets::default()),
+            others: HttpClient::new(https::system_connector(), Targets::default()),
             origin: format!("{scheme}://{host}"),
             follows_plain_http: false,
             repository: repository.to_owned(),
@@ -153,17 +153,17 @@ impl Registry {
         if !url.starts_with("https://") && !is_own && !self.follows_plain_http {
             return Err(format!(
                 "the registry refers to {}, without TLS",
-                first_words(host(url).unwrap_or_default().as_bytes())
+                body_excerpt(host(url).unwrap_or_default().as_bytes())
             ));
         }
         let mut headers =
             vec![("accept", MANIFEST_TYPES.to_owned()), ("user-agent", "warren".to_owned())];
         headers.extend(authorization.map(|value| ("authorization", value)));
-        let poster = if host(url) == host(&self.origin) { &self.own } else { &self.others };
+        let client = if host(url) == host(&self.origin) { &self.own } else { &self.others };
         let left = self.deadline.saturating_duration_since(Instant::now());
         let left = Duration::from_secs(left.as_secs());
         let message = Message { headers, body: Vec::new() };
-        let reply = poster.send(Method::GET, url, message, left, BODY_BYTES_MAX + 1).await;
+        let reply = client.send(Method::GET, url, message, left, BODY_BYTES_MAX + 1).await;
         let reply = reply.map_err(|error| error.to_string())?;
         (self.requests, self.bytes) = (self.requests + 1, self.bytes + reply.body.len());
         if reply.body.len() > BODY_BYTES_MAX

@@ -6,14 +6,14 @@ mod self_check;
 pub use self_check::SelfCheck;
 
 use crate::causes::with_causes;
-use crate::hook::first_words;
+use crate::hook::body_excerpt;
 use crate::https;
 use futures::future::BoxFuture;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, OrderStatus,
     Problem, RetryPolicy,
 };
-use requests::Requests;
+use requests::AcmeHttpClient;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::net::IpAddr;
@@ -101,9 +101,9 @@ impl Acme {
     /// Creates a client without connecting yet.
     #[must_use]
     pub fn new(options: AcmeOptions) -> Self {
-        let tls = options.authorities.as_ref().map_or_else(https::trusting_machine, |text| {
+        let tls = options.authorities.as_ref().map_or_else(https::system_connector, |text| {
             let authorities = CertificateDer::pem_slice_iter(text).filter_map(Result::ok);
-            https::trusting(authorities.collect())
+            https::connector_with_roots(authorities.collect())
         });
         Self { options, tls }
     }
@@ -127,9 +127,10 @@ impl Acme {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
-        let client = Account::builder_with_http(Box::new(Requests(self.tls.clone())));
+
+        let client = Account::builder_with_http(Box::new(AcmeHttpClient(self.tls.clone())));
         let created = client.create(&account, self.options.directory.clone(), None).await;
-        let (_, credentials) = created.map_err(explained)?;
+        let (_, credentials) = created.map_err(classify_error)?;
         let text = serde_json::to_string(&credentials);
         text.map(Zeroizing::new).map_err(|error| AcmeError::Failed(error.to_string()))
     }
@@ -141,14 +142,16 @@ impl Acme {
     pub async fn order(&self, account: &str, host: &str) -> Result<Order, AcmeError> {
         let credentials = serde_json::from_str(account);
         let credentials = credentials.map_err(|error| AcmeError::Failed(error.to_string()))?;
-        let client = Account::builder_with_http(Box::new(Requests(self.tls.clone())));
-        let account = client.from_credentials(credentials).await.map_err(explained)?;
+        let client = Account::builder_with_http(Box::new(AcmeHttpClient(self.tls.clone())));
+        let account = client.from_credentials(credentials).await.map_err(classify_error)?;
+
         let names = [Identifier::Dns(host.to_owned())];
-        let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(explained)?;
+        let mut order = account.new_order(&NewOrder::new(&names)).await.map_err(classify_error)?;
+
         let mut challenges = Vec::new();
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(explained)?;
+            let mut authorization = authorization.map_err(classify_error)?;
             // The server may have a valid authorization from an earlier order.
             if authorization.status == AuthorizationStatus::Valid {
                 continue;
@@ -178,17 +181,19 @@ impl Order {
     pub async fn finish(mut self) -> Result<Zeroizing<String>, AcmeError> {
         let mut authorizations = self.order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(explained)?;
+            let mut authorization = authorization.map_err(classify_error)?;
             if authorization.status != AuthorizationStatus::Valid
                 && let Some(mut challenge) = authorization.challenge(ChallengeType::Http01)
             {
-                challenge.set_ready().await.map_err(explained)?;
+                challenge.set_ready().await.map_err(classify_error)?;
             }
         }
-        if self.order.poll_ready(&RETRIES).await.map_err(explained)? != OrderStatus::Ready {
-            return Err(self.refusal().await);
+
+        if self.order.poll_ready(&RETRIES).await.map_err(classify_error)? != OrderStatus::Ready {
+            return Err(self.validation_error().await);
         }
-        let key = Zeroizing::new(self.order.finalize().await.map_err(explained)?);
+
+        let key = Zeroizing::new(self.order.finalize().await.map_err(classify_error)?);
         let chain = self.download().await?;
         Ok(Zeroizing::new(format!("{chain}\n{}", key.as_str())))
     }
@@ -196,47 +201,46 @@ impl Order {
     async fn download(&mut self) -> Result<String, AcmeError> {
         let mut pauses = RETRY_PAUSES.into_iter();
         loop {
-            match (self.order.poll_certificate(&RETRIES).await.map_err(explained), pauses.next()) {
-                (Err(error), Some(pause)) if error.is_transient() => {
-                    tokio::time::sleep(pause).await
-                }
-                (Err(error), None) if error.is_transient() => {
-                    return Err(AcmeError::Undelivered(error.to_string()));
-                }
-                (result, _) => return result,
-            }
+            let error = match self.order.poll_certificate(&RETRIES).await.map_err(classify_error) {
+                Err(error) if error.is_transient() => error,
+                result => return result,
+            };
+            let Some(pause) = pauses.next() else {
+                return Err(AcmeError::Undelivered(error.to_string()));
+            };
+            tokio::time::sleep(pause).await;
         }
     }
 
     /// Why the server rejected a challenge.
-    async fn refusal(&mut self) -> AcmeError {
+    async fn validation_error(&mut self) -> AcmeError {
         let mut authorizations = self.order.authorizations();
         while let Some(Ok(mut authorization)) = authorizations.next().await {
             let Ok(state) = authorization.refresh().await else { continue };
             let problem = state.challenges.iter().find_map(|challenge| challenge.error.as_ref());
             if let Some(problem) = problem {
-                return refused(problem);
+                return classify_problem(problem);
             }
         }
         AcmeError::Refused("it does not say why".to_owned())
     }
 }
 
-fn explained(error: instant_acme::Error) -> AcmeError {
+fn classify_error(error: instant_acme::Error) -> AcmeError {
     match error {
-        instant_acme::Error::Api(problem) => refused(&problem),
-        error => AcmeError::Failed(first_words(with_causes(&error).as_bytes())),
+        instant_acme::Error::Api(problem) => classify_problem(&problem),
+        error => AcmeError::Failed(body_excerpt(with_causes(&error).as_bytes())),
     }
 }
 
-fn refused(problem: &Problem) -> AcmeError {
+fn classify_problem(problem: &Problem) -> AcmeError {
     let kind = problem.r#type.as_deref();
     let why = problem.detail.as_deref().or(kind).unwrap_or("it does not say why");
     match kind {
         Some("urn:ietf:params:acme:error:accountDoesNotExist") => AcmeError::NoAccount,
         Some("urn:ietf:params:acme:error:badNonce") => AcmeError::BadNonce,
-        _ if problem.status >= Some(500) => AcmeError::Failed(first_words(why.as_bytes())),
-        _ => AcmeError::Refused(first_words(why.as_bytes())),
+        _ if problem.status >= Some(500) => AcmeError::Failed(body_excerpt(why.as_bytes())),
+        _ => AcmeError::Refused(body_excerpt(why.as_bytes())),
     }
 }
 
@@ -248,9 +252,9 @@ mod tests {
     fn rejection_shows_the_server_s_detail() {
         let problem = r#"{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many\ncertificates"}"#;
         let problem: Problem = serde_json::from_str(problem).unwrap();
-        let told = explained(instant_acme::Error::Api(problem)).to_string();
+        let told = classify_error(instant_acme::Error::Api(problem)).to_string();
         assert_eq!(told, "the ACME server refuses: too many certificates");
-        let told = explained(instant_acme::Error::Str("no nonce")).to_string();
+        let told = classify_error(instant_acme::Error::Str("no nonce")).to_string();
         assert_eq!(told, "the ACME server cannot be used: missing data: no nonce");
     }
 
@@ -260,7 +264,7 @@ mod tests {
             [("badNonce", AcmeError::BadNonce), ("accountDoesNotExist", AcmeError::NoAccount)]
         {
             let problem = format!(r#"{{"type":"urn:ietf:params:acme:error:{kind}","detail":"x"}}"#);
-            assert_eq!(refused(&serde_json::from_str(&problem).unwrap()), expected);
+            assert_eq!(classify_problem(&serde_json::from_str(&problem).unwrap()), expected);
         }
     }
 }

@@ -20,12 +20,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of a response is read. A certificate chain takes a few kilobytes.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 
-type Sent<T> = Result<T, Box<dyn Error + Send + Sync>>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Sends the ACME library's requests over this TLS connector.
-pub(super) struct Requests(pub(super) TlsConnector);
+pub(super) struct AcmeHttpClient(pub(super) TlsConnector);
 
-impl HttpClient for Requests {
+impl HttpClient for AcmeHttpClient {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
@@ -42,15 +42,18 @@ impl HttpClient for Requests {
 async fn send(
     tls: &TlsConnector,
     mut request: Request<BodyWrapper<Bytes>>,
-) -> Sent<Response<Full<Bytes>>> {
+) -> Result<Response<Full<Bytes>>, BoxError> {
     let url = std::mem::take(request.uri_mut());
     let (Some("https"), Some(authority)) = (url.scheme_str(), url.authority()) else {
         return Err("its URL has to begin with https:// and a hostname".into());
     };
+
     let host = authority.host().trim_start_matches('[').trim_end_matches(']');
     let port = authority.port_u16().unwrap_or(HTTPS_PORT);
     let stream = TcpStream::connect((host, port)).await?;
     let stream = tls.connect(ServerName::try_from(host.to_owned())?, stream).await?;
+
+    // An origin server expects the authority in `Host`, and only the path in the request line.
     request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
     *request.uri_mut() = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
     let response = exchange(stream, request, RESPONSE_BYTES_MAX).await?;

@@ -38,12 +38,15 @@ impl Acme {
     /// # Errors
     /// The hostname can't be resolved.
     pub async fn self_check(&self, host: &str, challenge: &Challenge) -> Result<SelfCheck, String> {
-        let found = (self.options.lookup)(host.to_owned()).await?;
-        let found = &found[..found.len().min(ADDRESSES_MAX)];
-        let asked = join_all(found.iter().map(|address| ask(*address, host, challenge))).await;
+        let addresses = (self.options.lookup)(host.to_owned()).await?;
+        let addresses = &addresses[..addresses.len().min(ADDRESSES_MAX)];
+        let verdicts =
+            join_all(addresses.iter().map(|address| check_address(*address, host, challenge)))
+                .await;
+
         let mut results = SelfCheck::default();
-        for (address, response) in found.iter().zip(asked) {
-            let group = match response {
+        for (address, verdict) in addresses.iter().zip(verdicts) {
+            let group = match verdict {
                 Some(true) => &mut results.right,
                 Some(false) => &mut results.wrong,
                 None => &mut results.silent,
@@ -55,23 +58,26 @@ impl Acme {
 }
 
 /// Whether the server at `address` responds correctly, or `None` if that's inconclusive.
-async fn ask(address: IpAddr, host: &str, challenge: &Challenge) -> Option<bool> {
+async fn check_address(address: IpAddr, host: &str, challenge: &Challenge) -> Option<bool> {
     let request = Request::get(format!("/.well-known/acme-challenge/{}", challenge.token))
         .header(HOST, host)
         .body(Empty::<Bytes>::new())
         .ok()?;
-    let asked = async {
+    let round_trip = async {
         let stream = TcpStream::connect((address, HTTP_PORT)).await.ok()?;
         exchange(stream, request, RESPONSE_BYTES_MAX).await.ok()
     };
-    let response = timeout(RESPONSE_TIMEOUT, asked).await.ok()??;
-    is_right(&response, challenge)
+    let response = timeout(RESPONSE_TIMEOUT, round_trip).await.ok()??;
+    satisfies_challenge(&response, challenge)
 }
 
 /// `None` for a redirect, which ACME servers follow and which may end at the correct response.
-fn is_right(response: &Response<Vec<u8>>, challenge: &Challenge) -> Option<bool> {
-    let is_same = || response.body().trim_ascii() == challenge.key_authorization.as_bytes();
-    (!response.status().is_redirection()).then(|| response.status().is_success() && is_same())
+fn satisfies_challenge(response: &Response<Vec<u8>>, challenge: &Challenge) -> Option<bool> {
+    if response.status().is_redirection() {
+        return None;
+    }
+    let expected = challenge.key_authorization.as_bytes();
+    Some(response.status().is_success() && response.body().trim_ascii() == expected)
 }
 
 #[cfg(test)]
@@ -85,7 +91,7 @@ mod tests {
             Challenge { token: "t".to_owned(), key_authorization: "t.thumbprint".to_owned() };
         let right = |status: StatusCode, body: &str| {
             let response = Response::builder().status(status).body(body.as_bytes().to_vec());
-            is_right(&response.unwrap(), &challenge)
+            satisfies_challenge(&response.unwrap(), &challenge)
         };
         assert_eq!(right(StatusCode::OK, "t.thumbprint\n"), Some(true));
         assert_eq!(right(StatusCode::OK, "<html>t.thumbprint</html>"), Some(false));

@@ -83,7 +83,7 @@ impl Script {
         &self,
         url: &HookUrl,
         message: Message,
-        within: Duration,
+        timeout: Duration,
         bytes_max: usize,
     ) -> Result<Reply, HookError> {
         let (host, path) = split(url);
@@ -94,10 +94,11 @@ impl Script {
             Answer::Flood(bytes) => (200, vec![b'x'; bytes.min(bytes_max)]),
             Answer::Close | Answer::Half => return Err(lost("the connection ended")),
             Answer::Hang | Answer::HangInBody => {
-                let _ = tokio::time::timeout(within, future::pending::<()>()).await;
-                return Err(HookError::Timeout { host, within });
+                let _ = tokio::time::timeout(timeout, future::pending::<()>()).await;
+                return Err(HookError::Timeout { host, timeout });
             }
         };
+
         body.truncate(bytes_max);
         let status = StatusCode::from_u16(code);
         let status = status.map_err(|_| lost("it responded with an invalid status"))?;
@@ -120,7 +121,7 @@ impl Hooks for FakeHooks {
             .script
             .post(&hook.url, Message::of(call), hook.timeout, RESPONSE_BYTES_MAX)
             .await?;
-        reply.accepted(hook.key.as_ref().map(|key| key.0.as_str())).map(drop)
+        reply.into_success_body(hook.key.as_ref().map(|key| key.0.as_str())).map(drop)
     }
 }
 
@@ -179,10 +180,11 @@ pub async fn serve(
     script: &Script,
 ) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
-    let (path, message) = request(&mut stream).await?;
+    let (path, message) = read_request(&mut stream).await?;
     let head = |status: u16, more: &str, bytes: usize| {
         format!("HTTP/1.1 {status} X\r\n{more}content-length: {bytes}\r\n\r\n")
     };
+
     match script.take(&path, message) {
         Answer::Status(status, body) => {
             let text = head(status, "", body.len()) + &body;
@@ -207,27 +209,37 @@ pub async fn serve(
     stream.shutdown().await
 }
 
-async fn request(
+async fn read_request(
     stream: &mut (impl AsyncBufReadExt + Unpin),
 ) -> std::io::Result<(String, Message)> {
     let mut line = String::new();
     stream.read_line(&mut line).await?;
     let path = line.split(' ').nth(1).unwrap_or_default().to_owned();
-    let names = ["content-type", "user-agent", "authorization", "x-warren-event"];
-    let names = names.into_iter().chain(["idempotency-key", "x-warren-signature"]);
-    let mut given = BTreeMap::new();
+
+    let mut received = BTreeMap::new();
     loop {
         line.clear();
         if stream.read_line(&mut line).await? == 0 || line.trim().is_empty() {
             break;
         }
         if let Some((name, value)) = line.split_once(':') {
-            given.insert(name.trim().to_ascii_lowercase(), value.trim().to_owned());
+            received.insert(name.trim().to_ascii_lowercase(), value.trim().to_owned());
         }
     }
-    let length = given.get("content-length").and_then(|text| text.parse().ok()).unwrap_or(0);
+
+    let length = received.get("content-length").and_then(|text| text.parse().ok()).unwrap_or(0);
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
-    let headers = names.filter_map(|name| Some((name, given.get(name)?.clone()))).collect();
+
+    let names = [
+        "content-type",
+        "user-agent",
+        "authorization",
+        "x-warren-event",
+        "idempotency-key",
+        "x-warren-signature",
+    ];
+    let headers =
+        names.into_iter().filter_map(|name| Some((name, received.get(name)?.clone()))).collect();
     Ok((path, Message { headers, body }))
 }

@@ -9,11 +9,12 @@ const MASK: &str = "***";
 
 /// Redacts `secret` in `text`. This also catches the token after `Bearer` or `Basic`, the password inside it, and each
 /// of these in base64 or URL encoding.
-pub(super) fn hide(text: &str, secret: &str) -> String {
+pub(super) fn redact(text: &str, secret: &str) -> String {
     let token = secret.split_once(' ').map_or(secret, |(_, token)| token.trim());
     let decoded = STANDARD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let login = decoded.as_deref().filter(|login| login.contains(':')).unwrap_or_default();
     let password = login.split_once(':').map_or("", |(_, password)| password);
+
     let plain = [secret, token, login, password];
     let mut forms: Vec<String> = plain.into_iter().flat_map(encodings).collect();
     forms.retain(|form| !form.is_empty());
@@ -49,10 +50,10 @@ mod tests {
             ("aHVudGVyMi8r", "***"),
             ("not found", "not found"),
         ] {
-            assert_eq!(hide(text, bearer), shown);
+            assert_eq!(redact(text, bearer), shown);
         }
         let basic = "Basic bWlyYTpodW50ZXIy";
-        assert_eq!(hide("mira:hunter2, hunter2, bWlyYTpodW50ZXIy", basic), "***, ***, ***");
-        assert_eq!(hide("no secret, nothing to hide", ""), "no secret, nothing to hide");
+        assert_eq!(redact("mira:hunter2, hunter2, bWlyYTpodW50ZXIy", basic), "***, ***, ***");
+        assert_eq!(redact("no secret, nothing to hide", ""), "no secret, nothing to hide");
     }
 }

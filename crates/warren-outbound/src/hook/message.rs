@@ -67,6 +67,7 @@ impl Message {
             HookFormat::Json => json(&Payload::of(call)),
             HookFormat::Slack => json(&serde_json::json!({ "text": slack_text(call) })),
         };
+
         let mut headers = vec![
             ("content-type", "application/json".to_owned()),
             ("user-agent", concat!("warren/", env!("CARGO_PKG_VERSION")).to_owned()),
@@ -94,7 +95,7 @@ fn signature(key: &[u8], body: &[u8]) -> String {
 
 impl<'a> Payload<'a> {
     fn of(call: &'a HookCall) -> Self {
-        let (trigger, reason) = why(&call.moment.what);
+        let (trigger, reason) = trigger_and_reason(&call.moment.what);
         Self {
             id: call.id.to_string(),
             event: call.hook.on.to_string(),
@@ -124,28 +125,32 @@ impl<'a> Payload<'a> {
 }
 
 /// How urgent an event is for people who did not cause it.
-fn severity(moment: &TimelineEntry) -> &'static str {
-    let is_bad = matches!(
-        moment.what,
+fn severity(entry: &TimelineEntry) -> &'static str {
+    if entry.by.is_person() {
+        return "info";
+    }
+
+    let is_critical = matches!(
+        entry.what,
         RolloutEvent::Aborted { .. }
             | RolloutEvent::Entered { phase: Phase::RollbackStalled, .. }
             | RolloutEvent::Ended { outcome: Outcome::Failed, .. }
     );
-    let is_doubtful = matches!(
-        moment.what,
+    if is_critical {
+        return "critical";
+    }
+
+    let is_warning = matches!(
+        entry.what,
         RolloutEvent::Paused { .. }
             | RolloutEvent::SlotFailed { .. }
             | RolloutEvent::HookFailed { .. }
             | RolloutEvent::Alerted { .. }
     );
-    match (moment.by.is_person(), is_bad, is_doubtful) {
-        (false, true, _) => "critical",
-        (false, false, true) => "warning",
-        (true, ..) | (false, false, false) => "info",
-    }
+    if is_warning { "warning" } else { "info" }
 }
 
-fn why(what: &RolloutEvent) -> (Option<String>, Option<&str>) {
+fn trigger_and_reason(what: &RolloutEvent) -> (Option<String>, Option<&str>) {
     match what {
         RolloutEvent::Aborted { trigger, reason, .. } => (Some(trigger.to_string()), Some(reason)),
         RolloutEvent::Paused { reason, .. } | RolloutEvent::Ended { reason, .. } => {
@@ -181,11 +186,11 @@ fn rfc3339(at: WallTime) -> String {
 /// have a special meaning in Slack.
 fn slack_text(call: &HookCall) -> String {
     let from = call.from.map_or_else(String::new, |from| format!("{from} → "));
-    let (name, to, image) = (&call.name, call.to, &call.image);
-    let (rollout, strategy) = (call.rollout, call.strategy);
+    let HookCall { name, to, image, rollout, strategy, .. } = call;
     let what = call.moment.what.text(call.from, call.to);
     let by =
         if call.moment.by.is_person() { format!(", by {}", call.moment.by) } else { String::new() };
+
     let text = format!("{name} {from}{to} ({image}, {strategy}, {rollout}{by}): {what}");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

@@ -9,7 +9,7 @@ mod targets;
 
 pub use http::HttpHooks;
 pub use message::Message;
-pub(crate) use post::{Poster, Reply};
+pub(crate) use post::{HttpClient, Reply};
 pub use targets::{InvalidTargets, Targets};
 
 use async_trait::async_trait;
@@ -48,15 +48,15 @@ pub enum HookError {
         /// Warren's explanation of the status: either empty, or starting with a colon.
         note: &'static str,
         /// The start of the response body. It's left out of the error message, which everyone can read.
-        words: String,
+        excerpt: String,
     },
     /// The hook didn't respond in time.
-    #[error("{host} did not respond within {}", humantime::format_duration(*.within))]
+    #[error("{host} did not respond within {}", humantime::format_duration(*.timeout))]
     Timeout {
         /// The host of the hook.
         host: String,
         /// The hook's timeout.
-        within: Duration,
+        timeout: Duration,
     },
     /// The hook was unreachable, or the connection closed before the response was complete.
     #[error("cannot reach {host}: {why}")]
@@ -91,8 +91,8 @@ impl HookError {
     #[must_use]
     pub fn response(&self) -> Option<String> {
         match self {
-            Self::Refused { host, words, .. } if !words.is_empty() => {
-                Some(format!("{host}: {words}"))
+            Self::Refused { host, excerpt, .. } if !excerpt.is_empty() => {
+                Some(format!("{host}: {excerpt}"))
             }
             Self::Refused { .. }
             | Self::Timeout { .. }
@@ -102,7 +102,7 @@ impl HookError {
     }
 
     /// The result as a metric label.
-    const fn word(&self) -> &'static str {
+    const fn metric_label(&self) -> &'static str {
         match self {
             Self::Refused { .. } => "refused",
             Self::Timeout { .. } => "timeout",
@@ -121,18 +121,23 @@ impl HookError {
             || status.as_u16().to_string(),
             |reason| format!("{} {reason}", status.as_u16()),
         );
-        let (host, code, words) = (host.to_owned(), status.as_u16(), first_words(body));
-        Self::Refused { host, code, status: status_text, note, words }
+        Self::Refused {
+            host: host.to_owned(),
+            code: status.as_u16(),
+            status: status_text,
+            note,
+            excerpt: body_excerpt(body),
+        }
     }
 }
 
 /// The start of a response body as a single line, at most [`REASON_BYTES_MAX`] long.
-pub(crate) fn first_words(body: &[u8]) -> String {
+pub(crate) fn body_excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let printable: String = text.chars().map(|c| if is_hidden(c) { ' ' } else { c }).collect();
-    let mut words = printable.split_whitespace().collect::<Vec<_>>().join(" ");
-    words.truncate(words.floor_char_boundary(REASON_BYTES_MAX));
-    words
+    let mut excerpt = printable.split_whitespace().collect::<Vec<_>>().join(" ");
+    excerpt.truncate(excerpt.floor_char_boundary(REASON_BYTES_MAX));
+    excerpt
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Sends POST requests to user-supplied URLs. Anyone who can deploy chooses these URLs and the manager calls them, so
 //! to prevent SSRF, requests only go to allowed addresses and redirects aren't followed.
 
-use super::mask::hide;
-use super::{HookError, Message, Targets, first_words};
+use super::mask::redact;
+use super::{HookError, Message, Targets, body_excerpt};
 use crate::causes::with_causes;
 use crate::https::exchange;
 use crate::own_addresses::is_own;
@@ -17,8 +17,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use warren_core::spec::HookUrl;
 
-/// Sends requests over the network.
-pub(crate) struct Poster {
+/// An HTTP client that only connects to allowed addresses.
+pub(crate) struct HttpClient {
     tls: TlsConnector,
     targets: Targets,
 }
@@ -37,31 +37,31 @@ pub(crate) struct Reply {
 
 impl Reply {
     /// The body if the status is 2xx. Otherwise an error with the server's message, with `secret` redacted.
-    pub(crate) fn accepted(self, secret: Option<&str>) -> Result<Vec<u8>, HookError> {
+    pub(crate) fn into_success_body(self, secret: Option<&str>) -> Result<Vec<u8>, HookError> {
         if self.status.is_success() {
             return Ok(self.body);
         }
-        let redacted = hide(&String::from_utf8_lossy(&self.body), secret.unwrap_or_default());
+        let redacted = redact(&String::from_utf8_lossy(&self.body), secret.unwrap_or_default());
         Err(HookError::refused(&self.host, self.status, redacted.as_bytes()))
     }
 }
 
-impl Poster {
+impl HttpClient {
     /// Sends requests to `targets` only.
     pub(crate) fn new(tls: TlsConnector, targets: Targets) -> Self {
         Self { tls, targets }
     }
 
-    /// Makes one attempt to send `message`, and reads at most `bytes_max` bytes of the response body. The timeout
-    /// `within` covers everything from the DNS lookup to the end of the response.
+    /// Makes one attempt to send `message`, and reads at most `bytes_max` bytes of the response body. `timeout`
+    /// covers everything from the DNS lookup to the end of the response.
     pub(crate) async fn post(
         &self,
         url: &HookUrl,
         message: Message,
-        within: Duration,
+        timeout: Duration,
         bytes_max: usize,
     ) -> Result<Reply, HookError> {
-        self.send(Method::POST, url.as_str(), message, within, bytes_max).await
+        self.send(Method::POST, url.as_str(), message, timeout, bytes_max).await
     }
 
     /// Like [`Self::post`], with any method.
@@ -70,14 +70,14 @@ impl Poster {
         method: Method,
         url: &str,
         message: Message,
-        within: Duration,
+        timeout: Duration,
         bytes_max: usize,
     ) -> Result<Reply, HookError> {
-        let endpoint = Endpoint::of(method, url)?;
-        let attempt = tokio::time::timeout(within, self.attempt(&endpoint, message, bytes_max));
+        let endpoint = Endpoint::parse(method, url)?;
+        let attempt = tokio::time::timeout(timeout, self.attempt(&endpoint, message, bytes_max));
         match attempt.await {
             Ok(outcome) => outcome,
-            Err(_) => Err(HookError::Timeout { host: endpoint.host, within }),
+            Err(_) => Err(HookError::Timeout { host: endpoint.host, timeout }),
         }
     }
 
@@ -89,26 +89,28 @@ impl Poster {
     ) -> Result<Reply, HookError> {
         let request = endpoint.request(message)?;
         let stream = self.connect(endpoint).await?;
+
         let response = if endpoint.is_https {
             let name = ServerName::try_from(endpoint.host.clone())
                 .map_err(|error| endpoint.unusable(error.to_string()))?;
-            let secured = self.tls.connect(name, stream).await;
-            let secured = secured.map_err(|error| endpoint.lost(&error))?;
-            exchange(secured, request, bytes_max).await
+            let tls_stream = self.tls.connect(name, stream).await;
+            let tls_stream = tls_stream.map_err(|error| endpoint.unreachable(&error))?;
+            exchange(tls_stream, request, bytes_max).await
         } else {
             exchange(stream, request, bytes_max).await
         }
-        .map_err(|error| endpoint.lost(&error))?;
-        let (status, host) = (response.status(), endpoint.host.clone());
+        .map_err(|error| endpoint.unreachable(&error))?;
+
         let (head, body) = response.into_parts();
-        Ok(Reply { host, status, headers: head.headers, body })
+        Ok(Reply { host: endpoint.host.clone(), status: head.status, headers: head.headers, body })
     }
 
     /// Connects to one of the host's allowed addresses. The name is only resolved once, to prevent DNS rebinding
     /// between the check and the connect.
     async fn connect(&self, endpoint: &Endpoint) -> Result<TcpStream, HookError> {
         let found = lookup_host((endpoint.host.as_str(), endpoint.port)).await;
-        let found: Vec<SocketAddr> = found.map_err(|error| endpoint.lost(&error))?.collect();
+        let found: Vec<SocketAddr> = found.map_err(|error| endpoint.unreachable(&error))?.collect();
+
         let allowed = found.iter().filter(|address| self.targets.allow(address.ip(), is_own));
         let allowed: Vec<SocketAddr> = allowed.copied().collect();
         if allowed.is_empty() && !found.is_empty() {
@@ -116,7 +118,8 @@ impl Poster {
                        configuration of the managers";
             return Err(endpoint.unusable(why.to_owned()));
         }
-        TcpStream::connect(allowed.as_slice()).await.map_err(|error| endpoint.lost(&error))
+
+        TcpStream::connect(allowed.as_slice()).await.map_err(|error| endpoint.unreachable(&error))
     }
 }
 
@@ -132,15 +135,16 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    fn of(method: Method, url: &str) -> Result<Self, HookError> {
+    fn parse(method: Method, url: &str) -> Result<Self, HookError> {
         let unusable = |why: String| HookError::Unusable {
             host: "its URL".to_owned(),
-            why: first_words(why.as_bytes()),
+            why: body_excerpt(why.as_bytes()),
         };
         let uri: Uri = url.parse().map_err(|error| unusable(format!("{error}")))?;
         let (Some(authority), Some(host)) = (uri.authority(), uri.host()) else {
             return Err(unusable("it names no host".to_owned()));
         };
+
         let is_https = uri.scheme_str() == Some("https");
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
         Ok(Self {
@@ -166,8 +170,8 @@ impl Endpoint {
         request.map_err(|error| self.unusable(error.to_string()))
     }
 
-    fn lost(&self, error: &dyn std::error::Error) -> HookError {
-        let why = first_words(with_causes(error).as_bytes());
+    fn unreachable(&self, error: &dyn std::error::Error) -> HookError {
+        let why = body_excerpt(with_causes(error).as_bytes());
         HookError::Unreachable { host: self.host.clone(), why }
     }
 

@@ -17,7 +17,7 @@ const METADATA: [IpAddr; 3] = [
 pub struct Targets {
     /// The allowlist. Without one, everything is allowed except this machine, link-local addresses and cloud metadata
     /// endpoints.
-    only: Option<Vec<IpNet>>,
+    allowlist: Option<Vec<IpNet>>,
 }
 
 /// A string that isn't a list of networks.
@@ -29,14 +29,14 @@ impl Targets {
     /// Allows all addresses, including this machine's. Only for URLs that an operator has configured.
     pub(crate) fn everything() -> Self {
         let all: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-        Self { only: Some(all.map(|ip| IpNet::new_assert(ip, 0)).into()) }
+        Self { allowlist: Some(all.map(|ip| IpNet::new_assert(ip, 0)).into()) }
     }
 
     /// Whether a hook may be sent to `ip`. `is_own` says whether an address currently belongs to this machine.
     pub(crate) fn allow(&self, ip: IpAddr, is_own: impl Fn(IpAddr) -> bool) -> bool {
-        let ip = plain(ip);
-        match &self.only {
-            Some(only) => only.iter().any(|net| net.contains(&ip)),
+        let ip = unwrap_ipv4(ip);
+        match &self.allowlist {
+            Some(allowlist) => allowlist.iter().any(|net| net.contains(&ip)),
             None => !is_private_to_a_machine(ip) && !METADATA.contains(&ip) && !is_own(ip),
         }
     }
@@ -51,15 +51,15 @@ impl FromStr for Targets {
         }
         let network = |text: &str| {
             let text = text.trim();
-            let one = || text.parse::<IpAddr>().map(IpNet::from);
-            text.parse().or_else(|_| one()).map_err(|_| InvalidTargets(text.to_owned()))
+            let single_address = || text.parse::<IpAddr>().map(IpNet::from);
+            text.parse().or_else(|_| single_address()).map_err(|_| InvalidTargets(text.to_owned()))
         };
-        Ok(Self { only: Some(text.split(',').map(network).collect::<Result<_, _>>()?) })
+        Ok(Self { allowlist: Some(text.split(',').map(network).collect::<Result<_, _>>()?) })
     }
 }
 
 /// Unwraps an IPv4 address embedded in an IPv6 one, either IPv4-mapped or NAT64 (64:ff9b::/96).
-fn plain(ip: IpAddr) -> IpAddr {
+fn unwrap_ipv4(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(v6) if v6.segments()[..6] == [0x64, 0xff9b, 0, 0, 0, 0] => {
             let [.., a, b, c, d] = v6.octets();

@@ -1,7 +1,7 @@
 //! Fake metric servers for tests. The real implementation can query a [`Receiver`](crate::hook::fake::Receiver)
 //! instead.
 
-use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, ask_by};
+use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, run_query};
 use crate::hook::fake::{Answer, Script};
 use async_trait::async_trait;
 use serde_json::json;
@@ -17,11 +17,11 @@ pub struct FakeMetricServers {
 
 #[async_trait]
 impl MetricServers for FakeMetricServers {
-    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> MetricResponse {
+    async fn ask(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse {
         let post = |url: HookUrl, message| async move {
             self.script.post(&url, message, TIMEOUT, READ_BYTES_MAX).await
         };
-        ask_by(question, None, secret, post).await
+        run_query(query, None, secret, post).await
     }
 }
 

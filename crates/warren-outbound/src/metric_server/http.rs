@@ -1,7 +1,7 @@
 //! Queries metric servers over HTTP and HTTPS.
 
-use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, ask_by};
-use crate::hook::{Poster, Targets};
+use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, run_query};
+use crate::hook::{HttpClient, Targets};
 use crate::https;
 use crate::metrics::warren_metric_server_seconds;
 use async_trait::async_trait;
@@ -12,22 +12,22 @@ use warren_core::spec::{HookUrl, MetricSource};
 /// Queries servers over the network. It doesn't follow redirects.
 pub struct HttpMetricServers {
     /// For user-supplied URLs.
-    users: Poster,
+    restricted: HttpClient,
     /// For the server in the managers' configuration.
-    managers: Poster,
-    own: Option<HookUrl>,
+    unrestricted: HttpClient,
+    default_server: Option<HookUrl>,
     pub(super) timeout: Duration,
 }
 
 impl HttpMetricServers {
-    /// User-supplied servers must be within `targets`. `own` is the default Prometheus server for metrics that don't
-    /// name one. It may be anywhere, including on this machine.
+    /// User-supplied servers must be within `targets`. `default_server` is the default Prometheus server for metrics
+    /// that don't name one. It may be anywhere, including on this machine.
     #[must_use]
-    pub fn new(targets: Targets, own: Option<HookUrl>) -> Self {
+    pub fn new(targets: Targets, default_server: Option<HookUrl>) -> Self {
         Self {
-            users: Poster::new(https::trusting_machine(), targets),
-            managers: Poster::new(https::trusting_machine(), Targets::everything()),
-            own,
+            restricted: HttpClient::new(https::system_connector(), targets),
+            unrestricted: HttpClient::new(https::system_connector(), Targets::everything()),
+            default_server,
             timeout: TIMEOUT,
         }
     }
@@ -35,15 +35,16 @@ impl HttpMetricServers {
 
 #[async_trait]
 impl MetricServers for HttpMetricServers {
-    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> MetricResponse {
-        let begun = Instant::now();
-        let is_own = question.source == MetricSource::Prometheus(None);
-        let poster = if is_own { &self.managers } else { &self.users };
+    async fn ask(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse {
+        let started = Instant::now();
+        let uses_default_server = query.source == MetricSource::Prometheus(None);
+        let client = if uses_default_server { &self.unrestricted } else { &self.restricted };
         let post = |url: HookUrl, message| async move {
-            poster.post(&url, message, self.timeout, READ_BYTES_MAX).await
+            client.post(&url, message, self.timeout, READ_BYTES_MAX).await
         };
-        let answered = ask_by(question, self.own.as_ref(), secret, post).await;
-        let result = match answered.sample {
+        let response = run_query(query, self.default_server.as_ref(), secret, post).await;
+
+        let result = match response.sample {
             Sample::Value(_)
             | Sample::Share { .. }
             | Sample::Latency { .. }
@@ -51,7 +52,7 @@ impl MetricServers for HttpMetricServers {
             Sample::NoData(_) => "no_data",
             Sample::Error(_) => "error",
         };
-        warren_metric_server_seconds(result).record(begun.elapsed());
-        answered
+        warren_metric_server_seconds(result).record(started.elapsed());
+        response
     }
 }

@@ -10,7 +10,7 @@ mod webhook;
 
 pub use http::HttpMetricServers;
 
-use crate::hook::{HookError, Message, Reply, first_words};
+use crate::hook::{HookError, Message, Reply, body_excerpt};
 use async_trait::async_trait;
 use serde_json::Value;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub trait MetricServers: Send + Sync + 'static {
     ///
     /// The sample is [`Sample::NoData`] if the server has no value, and [`Sample::Error`] if the server doesn't exist,
     /// fails, or returns anything but a single number.
-    async fn ask(&self, question: &MetricQuery, secret: Option<&str>) -> MetricResponse;
+    async fn ask(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse;
 }
 
 /// The result of a query.
@@ -55,50 +55,59 @@ impl MetricResponse {
             sample => sample,
         }
     }
+
+    fn from_sample(sample: Sample) -> Self {
+        let sample = match sample {
+            // This ends up in the rollout's timeline.
+            Sample::Error(why) => Sample::Error(body_excerpt(why.as_bytes())),
+            sample => sample,
+        };
+        Self { sample, said: String::new() }
+    }
+
+    fn from_error(error: HookError) -> Self {
+        let mut response = Self::from_sample(Sample::Error(error.to_string()));
+        if let HookError::Refused { excerpt, .. } = error {
+            response.said = excerpt;
+        }
+        response
+    }
 }
 
 /// Parses a host's response to a query.
 type Reader = fn(&MetricQuery, &str, &[u8]) -> Sample;
 
-/// Runs a query. `post` sends the request, and `own` is the managers' Prometheus server.
-async fn ask_by<F: Future<Output = Result<Reply, HookError>>>(
-    question: &MetricQuery,
-    own: Option<&HookUrl>,
+/// Runs a query. `post` sends the request, and `default_server` is the managers' Prometheus server.
+async fn run_query<F: Future<Output = Result<Reply, HookError>>>(
+    query: &MetricQuery,
+    default_server: Option<&HookUrl>,
     secret: Option<&str>,
     post: impl FnOnce(HookUrl, Message) -> F,
 ) -> MetricResponse {
-    let response = match build_request(question, own, secret) {
-        Ok((url, message, read)) => match post(url, message).await {
-            Ok(reply) if reply.body.len() > RESPONSE_BYTES_MAX => {
-                let limit_mib = RESPONSE_BYTES_MAX >> 20;
-                Ok(Sample::Error(format!(
-                    "{} responded with more than {limit_mib} MiB",
-                    reply.host
-                )))
-            }
-            Ok(reply) => {
-                let host = reply.host.clone();
-                let accepted = explained(reply).accepted(secret);
-                accepted.map(|body| read(question, &host, &body))
-            }
-            Err(error) => Err(error),
-        },
-        Err(why) => Ok(Sample::Error(why)),
+    let (url, message, read) = match build_request(query, default_server, secret) {
+        Ok(request) => request,
+        Err(why) => return MetricResponse::from_sample(Sample::Error(why)),
     };
-    let said = match &response {
-        Err(HookError::Refused { words, .. }) => words.clone(),
-        Ok(_) | Err(_) => String::new(),
+    let reply = match post(url, message).await {
+        Ok(reply) => reply,
+        Err(error) => return MetricResponse::from_error(error),
     };
-    let sample = match response.unwrap_or_else(|error| Sample::Error(error.to_string())) {
-        // This ends up in the rollout's timeline.
-        Sample::Error(why) => Sample::Error(first_words(why.as_bytes())),
-        sample => sample,
-    };
-    MetricResponse { sample, said }
+
+    let host = reply.host.clone();
+    if reply.body.len() > RESPONSE_BYTES_MAX {
+        let limit_mib = RESPONSE_BYTES_MAX >> 20;
+        let why = format!("{host} responded with more than {limit_mib} MiB");
+        return MetricResponse::from_sample(Sample::Error(why));
+    }
+
+    match unwrap_error_body(reply).into_success_body(secret) {
+        Ok(body) => MetricResponse::from_sample(read(query, &host, &body)),
+        Err(error) => MetricResponse::from_error(error),
+    }
 }
 
 /// Reduces the body of an error response to its explanation, which Prometheus wraps in JSON.
-fn explained(reply: Reply) -> Reply {
+fn unwrap_error_body(reply: Reply) -> Reply {
     if reply.status.is_success() {
         return reply;
     }
@@ -111,32 +120,36 @@ fn explained(reply: Reply) -> Reply {
 
 /// Builds the request for a query, and picks the parser for its response.
 fn build_request(
-    question: &MetricQuery,
-    own: Option<&HookUrl>,
+    query: &MetricQuery,
+    default_server: Option<&HookUrl>,
     secret: Option<&str>,
 ) -> Result<(HookUrl, Message, Reader), String> {
-    let (url, kind, body, read): (_, _, _, Reader) = match &question.source {
+    let (url, content_type, body, read): (_, _, _, Reader) = match &query.source {
         MetricSource::Prometheus(server) => {
-            let server = server.as_ref().or(own).ok_or(
+            let server = server.as_ref().or(default_server).ok_or(
                 "there is no Prometheus server: set `prometheus` in the configuration of the managers, or write \
                  prometheus=URL",
             )?;
-            let (url, body) = (prometheus::api(server)?, prometheus::form(question));
+            let url = prometheus::api(server)?;
+            let body = prometheus::form(query);
             (url, "application/x-www-form-urlencoded", body, prometheus::read)
         }
         MetricSource::Webhook(url) => {
-            (url.clone(), "application/json", webhook::document(question), webhook::read)
+            (url.clone(), "application/json", webhook::document(query), webhook::read)
         }
         MetricSource::Proxy
         | MetricSource::Container
         | MetricSource::Gpu
         | MetricSource::Scrape(_) => return Err("no server knows this metric".to_owned()),
     };
+
     let mut headers = vec![
-        ("content-type", kind.to_owned()),
+        ("content-type", content_type.to_owned()),
         ("user-agent", concat!("warren/", env!("CARGO_PKG_VERSION")).to_owned()),
     ];
-    headers.extend(secret.map(|secret| ("authorization", secret.to_owned())));
+    if let Some(secret) = secret {
+        headers.push(("authorization", secret.to_owned()));
+    }
     Ok((url, Message { headers, body: body.into_bytes() }, read))
 }
 

@@ -13,9 +13,9 @@ pub(super) fn api(server: &HookUrl) -> Result<HookUrl, String> {
 }
 
 /// The form-encoded request body.
-pub(super) fn form(question: &MetricQuery) -> String {
+pub(super) fn form(query: &MetricQuery) -> String {
     let mut form = form_urlencoded::Serializer::new(String::new());
-    form.append_pair("query", &question.text()).finish()
+    form.append_pair("query", &query.text()).finish()
 }
 
 /// Reads the value of the only series.

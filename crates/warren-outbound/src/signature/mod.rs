@@ -1,7 +1,7 @@
 //! Verifies cosign's signatures and attestations, in the format of its version 2 and in Sigstore bundles (ADR-037).
 //! A payload is only parsed after its signature has been verified.
 
-use crate::hook::first_words;
+use crate::hook::body_excerpt;
 use crate::registry::Registry;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -225,7 +225,7 @@ impl Search<'_> {
         if statement["predicateType"] == SIGNATURE {
             return Ok(format!("a signature by key {}", self.signer.insert(signer)));
         }
-        let kind = first_words(statement["predicateType"].as_str().unwrap_or_default().as_bytes());
+        let kind = body_excerpt(statement["predicateType"].as_str().unwrap_or_default().as_bytes());
         self.statements.push(statement);
         Ok(format!("an attestation by key {signer}: {kind}"))
     }
@@ -267,7 +267,7 @@ fn attested(needed: &Attestation, statements: &[Value], now: WallTime) -> Result
         let mut denied = findings.filter(|it| severity(it).is_some_and(|it| it >= lowest));
         if let Some(first) = denied.next() {
             let [id, severity] = ["VulnerabilityID", "Severity"]
-                .map(|key| first_words(first[key].as_str().unwrap_or_default().as_bytes()));
+                .map(|key| body_excerpt(first[key].as_str().unwrap_or_default().as_bytes()));
             return Err(format!(
                 "its scan from {at} found {id} ({severity}) and {} more",
                 denied.count()
