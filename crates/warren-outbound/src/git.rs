@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use nix::unistd::{User, geteuid};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -23,12 +24,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Limits the fetched pack to 256 MiB and each process to 4 GiB of address space. `timeout` kills the whole process
 /// group, even if the manager has died by then. Git doesn't keep the node's CPU and OOM priority, because others decide
 /// how much work a repository is.
-const LIMITS: &str = r#"echo 1000 >/proc/self/oom_score_adj
+const LIMITS_SCRIPT: &str = r#"echo 1000 >/proc/self/oom_score_adj
 ulimit -f 524288 && ulimit -v 4194304 && exec nice -n 10 timeout --signal=KILL "$@""#;
 /// The maximum output of one command, and so the maximum size of a file.
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
-/// The manager's settings that Git gets.
-const INHERITED: [&str; 8] = [
+/// The environment variables that Git inherits from the manager.
+const INHERITED_ENV: [&str; 8] = [
     "PATH",
     "https_proxy",
     "HTTPS_PROXY",
@@ -38,7 +39,31 @@ const INHERITED: [&str; 8] = [
     "SSL_CERT_DIR",
     "GIT_SSL_CAINFO",
 ];
+/// Shuts out the machine's own Git configuration, prompts, pathspec magic, and all transports but HTTPS and SSH.
+const FIXED_ENV: [(&str, &str); 6] = [
+    ("GIT_CONFIG_NOSYSTEM", "1"),
+    ("GIT_CONFIG_GLOBAL", "/dev/null"),
+    ("GIT_TERMINAL_PROMPT", "0"),
+    ("GIT_ALLOW_PROTOCOL", "https:ssh"),
+    ("GIT_LITERAL_PATHSPECS", "1"),
+    ("GIT_DIR", "repository"),
+];
+/// The Git configuration that's the same for every source.
+const FIXED_CONFIG: [(&str, &str); 5] = [
+    ("http.followRedirects", "false"),
+    ("fetch.fsckObjects", "true"),
+    // Keeps the fetched objects in one pack, so that the file size limit covers all of them.
+    ("fetch.unpackLimit", "1"),
+    ("gc.auto", "0"),
+    ("maintenance.auto", "false"),
+];
+/// The local ref of the fetched commit.
 const HEAD: &str = "refs/warren/head";
+/// The file types in the top bits of an [`Entry::mode`].
+const TYPE_FILE: u32 = 0o10;
+const TYPE_DIRECTORY: u32 = 0o04;
+/// The exit code for a command that doesn't exist.
+const EXIT_NOT_FOUND: i32 = 127;
 
 /// A file or a directory in a commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,12 +81,43 @@ impl Entry {
     pub const fn is_directory(&self) -> bool {
         self.mode == 0o040_000
     }
+
+    /// Parses a record of `git ls-tree`: `MODE TYPE ID`, a tab, and the path.
+    fn parse(record: &str) -> Option<Self> {
+        let (metadata, path) = record.split_once('\t')?;
+        let mode = metadata.split(' ').next()?;
+        let id = metadata.rsplit(' ').next()?;
+        Some(Self {
+            path: path.to_owned(),
+            mode: u32::from_str_radix(mode, 8).ok()?,
+            id: id.to_owned(),
+        })
+    }
+}
+
+/// The unprivileged user that runs Git when the manager is root.
+#[derive(Clone, Copy)]
+struct GitUser {
+    uid: u32,
+    gid: u32,
+}
+
+impl GitUser {
+    const NOBODY: Self = Self { uid: 65_534, gid: 65_534 };
+
+    /// ssh refuses to run as a user who isn't in the user database, so this can't be an arbitrary ID.
+    fn lookup() -> Self {
+        match User::from_name("warren-git") {
+            Ok(Some(user)) => Self { uid: user.uid.as_raw(), gid: user.gid.as_raw() },
+            Ok(None) | Err(_) => Self::NOBODY,
+        }
+    }
 }
 
 /// A remote branch, and a private directory for what has been fetched from it.
 pub struct Repository {
     directory: TempDir,
-    user: Option<(u32, u32)>,
+    user: Option<GitUser>,
     url: String,
     branch: String,
     config: Vec<(&'static str, String)>,
@@ -78,53 +134,43 @@ impl Repository {
             .prefix("warren-git-")
             .permissions(PermissionsExt::from_mode(0o700))
             .tempdir()?;
-        // ssh refuses to run as a user who isn't in the user database.
-        let user = User::from_name("warren-git")
-            .ok()
-            .flatten()
-            .map(|it| (it.uid.as_raw(), it.gid.as_raw()));
-        let user = geteuid().is_root().then(|| user.unwrap_or((65_534, 65_534)));
-        let (key, trust) = (directory.path().join("key"), directory.path().join("trust"));
+        let user = geteuid().is_root().then(GitUser::lookup);
+
+        // `trust` holds CA certificates for HTTPS, or known hosts for SSH.
+        let trust = directory.path().join("trust");
         std::fs::write(&trust, &settings.trust)?;
-        let mut owned = vec![trust.clone()];
-        // Without a pinned key, this is the first contact, which records it.
-        let checking = if settings.trust.is_empty() { "accept-new" } else { "yes" };
-        let ssh = format!(
-            "ssh -F none -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking={checking} -o UpdateHostKeys=no \
-             -o GlobalKnownHostsFile=/dev/null -o UserKnownHostsFile={trust:?} -o ConnectTimeout=20 -i {key:?}"
-        );
-        let fixed = [
-            ("http.followRedirects", "false"),
-            ("fetch.fsckObjects", "true"),
-            ("fetch.unpackLimit", "1"),
-            ("gc.auto", "0"),
-            ("maintenance.auto", "false"),
-        ];
-        let mut config = Vec::from(fixed.map(|(name, value)| (name, value.to_owned())));
-        config.push(("core.sshCommand", ssh));
+        let mut files = vec![trust.clone()];
+
+        let key = directory.path().join("key");
+        let mut config = Vec::from(FIXED_CONFIG.map(|(name, value)| (name, value.to_owned())));
+        config.push(("core.sshCommand", ssh_command(settings, &trust, &key)));
         if settings.is_https() {
-            let header = format!("Authorization: Basic {}", STANDARD.encode(credential));
-            config.extend((!credential.is_empty()).then_some(("http.extraHeader", header)));
-            config.extend(
-                (!settings.trust.is_empty())
-                    .then(|| ("http.sslCAInfo", trust.display().to_string())),
-            );
+            if !credential.is_empty() {
+                let header = format!("Authorization: Basic {}", STANDARD.encode(credential));
+                config.push(("http.extraHeader", header));
+            }
+            if !settings.trust.is_empty() {
+                config.push(("http.sslCAInfo", trust.display().to_string()));
+            }
         } else if !credential.is_empty() {
             std::fs::write(&key, credential)?;
             std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600))?;
-            owned.push(key);
+            files.push(key);
         }
-        // The directory comes last, so that root never touches a file that the user could have replaced.
-        owned.push(directory.path().to_owned());
-        owned.iter().try_for_each(|path| {
-            user.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
-        })?;
-        let (url, branch) = (settings.url.clone(), format!("refs/heads/{}", settings.branch));
+
+        if let Some(GitUser { uid, gid }) = user {
+            for file in &files {
+                chown(file, Some(uid), Some(gid))?;
+            }
+            // The directory comes last, so that root never touches a file that the user could have replaced.
+            chown(directory.path(), Some(uid), Some(gid))?;
+        }
+
         Ok(Self {
             directory,
             user,
-            url,
-            branch,
+            url: settings.url.clone(),
+            branch: format!("refs/heads/{}", settings.branch),
             config,
             deadline: Mutex::new(Instant::now() + TIMEOUT),
         })
@@ -142,7 +188,9 @@ impl Repository {
     pub async fn create_key(&self, comment: &str) -> io::Result<(Vec<u8>, String)> {
         self.run(&["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", comment, "-f", "key"])
             .await?;
-        Ok((self.run(&["cat", "key"]).await?, self.text(&["cat", "key.pub"]).await?))
+        let private_key = self.run(&["cat", "key"]).await?;
+        let public_key = self.run_to_string(&["cat", "key.pub"]).await?;
+        Ok((private_key, public_key))
     }
 
     /// The keys of the SSH host, as pinned or as seen by [`Self::head`], and their fingerprints.
@@ -150,10 +198,9 @@ impl Repository {
     /// # Errors
     /// There are none.
     pub async fn host_keys(&self) -> io::Result<(String, String)> {
-        Ok((
-            self.text(&["cat", "trust"]).await?,
-            self.text(&["ssh-keygen", "-l", "-f", "trust"]).await?,
-        ))
+        let keys = self.run_to_string(&["cat", "trust"]).await?;
+        let fingerprints = self.run_to_string(&["ssh-keygen", "-l", "-f", "trust"]).await?;
+        Ok((keys, fingerprints))
     }
 
     /// Asks for the branch's commit, without fetching it.
@@ -161,12 +208,16 @@ impl Repository {
     /// # Errors
     /// The repository can't be reached, or has no such branch.
     pub async fn head(&self) -> io::Result<String> {
-        let listed = self.text(&["git", "ls-remote", "--", &self.url, &self.branch]).await?;
-        let found =
-            listed.lines().find_map(|line| line.strip_suffix(&self.branch)?.strip_suffix('\t'));
-        found
-            .map(str::to_owned)
-            .ok_or_else(|| io::Error::other(format!("the repository has no {}", self.branch)))
+        let listing =
+            self.run_to_string(&["git", "ls-remote", "--", &self.url, &self.branch]).await?;
+
+        // Each line is a commit ID, a tab, and a ref.
+        let commit =
+            listing.lines().find_map(|line| line.strip_suffix(&self.branch)?.strip_suffix('\t'));
+        match commit {
+            Some(commit) => Ok(commit.to_owned()),
+            None => Err(io::Error::other(format!("the repository has no {}", self.branch))),
+        }
     }
 
     /// Fetches the branch's commit without its history, and returns its ID.
@@ -175,6 +226,7 @@ impl Repository {
     /// The repository can't be reached, or exceeds a limit.
     pub async fn fetch(&self) -> io::Result<String> {
         self.run(&["git", "init", "--quiet", "--bare", "--template="]).await?;
+
         let refspec = format!("+{}:{HEAD}", self.branch);
         self.run(&[
             "git",
@@ -188,7 +240,8 @@ impl Repository {
             &refspec,
         ])
         .await?;
-        self.text(&["git", "rev-parse", HEAD]).await
+
+        self.run_to_string(&["git", "rev-parse", HEAD]).await
     }
 
     /// The entry at `path` in the fetched commit, or the entries in it if `path` ends with a slash.
@@ -196,19 +249,9 @@ impl Repository {
     /// # Errors
     /// There are too many.
     pub async fn list(&self, path: &str) -> io::Result<Vec<Entry>> {
-        let listed = self
-            .text(&["git", "ls-tree", "-z", HEAD, "--", if path == "/" { "." } else { path }])
-            .await?;
-        let entry = |line: &str| {
-            let (facts, path) = line.split_once('\t')?;
-            let (mode, id) = (facts.split(' ').next()?, facts.rsplit(' ').next()?);
-            Some(Entry {
-                path: path.to_owned(),
-                mode: u32::from_str_radix(mode, 8).ok()?,
-                id: id.to_owned(),
-            })
-        };
-        Ok(listed.split('\0').filter_map(entry).collect())
+        let pathspec = if path == "/" { "." } else { path };
+        let listing = self.run_to_string(&["git", "ls-tree", "-z", HEAD, "--", pathspec]).await?;
+        Ok(listing.split('\0').filter_map(Entry::parse).collect())
     }
 
     /// The content of a regular file.
@@ -217,75 +260,108 @@ impl Repository {
     /// It's something else, or too large.
     pub async fn read(&self, entry: &Entry) -> io::Result<Vec<u8>> {
         match entry.mode >> 12 {
-            0o10 => self.run(&["git", "cat-file", "blob", &entry.id]).await,
-            0o04 => Err(io::ErrorKind::IsADirectory.into()),
+            TYPE_FILE => self.run(&["git", "cat-file", "blob", &entry.id]).await,
+            TYPE_DIRECTORY => Err(io::ErrorKind::IsADirectory.into()),
             _ => Err(io::Error::other(
                 "it's a symbolic link or a submodule, which Warren doesn't follow",
             )),
         }
     }
 
-    async fn text(&self, words: &[&str]) -> io::Result<String> {
-        Ok(String::from_utf8_lossy(&self.run(words).await?).trim_end_matches('\n').to_owned())
+    async fn run_to_string(&self, argv: &[&str]) -> io::Result<String> {
+        let stdout = self.run(argv).await?;
+        Ok(String::from_utf8_lossy(&stdout).trim_end_matches('\n').to_owned())
     }
 
-    /// Runs a program, and returns its output. Credentials travel in the environment, never in arguments.
-    async fn run(&self, words: &[&str]) -> io::Result<Vec<u8>> {
+    /// Runs a command in the sandbox, and returns its standard output.
+    async fn run(&self, argv: &[&str]) -> io::Result<Vec<u8>> {
         let deadline = *self.deadline.lock().unwrap_or_else(PoisonError::into_inner);
-        let left = deadline.saturating_duration_since(Instant::now()).as_secs();
-        let late = || io::Error::new(io::ErrorKind::TimedOut, "the repository took longer than 1m");
-        if left == 0 {
-            return Err(late());
+        let remaining_secs = deadline.saturating_duration_since(Instant::now()).as_secs();
+        if remaining_secs == 0 {
+            return Err(timed_out());
         }
+
+        // Round up, so that the deadline has passed by the time the command is killed.
+        let mut child = self.sandboxed_command(argv, remaining_secs + 1).spawn()?;
+        let (stdout, stderr) =
+            tokio::join!(read_limited(child.stdout.take()), read_limited(child.stderr.take()));
+        let status = child.wait().await?;
+
+        if stdout.len() > OUTPUT_BYTES_MAX {
+            return Err(io::Error::other("it's larger than 4 MiB"));
+        }
+        if status.success() {
+            return Ok(stdout);
+        }
+        if Instant::now() >= deadline {
+            return Err(timed_out());
+        }
+        let stderr = String::from_utf8_lossy(&stderr);
+        Err(io::Error::other(explain_failure(argv[0], status.code(), &stderr)))
+    }
+
+    /// Wraps `argv` in the resource limits, with a clean environment and without privileges.
+    fn sandboxed_command(&self, argv: &[&str], timeout_secs: u64) -> Command {
         let mut command = Command::new("sh");
-        command
-            .args(["-c", LIMITS, "sh", &(left + 1).to_string()])
-            .args(words)
-            .current_dir(&self.directory);
-        command
-            .env_clear()
-            .envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
-        command.envs([
-            ("GIT_CONFIG_NOSYSTEM", "1"),
-            ("GIT_CONFIG_GLOBAL", "/dev/null"),
-            ("GIT_TERMINAL_PROMPT", "0"),
-        ]);
-        command.envs([
-            ("GIT_ALLOW_PROTOCOL", "https:ssh"),
-            ("GIT_LITERAL_PATHSPECS", "1"),
-            ("GIT_DIR", "repository"),
-        ]);
+        command.args(["-c", LIMITS_SCRIPT, "sh", &timeout_secs.to_string()]).args(argv);
+        command.current_dir(&self.directory);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
+        command.env_clear();
+        for name in INHERITED_ENV {
+            if let Some(value) = std::env::var_os(name) {
+                command.env(name, value);
+            }
+        }
+        command.envs(FIXED_ENV);
+
+        // The configuration may hold credentials, so it travels in the environment, never in arguments.
         command.env("GIT_CONFIG_COUNT", self.config.len().to_string());
         for (i, (name, value)) in self.config.iter().enumerate() {
-            command
-                .env(format!("GIT_CONFIG_KEY_{i}"), name)
-                .env(format!("GIT_CONFIG_VALUE_{i}"), value);
-            // This variable would override the source's own CA.
-            (*name == "http.sslCAInfo").then(|| command.env_remove("GIT_SSL_CAINFO"));
-        }
-        self.user.map(|(uid, gid)| command.uid(uid).gid(gid));
-        let mut child =
-            command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (output, errors) =
-            tokio::join!(start_of(child.stdout.take()), start_of(child.stderr.take()));
-        let (status, errors) = (child.wait().await?, String::from_utf8_lossy(&errors));
-        let why = match status.code() {
-            _ if output.len() > OUTPUT_BYTES_MAX => "it's larger than 4 MiB".to_owned(),
-            Some(0) => return Ok(output),
-            _ if Instant::now() >= deadline => return Err(late()),
-            Some(127) => format!("{} isn't installed on the leader: install it on every manager", words[0]),
-            _ if errors.contains("Host key verification failed") => {
-                "the host's SSH key has changed: if that's expected, run `warren source add` again with --host-keys".to_owned()
+            command.env(format!("GIT_CONFIG_KEY_{i}"), name);
+            command.env(format!("GIT_CONFIG_VALUE_{i}"), value);
+            if *name == "http.sslCAInfo" {
+                // This variable would override the source's own CA.
+                command.env_remove("GIT_SSL_CAINFO");
             }
-            _ if errors.contains("could not read Username") => "the server refused the login: check --username and the password".to_owned(),
-            _ => body_excerpt(errors.as_bytes()),
-        };
-        Err(io::Error::other(why))
+        }
+
+        if let Some(GitUser { uid, gid }) = self.user {
+            command.uid(uid).gid(gid);
+        }
+        command
+    }
+}
+
+/// An `ssh` command line that uses only the known hosts in `trust` and the private key in `key`.
+fn ssh_command(settings: &SourceSettings, trust: &Path, key: &Path) -> String {
+    // Trust on first use: without a pinned host key, the first contact records it.
+    let checking = if settings.trust.is_empty() { "accept-new" } else { "yes" };
+    format!(
+        "ssh -F none -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking={checking} -o UpdateHostKeys=no \
+         -o GlobalKnownHostsFile=/dev/null -o UserKnownHostsFile={trust:?} -o ConnectTimeout=20 -i {key:?}"
+    )
+}
+
+fn timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the repository took longer than 1m")
+}
+
+/// Advice for the common failures, and an excerpt of `stderr` for the rest.
+fn explain_failure(binary: &str, exit_code: Option<i32>, stderr: &str) -> String {
+    if exit_code == Some(EXIT_NOT_FOUND) {
+        format!("{binary} isn't installed on the leader: install it on every manager")
+    } else if stderr.contains("Host key verification failed") {
+        "the host's SSH key has changed: if that's expected, run `warren source add` again with --host-keys".to_owned()
+    } else if stderr.contains("could not read Username") {
+        "the server refused the login: check --username and the password".to_owned()
+    } else {
+        body_excerpt(stderr.as_bytes())
     }
 }
 
 /// Reads one byte more than the limit, and closes the pipe, which ends the writer.
-async fn start_of(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
+async fn read_limited(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         let _ = pipe.take(OUTPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).await;
