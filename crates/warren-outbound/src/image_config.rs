@@ -59,7 +59,7 @@ fn platform_of(object: &Value) -> String {
 }
 
 async fn document(registry: &mut Registry, kind: &str, descriptor: &Value) -> Option<Value> {
-    let body = registry.get_exact(kind, descriptor).await.ok()??;
+    let body = registry.get_by_digest(kind, descriptor).await.ok()??;
     if body.len() > DOCUMENT_BYTES_MAX {
         return None;
     }

@@ -18,16 +18,20 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey;
 
 /// The predicate type with which a bundle is a signature rather than an attestation.
-const SIGNATURE: &str = "https://sigstore.dev/cosign/sign/v1";
-const BUNDLE: &str = "application/vnd.dev.sigstore.bundle.v0.3+json";
+const SIGNATURE_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
+const BUNDLE_MEDIA_TYPE: &str = "application/vnd.dev.sigstore.bundle.v0.3+json";
 /// The maximum number of manifests in an index, and of layers in a manifest.
 const ITEMS_MAX: usize = 64;
+/// How many signatures of an envelope are tried. Each attempt hashes the whole payload, and cosign writes only one.
+const ENVELOPE_SIGNATURES_MAX: usize = 2;
+/// Parsed JSON can be a hundred times as large as its text.
+const JSON_BYTES_MAX: usize = 1 << 20;
 
 /// A public key.
 pub struct Key {
     key: UnparsedPublicKey<Vec<u8>>,
     /// The start of its SHA-256, for messages.
-    name: String,
+    fingerprint: String,
 }
 
 impl Key {
@@ -39,6 +43,7 @@ impl Key {
         let problem = "is not a public ECDSA P-256 or RSA key in PEM, such as cosign.pub";
         let der = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes()).map_err(|_| problem)?;
         let (_, info) = SubjectPublicKeyInfo::from_der(&der).map_err(|_| problem)?;
+
         let algorithm: &dyn VerificationAlgorithm = match info.parsed() {
             Ok(PublicKey::EC(point)) if point.key_size() == 256 => {
                 &signature::ECDSA_P256_SHA256_ASN1
@@ -47,22 +52,22 @@ impl Key {
             _ => return Err(problem),
         };
         let key = UnparsedPublicKey::new(algorithm, info.subject_public_key.data.to_vec());
-        Ok(Self { key, name: hex::encode(&Sha256::digest(&der)[..4]) })
+        Ok(Self { key, fingerprint: hex::encode(&Sha256::digest(&der)[..4]) })
     }
 }
 
 /// Why an image doesn't pass.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// The registry didn't say, so a retry may help.
+    /// The registry couldn't be searched completely, so a retry may help.
     CannotCheck(String),
-    /// It lacks something, or has a finding.
+    /// It lacks a required signature or attestation, or its vulnerability scan doesn't satisfy the rule.
     Violation(String),
 }
 
 /// Checks the image `name@digest` against a rule. `login` is a username and a password for its registry.
 ///
-/// Returns what it has shown, and a line for each place that was searched and each signature that was found.
+/// Returns a summary of what was verified, and a log of the locations searched and the signatures found.
 pub async fn verify(
     (name, digest): (&str, &str),
     rule: &PolicyRule,
@@ -75,37 +80,28 @@ pub async fn verify(
         registry,
         keys,
         digest,
+        needs_attestations: !rule.attestations.is_empty(),
         signer: None,
         statements: Vec::new(),
         log: Vec::new(),
-        rejected: None,
+        last_rejection: None,
     };
-    let searched = search.everywhere(!rule.attestations.is_empty()).await;
-    let result = match (searched, &search.signer) {
-        (Err(why), _) => Err(Failure::CannotCheck(why)),
-        (Ok(()), None) => Err(Failure::Violation(match search.rejected {
-            _ if !search.statements.is_empty() => {
-                "it has an attestation, but no signature: run `cosign sign`".to_owned()
-            }
-            Some(why) => format!("it has a signature, but that {why}"),
-            None => "it isn't signed".to_owned(),
-        })),
-        (Ok(()), Some(signer)) => {
-            let shown =
-                rule.attestations.iter().map(|needed| attested(needed, &search.statements, now));
-            let shown = shown.collect::<Result<String, _>>().map_err(Failure::Violation);
-            shown.map(|shown| format!("signed by key {signer}{shown}"))
-        }
+
+    let result = match search.run().await {
+        Ok(()) => search.evaluate(rule, now).map_err(Failure::Violation),
+        Err(why) => Err(Failure::CannotCheck(why)),
     };
     (result, search.log)
 }
 
+/// A Sigstore bundle.
 #[derive(Default, Deserialize)]
 struct Bundle {
     #[serde(rename = "dsseEnvelope")]
     envelope: Envelope,
 }
 
+/// A DSSE envelope, whose payload is an in-toto statement in base64.
 #[derive(Default, Deserialize)]
 struct Envelope {
     payload: String,
@@ -117,169 +113,332 @@ struct Signature {
     sig: String,
 }
 
+/// The tags under which cosign 2 stores an image's signatures and attestations.
+#[derive(Clone, Copy)]
+enum CosignTag {
+    Signatures,
+    Attestations,
+}
+
+impl CosignTag {
+    const fn suffix(self) -> &'static str {
+        match self {
+            Self::Signatures => "sig",
+            Self::Attestations => "att",
+        }
+    }
+}
+
+/// A payload about the image that one of the rule's keys has signed. `signer` is that key's fingerprint.
+enum Verified {
+    Signature { signer: String },
+    Attestation { signer: String, statement: Value },
+}
+
+/// Why a signature or an attestation doesn't count.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum Rejection {
+    #[error("isn't from a key of the rule")]
+    UnknownKey,
+    #[error("is for another image")]
+    WrongImage,
+}
+
+/// A search of a registry for one image's signatures and attestations.
 struct Search<'a> {
     registry: Registry,
     keys: Vec<Key>,
     digest: &'a str,
+    needs_attestations: bool,
+    /// The fingerprint of the key of the last valid signature.
     signer: Option<String>,
     /// The verified in-toto statements about the image.
     statements: Vec<Value>,
     log: Vec<String>,
-    /// Why the last signature that didn't count didn't.
-    rejected: Option<&'static str>,
+    last_rejection: Option<Rejection>,
 }
 
 impl Search<'_> {
-    async fn everywhere(&mut self, needs_attestations: bool) -> Result<(), String> {
-        let tag = self.digest.replace(':', "-");
-        for suffix in ["sig", "att"] {
-            let manifest = self.registry.get(&format!("manifests/{tag}.{suffix}")).await?;
-            let layers = self.list(&format!("tag .{suffix}"), manifest, "layers");
-            for layer in layers.iter().rev().take(ITEMS_MAX) {
-                let blob = self.registry.get_exact("blobs", layer).await?.unwrap_or_default();
-                let found = match suffix {
-                    "sig" => self.simple_signature(layer, &blob),
-                    _ => self.envelope(&serde_json::from_slice(&blob).unwrap_or_default()),
-                };
-                self.note(found);
-            }
-            if self.signer.is_some() && !needs_attestations {
+    /// Searches cosign 2's tags, and then the referrers, where Sigstore bundles are.
+    async fn run(&mut self) -> Result<(), String> {
+        for tag in [CosignTag::Signatures, CosignTag::Attestations] {
+            self.search_tag(tag).await?;
+            if self.can_stop_early() {
                 return Ok(());
-            } else if layers.len() > ITEMS_MAX {
-                return Err(format!(
-                    "its tag .{suffix} has more than {ITEMS_MAX} layers: delete old ones"
-                ));
             }
         }
-        let mut index =
-            ("referrers", self.registry.get(&format!("referrers/{}", self.digest)).await?);
-        if index.1.is_none() {
-            index = ("referrers tag", self.registry.get(&format!("manifests/{tag}")).await?);
+        self.search_referrers().await
+    }
+
+    /// One valid signature is enough, but attestations must all be read: the newest scan could be among the rest.
+    fn can_stop_early(&self) -> bool {
+        self.signer.is_some() && !self.needs_attestations
+    }
+
+    /// The image's digest in the form of a tag, which can't contain a colon.
+    fn digest_tag(&self) -> String {
+        self.digest.replace(':', "-")
+    }
+
+    async fn search_tag(&mut self, tag: CosignTag) -> Result<(), String> {
+        let suffix = tag.suffix();
+        let path = format!("manifests/{}.{suffix}", self.digest_tag());
+        let manifest = self.registry.get(&path).await?;
+        let layers = descriptors(manifest, "layers");
+        self.log.push(format!("tag .{suffix}: {} found", layers.len()));
+
+        for layer in layers.iter().rev().take(ITEMS_MAX) {
+            let blob = self.registry.get_by_digest("blobs", layer).await?.unwrap_or_default();
+            let result = match tag {
+                CosignTag::Signatures => self.verify_simple_signing(layer, &blob),
+                CosignTag::Attestations => {
+                    let envelope: Envelope = serde_json::from_slice(&blob).unwrap_or_default();
+                    self.verify_envelope(&envelope)
+                }
+            };
+            self.record(result);
         }
+
+        if layers.len() > ITEMS_MAX && !self.can_stop_early() {
+            return Err(format!(
+                "its tag .{suffix} has more than {ITEMS_MAX} layers: delete old ones"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn search_referrers(&mut self) -> Result<(), String> {
+        let referrers = self.list_referrers().await?;
+
         // cosign 3.0.4 writes the wrong `artifactType` into the index, so it can't be filtered.
-        let manifests = self.list(index.0, index.1, "manifests");
-        for descriptor in manifests.iter().rev().take(ITEMS_MAX) {
-            let manifest =
-                json(&self.registry.get_exact("manifests", descriptor).await?.unwrap_or_default());
-            if let Some(layer) = items(&manifest["layers"]).find(|it| it["mediaType"] == BUNDLE) {
-                let bundle = self.registry.get_exact("blobs", layer).await?.unwrap_or_default();
-                let bundle: Bundle = serde_json::from_slice(&bundle).unwrap_or_default();
-                let found = self.envelope(&bundle.envelope);
-                self.note(found);
+        for descriptor in referrers.iter().rev().take(ITEMS_MAX) {
+            if let Some(bundle) = self.fetch_bundle(descriptor).await? {
+                let result = self.verify_envelope(&bundle.envelope);
+                self.record(result);
             }
         }
-        // The newest scan could be among the rest.
-        if manifests.len() > ITEMS_MAX && (needs_attestations || self.signer.is_none()) {
+
+        if referrers.len() > ITEMS_MAX && !self.can_stop_early() {
             return Err(format!("it has more than {ITEMS_MAX} referrers: delete old ones"));
         }
         Ok(())
     }
 
-    fn list(&mut self, place: &str, document: Option<Vec<u8>>, key: &str) -> Vec<Value> {
-        let found: Vec<_> = items(&json(&document.unwrap_or_default())[key]).cloned().collect();
-        self.log.push(format!("{place}: {} found", found.len()));
-        found
+    async fn list_referrers(&mut self) -> Result<Vec<Value>, String> {
+        let mut location = "referrers";
+        let mut index = self.registry.get(&format!("referrers/{}", self.digest)).await?;
+        if index.is_none() {
+            // A registry without the referrers API has the index under a tag (OCI's referrers tag schema).
+            location = "referrers tag";
+            let path = format!("manifests/{}", self.digest_tag());
+            index = self.registry.get(&path).await?;
+        }
+
+        let referrers = descriptors(index, "manifests");
+        self.log.push(format!("{location}: {} found", referrers.len()));
+        Ok(referrers)
     }
 
-    fn note(&mut self, found: Result<String, &'static str>) {
-        self.rejected = found.as_ref().err().copied().or(self.rejected);
-        self.log.push(found.map_or_else(|why| format!("  one {why}"), |what| format!("  {what}")));
+    /// `None` if the referrer has no bundle layer. A missing or malformed blob yields a bundle without signatures.
+    async fn fetch_bundle(&mut self, referrer: &Value) -> Result<Option<Bundle>, String> {
+        let manifest = self.registry.get_by_digest("manifests", referrer).await?;
+        let manifest = parse_json(&manifest.unwrap_or_default());
+        let layer =
+            items(&manifest["layers"]).find(|layer| layer["mediaType"] == BUNDLE_MEDIA_TYPE);
+        let Some(layer) = layer else { return Ok(None) };
+
+        let blob = self.registry.get_by_digest("blobs", layer).await?.unwrap_or_default();
+        let bundle: Bundle = serde_json::from_slice(&blob).unwrap_or_default();
+        Ok(Some(bundle))
     }
 
-    fn signed_by(&self, message: &[u8], signature: &str) -> Option<String> {
-        let signature = STANDARD.decode(signature).ok()?;
-        self.keys
-            .iter()
-            .find(|it| it.key.verify(message, &signature).is_ok())
-            .map(|it| it.name.clone())
-    }
+    /// Verifies a payload in the Simple Signing format, whose signature is an annotation of its layer.
+    fn verify_simple_signing(&self, layer: &Value, payload: &[u8]) -> Result<Verified, Rejection> {
+        let annotation = &layer["annotations"]["dev.cosignproject.cosign/signature"];
+        let signature = annotation.as_str().unwrap_or_default();
+        let signer = self.find_signer(payload, signature).ok_or(Rejection::UnknownKey)?;
 
-    fn simple_signature(&mut self, layer: &Value, payload: &[u8]) -> Result<String, &'static str> {
-        let signature = &layer["annotations"]["dev.cosignproject.cosign/signature"];
-        let signer =
-            self.signed_by(payload, signature.as_str().unwrap_or_default()).ok_or(OTHER_KEY)?;
-        let critical = &json(payload)["critical"];
+        let critical = &parse_json(payload)["critical"];
         if critical["type"] != "cosign container image signature"
             || critical["image"]["docker-manifest-digest"] != self.digest
         {
-            return Err(OTHER_IMAGE);
+            return Err(Rejection::WrongImage);
         }
-        Ok(format!("a signature by key {}", self.signer.insert(signer)))
+        Ok(Verified::Signature { signer })
     }
 
-    /// Verifies a DSSE envelope. Only its signed predicate type says whether it's a signature: an attestation never is.
-    fn envelope(&mut self, envelope: &Envelope) -> Result<String, &'static str> {
-        const IN_TOTO: &str = "application/vnd.in-toto+json";
+    fn verify_envelope(&self, envelope: &Envelope) -> Result<Verified, Rejection> {
         let payload = STANDARD.decode(&envelope.payload).unwrap_or_default();
-        let header = format!("DSSEv1 {} {IN_TOTO} {} ", IN_TOTO.len(), payload.len());
-        let message = [header.as_bytes(), &payload].concat();
-        // Each attempt hashes the whole payload, and cosign writes only one signature.
-        let signer =
-            envelope.signatures.iter().take(2).find_map(|it| self.signed_by(&message, &it.sig));
-        let signer = signer.ok_or(OTHER_KEY)?;
+        let message = pre_authentication_encoding(&payload);
+        let mut signatures = envelope.signatures.iter().take(ENVELOPE_SIGNATURES_MAX);
+        let signer = signatures
+            .find_map(|signature| self.find_signer(&message, &signature.sig))
+            .ok_or(Rejection::UnknownKey)?;
+
         let statement: Value = serde_json::from_slice(&payload).unwrap_or_default();
         let hex = self.digest.trim_start_matches("sha256:");
         if !items(&statement["subject"]).any(|subject| subject["digest"]["sha256"] == hex) {
-            return Err(OTHER_IMAGE);
+            return Err(Rejection::WrongImage);
         }
-        if statement["predicateType"] == SIGNATURE {
-            return Ok(format!("a signature by key {}", self.signer.insert(signer)));
+
+        // Only the signed predicate type decides this, so that an attestation can never pass as a signature.
+        if statement["predicateType"] == SIGNATURE_PREDICATE {
+            Ok(Verified::Signature { signer })
+        } else {
+            Ok(Verified::Attestation { signer, statement })
         }
-        let kind = body_excerpt(statement["predicateType"].as_str().unwrap_or_default().as_bytes());
-        self.statements.push(statement);
-        Ok(format!("an attestation by key {signer}: {kind}"))
+    }
+
+    /// The fingerprint of the key that made `signature`, which is in base64.
+    fn find_signer(&self, message: &[u8], signature: &str) -> Option<String> {
+        let signature = STANDARD.decode(signature).ok()?;
+        let signer =
+            self.keys.iter().find(|signer| signer.key.verify(message, &signature).is_ok())?;
+        Some(signer.fingerprint.clone())
+    }
+
+    fn record(&mut self, result: Result<Verified, Rejection>) {
+        match result {
+            Ok(Verified::Signature { signer }) => {
+                self.log.push(format!("  a signature by key {signer}"));
+                self.signer = Some(signer);
+            }
+            Ok(Verified::Attestation { signer, statement }) => {
+                let kind = string_excerpt(&statement["predicateType"]);
+                self.log.push(format!("  an attestation by key {signer}: {kind}"));
+                self.statements.push(statement);
+            }
+            Err(rejection) => {
+                self.log.push(format!("  one {rejection}"));
+                self.last_rejection = Some(rejection);
+            }
+        }
+    }
+
+    /// Checks what was found against the rule. Returns a summary, or the first violation.
+    fn evaluate(&self, rule: &PolicyRule, now: WallTime) -> Result<String, String> {
+        let Some(signer) = &self.signer else {
+            return Err(self.explain_missing_signature());
+        };
+
+        let mut summary = format!("signed by key {signer}");
+        for required in &rule.attestations {
+            let clause = check_attestation(required, &self.statements, now)?;
+            summary.push_str(&clause);
+        }
+        Ok(summary)
+    }
+
+    fn explain_missing_signature(&self) -> String {
+        if !self.statements.is_empty() {
+            "it has an attestation, but no signature: run `cosign sign`".to_owned()
+        } else if let Some(rejection) = self.last_rejection {
+            format!("it has a signature, but that {rejection}")
+        } else {
+            "it isn't signed".to_owned()
+        }
     }
 }
 
-const OTHER_KEY: &str = "isn't from a key of the rule";
-const OTHER_IMAGE: &str = "is for another image";
+/// The bytes that DSSE signs (PAE). The payload type is fixed, so an envelope of any other type fails verification.
+fn pre_authentication_encoding(payload: &[u8]) -> Vec<u8> {
+    const IN_TOTO: &str = "application/vnd.in-toto+json";
+    let header = format!("DSSEv1 {} {IN_TOTO} {} ", IN_TOTO.len(), payload.len());
+    [header.as_bytes(), payload].concat()
+}
 
-/// Checks one required attestation, and returns a clause about it.
-fn attested(needed: &Attestation, statements: &[Value], now: WallTime) -> Result<String, String> {
-    let mut found =
-        statements.iter().filter(|it| it["predicateType"] == needed.predicate()).peekable();
-    if found.peek().is_none() {
-        return Err(format!("it has no {} attestation from a key of the rule", needed.kind));
-    } else if needed.predicate() != VULNERABILITY_REPORT {
-        return Ok(format!(", with {}", needed.kind));
+/// Checks one required attestation, and returns a clause for the summary.
+fn check_attestation(
+    required: &Attestation,
+    statements: &[Value],
+    now: WallTime,
+) -> Result<String, String> {
+    let matching: Vec<&Value> = statements
+        .iter()
+        .filter(|statement| statement["predicateType"] == required.predicate())
+        .collect();
+    if matching.is_empty() {
+        return Err(format!("it has no {} attestation from a key of the rule", required.kind));
     }
-    let time = |it: &Value| it["metadata"]["scanFinishedOn"].as_str()?.parse::<Timestamp>().ok();
-    let scans = found.filter_map(|it| Some((time(&it["predicate"])?, &it["predicate"]["scanner"])));
-    let (at, scanner) =
-        scans.max_by_key(|(at, _)| *at).ok_or("its scan has no metadata.scanFinishedOn")?;
-    let at = WallTime(u64::try_from(at.as_millisecond()).unwrap_or_default());
-    if let Some(max_age) = needed.max_age.filter(|it| now.0.saturating_sub(at.0) > millis(it.0)) {
+    if required.predicate() != VULNERABILITY_REPORT {
+        return Ok(format!(", with {}", required.kind));
+    }
+
+    let scans = matching.into_iter().filter_map(Scan::from_statement);
+    let newest =
+        scans.max_by_key(|scan| scan.finished).ok_or("its scan has no metadata.scanFinishedOn")?;
+    let at = newest.wall_time();
+
+    if let Some(max_age) = required.max_age
+        && now.0.saturating_sub(at.0) > millis(max_age.0)
+    {
         return Err(format!("its newest scan is from {at}, which is older than {max_age}"));
     }
-    if let Some(lowest) = needed.deny {
-        if !scanner["uri"].as_str().is_some_and(|uri| uri.contains("trivy"))
-            || !scanner["result"].is_object()
-        {
-            return Err(
-                "its newest scan isn't Trivy's, so Warren can't read the findings".to_owned()
-            );
-        }
-        let severity = |it: &Value| {
-            serde_json::from_value::<Severity>(it["Severity"].as_str()?.to_lowercase().into()).ok()
-        };
-        let findings =
-            items(&scanner["result"]["Results"]).flat_map(|it| items(&it["Vulnerabilities"]));
-        let mut denied = findings.filter(|it| severity(it).is_some_and(|it| it >= lowest));
-        if let Some(first) = denied.next() {
-            let [id, severity] = ["VulnerabilityID", "Severity"]
-                .map(|key| body_excerpt(first[key].as_str().unwrap_or_default().as_bytes()));
-            return Err(format!(
-                "its scan from {at} found {id} ({severity}) and {} more",
-                denied.count()
-            ));
-        }
+    if let Some(threshold) = required.deny {
+        newest.check_findings(threshold)?;
     }
     Ok(format!(", scanned at {at}"))
 }
 
-/// `null` if the bytes aren't JSON or exceed 1 MiB, because a `Value` can be a hundred times as large as its text.
-fn json(bytes: &[u8]) -> Value {
-    serde_json::from_slice(bytes.get(..1 << 20).unwrap_or(bytes)).unwrap_or_default()
+/// The predicate of a vulnerability attestation.
+struct Scan<'a> {
+    finished: Timestamp,
+    /// The scanner's `uri`, and its `result` in the scanner's own format.
+    scanner: &'a Value,
+}
+
+impl<'a> Scan<'a> {
+    fn from_statement(statement: &'a Value) -> Option<Self> {
+        let predicate = &statement["predicate"];
+        let finished = predicate["metadata"]["scanFinishedOn"].as_str()?.parse().ok()?;
+        Some(Self { finished, scanner: &predicate["scanner"] })
+    }
+
+    fn wall_time(&self) -> WallTime {
+        WallTime(u64::try_from(self.finished.as_millisecond()).unwrap_or_default())
+    }
+
+    /// Fails if a finding is at least as severe as `threshold`, or if the findings can't be read.
+    fn check_findings(&self, threshold: Severity) -> Result<(), String> {
+        let is_trivy = self.scanner["uri"].as_str().is_some_and(|uri| uri.contains("trivy"));
+        let report = &self.scanner["result"];
+        if !is_trivy || !report.is_object() {
+            return Err(
+                "its newest scan isn't Trivy's, so Warren can't read the findings".to_owned()
+            );
+        }
+
+        let mut denied = items(&report["Results"])
+            .flat_map(|target| items(&target["Vulnerabilities"]))
+            .filter(|finding| severity_of(finding).is_some_and(|severity| severity >= threshold));
+        let Some(first) = denied.next() else { return Ok(()) };
+
+        let at = self.wall_time();
+        let id = string_excerpt(&first["VulnerabilityID"]);
+        let severity = string_excerpt(&first["Severity"]);
+        Err(format!("its scan from {at} found {id} ({severity}) and {} more", denied.count()))
+    }
+}
+
+fn severity_of(finding: &Value) -> Option<Severity> {
+    let name = finding["Severity"].as_str()?.to_lowercase();
+    serde_json::from_value(Value::String(name)).ok()
+}
+
+/// The descriptors that a manifest or an index lists under `key`. Empty if the document is missing or malformed.
+fn descriptors(document: Option<Vec<u8>>, key: &str) -> Vec<Value> {
+    let document = parse_json(&document.unwrap_or_default());
+    items(&document[key]).cloned().collect()
+}
+
+/// `null` if the bytes aren't JSON or exceed [`JSON_BYTES_MAX`].
+fn parse_json(bytes: &[u8]) -> Value {
+    serde_json::from_slice(bytes.get(..JSON_BYTES_MAX).unwrap_or(bytes)).unwrap_or_default()
+}
+
+/// A JSON string, shortened and sanitized for a message.
+fn string_excerpt(value: &Value) -> String {
+    body_excerpt(value.as_str().unwrap_or_default().as_bytes())
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

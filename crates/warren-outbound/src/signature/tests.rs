@@ -20,7 +20,7 @@ fn signed_bundle() -> (String, String) {
     let pair =
         EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &key.serialize_der(), &random);
     let payload =
-        json!({ "predicateType": SIGNATURE, "subject": [{ "digest": { "sha256": "aa" } }] })
+        json!({ "predicateType": SIGNATURE_PREDICATE, "subject": [{ "digest": { "sha256": "aa" } }] })
             .to_string();
     let message = format!("DSSEv1 28 application/vnd.in-toto+json {} {payload}", payload.len());
     let signature = STANDARD.encode(pair.unwrap().sign(&random, message.as_bytes()).unwrap());
@@ -60,7 +60,7 @@ async fn against(
 #[tokio::test]
 async fn bundles_are_found_through_the_referrers_api_a_token_server_and_a_redirect() {
     let (key, bundle) = signed_bundle();
-    let manifest = json!({ "layers": [descriptor(&bundle, BUNDLE)] }).to_string();
+    let manifest = json!({ "layers": [descriptor(&bundle, BUNDLE_MEDIA_TYPE)] }).to_string();
     let index =
         json!({ "manifests": [descriptor("gone", ""), descriptor(&manifest, "")] }).to_string();
     for (blob, passes) in [(bundle.clone(), true), (format!("{bundle} "), false)] {
