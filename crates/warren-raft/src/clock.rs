@@ -22,13 +22,14 @@ struct Running {
     /// The time counted since then.
     counted: Duration,
     /// The last reading of the monotonic clock.
-    looked: Instant,
+    last_reading: Instant,
 }
 
 impl Clock {
     /// Starts the clock at `committed`, because this manager leads from `now` on.
     pub(crate) fn lead(&mut self, committed: ClusterTime, now: Instant) {
-        self.running = Some(Running { base: committed, counted: Duration::ZERO, looked: now });
+        self.running =
+            Some(Running { base: committed, counted: Duration::ZERO, last_reading: now });
     }
 
     /// Stops the clock, because this manager no longer leads.
@@ -39,8 +40,8 @@ impl Clock {
     /// Cluster time at `now`, never before `committed`. The leader must call this more often than every two seconds.
     pub(crate) fn at(&mut self, committed: ClusterTime, now: Instant) -> ClusterTime {
         let Some(running) = &mut self.running else { return committed };
-        running.counted += now.saturating_duration_since(running.looked).min(STRIDE_MAX);
-        running.looked = running.looked.max(now);
+        running.counted += now.saturating_duration_since(running.last_reading).min(STRIDE_MAX);
+        running.last_reading = running.last_reading.max(now);
         running.base.after(running.counted).max(committed)
     }
 }

@@ -32,20 +32,20 @@ struct Silent {
     since: Instant,
     why: String,
     /// Whether this was reported.
-    told: bool,
+    reported: bool,
 }
 
 /// The managers that the leader can't reach or, without a leader, that this manager can't reach.
 #[derive(Debug)]
 pub(crate) struct Contacts {
     /// How long a manager may be silent before it counts as lost. A single message may fail.
-    patience: Duration,
+    grace_period: Duration,
     silent: BTreeMap<NodeId, Silent>,
 }
 
 impl Contacts {
-    pub(crate) fn new(patience: Duration) -> Self {
-        Self { patience, silent: BTreeMap::new() }
+    pub(crate) fn new(grace_period: Duration) -> Self {
+        Self { grace_period, silent: BTreeMap::new() }
     }
 
     /// Records whether `node` responded to a message from this manager, and returns what to log. `failed` is the error
@@ -57,24 +57,33 @@ impl Contacts {
         failed: Option<String>,
     ) -> Option<ContactChange> {
         let Some(why) = failed else {
-            return self.silent.remove(&node)?.told.then_some(ContactChange::Back);
+            let silent = self.silent.remove(&node)?;
+            return silent.reported.then_some(ContactChange::Back);
         };
-        let new = Silent { since: now, why: String::new(), told: false };
+
+        let new = Silent { since: now, why: String::new(), reported: false };
         let silent = self.silent.entry(node).or_insert(new);
         silent.why = why;
-        let lost = now.saturating_duration_since(silent.since) >= self.patience;
-        let is_news = lost && !silent.told;
-        silent.told |= is_news;
-        is_news.then_some(ContactChange::Lost)
+
+        if silent.reported || now.saturating_duration_since(silent.since) < self.grace_period {
+            return None;
+        }
+        silent.reported = true;
+        Some(ContactChange::Lost)
     }
 
     /// Records which managers the leader reports as unreachable. `me` has just responded to it, which the leader may
     /// not know yet.
-    pub(crate) fn led(&mut self, now: Instant, me: NodeId, silent: BTreeMap<NodeId, Silence>) {
+    pub(crate) fn record_leader_report(
+        &mut self,
+        now: Instant,
+        me: NodeId,
+        silent: BTreeMap<NodeId, Silence>,
+    ) {
         let others = silent.into_iter().filter(|(node, _)| *node != me);
         let known = others.map(|(node, Silence { lasts, why })| {
             let since = now.checked_sub(lasts).unwrap_or(now);
-            (node, Silent { since, why, told: false })
+            (node, Silent { since, why, reported: false })
         });
         self.silent = known.collect();
     }
@@ -108,8 +117,8 @@ mod tests {
         assert!(contacts.silent(at(0)).contains_key(&two), "but its vote is not taken meanwhile");
         assert_eq!(contacts.record_attempt(at(100), two, None), None);
         let times = (200..10_000).step_by(200);
-        let told = times.filter_map(|ms| contacts.record_attempt(at(ms), two, failed()));
-        assert_eq!(told.collect::<Vec<_>>(), [ContactChange::Lost]);
+        let reported = times.filter_map(|ms| contacts.record_attempt(at(ms), two, failed()));
+        assert_eq!(reported.collect::<Vec<_>>(), [ContactChange::Lost]);
         let known = Silence { lasts: Duration::from_millis(9_800), why: "no route".to_owned() };
         assert_eq!(contacts.silent(at(10_000)), BTreeMap::from([(two, known)]));
         assert_eq!(contacts.record_attempt(at(10_000), three, None), None);
@@ -123,7 +132,7 @@ mod tests {
         let (mut contacts, now) = (Contacts::new(Duration::from_millis(600)), Instant::now());
         let silence = Silence { lasts: Duration::from_secs(9), why: "no route".to_owned() };
         let silent = BTreeMap::from([2, 3].map(|id| (NodeId(id), silence.clone())));
-        contacts.led(now, NodeId(2), silent);
+        contacts.record_leader_report(now, NodeId(2), silent);
         // If it became the leader now, nothing else would correct it.
         assert_eq!(contacts.silent(now), BTreeMap::from([(NodeId(3), silence)]));
     }

@@ -35,18 +35,17 @@ impl StoreDir {
         kind: &StoreKind,
     ) -> Result<Self, StartError> {
         let root = data_dir.join("raft");
-        let refuse = |path: &Path| {
-            let path = path.to_owned();
-            move |source| not_writable(path, source)
-        };
-        fs::create_dir_all(root.join("snapshots")).map_err(refuse(&root))?;
+        fs::create_dir_all(root.join("snapshots"))
+            .map_err(|source| not_writable(root.clone(), source))?;
         let lock = lock(&root)?;
+
         let format = root.join("FORMAT");
         match fs::read_to_string(&format) {
             Ok(text) => check_format(&root, &format, &text, node, kind)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let text = format_text(node, kind);
-                write_durably(&format, text.as_bytes()).map_err(refuse(&format))?;
+                write_durably(&format, text.as_bytes())
+                    .map_err(|source| not_writable(format, source))?;
             }
             Err(source) => return Err(not_writable(format, source)),
         }
@@ -78,6 +77,7 @@ impl StoreDir {
         } else if new.exists() {
             fs::remove_file(&new)?;
         }
+
         make(&new)?;
         fs::rename(&new, self.log(kind))?;
         sync_dir(&self.root)
@@ -161,6 +161,7 @@ fn lock(root: &Path) -> Result<File, StartError> {
     let path = root.join("LOCK");
     let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
     let mut file = opened.map_err(|source| not_writable(path.clone(), source))?;
+
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -170,12 +171,13 @@ fn lock(root: &Path) -> Result<File, StartError> {
         }
         Err(TryLockError::Error(source)) => return Err(not_writable(path, source)),
     }
+
     // The process ID is only informational. The lock works without it, so a full disk does not matter here.
-    let told = file
+    let written = file
         .set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| file.write_all(format!("{}\n", std::process::id()).as_bytes()));
-    if let Err(error) = told {
+    if let Err(error) = written {
         tracing::warn!(error = %error, path = %path.display(), "lock file not written");
     }
     Ok(file)
@@ -204,18 +206,20 @@ fn check_format(
         let missing = || StorageFault::damaged(path, format!("the line {name:?} is missing"));
         line.map(str::trim).ok_or_else(missing)
     };
-    let format = field("format ")?;
     let unreadable = |what: &str| StorageFault::damaged(path, format!("{what} is not readable"));
-    let found: u8 = format.parse().map_err(|_| unreadable("its format number"))?;
+
+    let found: u8 = field("format ")?.parse().map_err(|_| unreadable("its format number"))?;
     if found > record::VERSION {
         let supported = record::VERSION;
         return Err(StorageFault::TooNew { path: root.to_owned(), found, supported }.into());
     }
+
     let store = field("store ")?;
     if store != kind.name() {
         let found = store.to_owned();
         return Err(StartError::OtherStore { path: root.to_owned(), found, asked: kind.name() });
     }
+
     let found: NodeId = field("node ")?.parse().map_err(|_| unreadable("its node id"))?;
     if found != node {
         return Err(StartError::OtherNode { path: root.to_owned(), found, asked: node });

@@ -1,6 +1,6 @@
 //! The errors of this crate, and what to do about them.
 
-use crate::record::{self, Flaw};
+use crate::record::{self, RecordError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -89,16 +89,18 @@ impl StorageFault {
         Self::Damaged { path: path.to_owned(), what: what.into() }
     }
 
-    /// Converts a flaw in `what`, a part of `path`, to a fault.
-    pub(crate) fn flawed(path: &Path, what: &str, flaw: &Flaw) -> Self {
-        match flaw {
-            Flaw::TooNew { found } => {
+    /// Converts an error in the record `what` of `path` to a fault.
+    pub(crate) fn from_record_error(path: &Path, what: &str, error: &RecordError) -> Self {
+        match error {
+            RecordError::TooNew { found } => {
                 Self::TooNew { path: path.to_owned(), found: *found, supported: record::VERSION }
             }
-            Flaw::Meaning(_) => {
-                Self::OtherBuild { path: path.to_owned(), what: format!("{what}: {flaw}") }
+            RecordError::Codec(_) => {
+                Self::OtherBuild { path: path.to_owned(), what: format!("{what}: {error}") }
             }
-            Flaw::Short(_) | Flaw::Checksum => Self::damaged(path, format!("{what}: {flaw}")),
+            RecordError::Short(_) | RecordError::Checksum => {
+                Self::damaged(path, format!("{what}: {error}"))
+            }
         }
     }
 }
@@ -283,7 +285,7 @@ pub enum ReceiveError {
     },
     /// The message cannot be decoded.
     #[error("the message cannot be read: {0}")]
-    Meaning(String),
+    Codec(String),
 }
 
 /// The first storage fault of a node. Later callers get the same one.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The jitter within which message delays count as equal, in milliseconds. A busy machine causes a few.
-const STEADY_MS: i64 = 50;
+const JITTER_MS: i64 = 50;
 
 /// How long the delay must be stable before a follower trusts it, in milliseconds. Delayed messages arrive in a burst,
 /// whereas heartbeats come every 200 ms.
@@ -36,9 +36,16 @@ pub(crate) struct FreshnessReport {
 struct LeaderClock {
     id: u64,
     /// The offset of the local clock from it, estimated from the fastest message.
-    ahead: i64,
+    offset: i64,
     /// Since when the delay has been stable.
     since: i64,
+}
+
+/// Once the log is applied up to `index`, the state is complete until `time`.
+#[derive(Clone, Copy, Debug)]
+struct Checkpoint {
+    time: i64,
+    index: u64,
 }
 
 /// Until when the local state has every acknowledged change. Times are in milliseconds since this value was created.
@@ -47,8 +54,7 @@ pub(crate) struct Freshness {
     clock: u64,
     zero: Instant,
     complete: Option<i64>,
-    /// A time and a log index. Once the index is applied, the state is complete until that time.
-    awaited: Option<(i64, u64)>,
+    awaited: Option<Checkpoint>,
     leader: Option<LeaderClock>,
 }
 
@@ -58,10 +64,10 @@ impl Freshness {
         Self { clock, zero: now, complete: None, awaited: None, leader: None }
     }
 
-    /// Records that this manager leads, and that a quorum responded at `heard`. Everything from before its term is in
+    /// Records that this manager leads, and that a quorum responded at `acked`. Everything from before its term is in
     /// the log up to `fence`. The log is applied up to `applied`.
-    pub(crate) fn led(&mut self, heard: Instant, fence: u64, applied: u64) {
-        self.complete_until(self.millis(heard), fence, applied);
+    pub(crate) fn record_quorum_ack(&mut self, acked: Instant, fence: u64, applied: u64) {
+        self.complete_until(self.millis(acked), fence, applied);
     }
 
     /// The message for a follower.
@@ -70,7 +76,7 @@ impl Freshness {
     }
 
     /// Records what the leader sent. The log is committed up to `committed`, and applied here up to `applied`.
-    pub(crate) fn heard(
+    pub(crate) fn record_report(
         &mut self,
         now: Instant,
         report: FreshnessReport,
@@ -78,17 +84,20 @@ impl Freshness {
         applied: u64,
     ) {
         let now = self.millis(now);
-        let new = LeaderClock { id: report.clock, ahead: now - report.sent, since: now };
+        let new = LeaderClock { id: report.clock, offset: now - report.sent, since: now };
         let clock = match self.leader.filter(|known| known.id == new.id) {
             // Otherwise this message was much faster, so the earlier ones were delayed.
-            Some(known) if new.ahead >= known.ahead - STEADY_MS => {
-                LeaderClock { ahead: known.ahead.min(new.ahead), ..known }
+            Some(known) if new.offset >= known.offset - JITTER_MS => {
+                LeaderClock { offset: known.offset.min(new.offset), ..known }
             }
             Some(_) | None => new,
         };
         self.leader = Some(clock);
-        if let Some(complete) = report.complete.filter(|_| now - clock.since >= SETTLED_MS) {
-            self.complete_until(complete + clock.ahead, committed, applied);
+
+        if let Some(complete) = report.complete
+            && now - clock.since >= SETTLED_MS
+        {
+            self.complete_until(complete + clock.offset, committed, applied);
         }
     }
 
@@ -105,13 +114,13 @@ impl Freshness {
         if applied >= upto {
             self.complete = self.complete.max(Some(moment));
         } else {
-            self.awaited.get_or_insert((moment, upto));
+            self.awaited.get_or_insert(Checkpoint { time: moment, index: upto });
         }
     }
 
     fn settle(&mut self, applied: u64) {
-        if let Some((moment, _)) = self.awaited.take_if(|(_, upto)| *upto <= applied) {
-            self.complete = self.complete.max(Some(moment));
+        if let Some(reached) = self.awaited.take_if(|checkpoint| checkpoint.index <= applied) {
+            self.complete = self.complete.max(Some(reached.time));
         }
     }
 
@@ -135,8 +144,8 @@ mod tests {
         let (mut leader, mut follower) =
             (Freshness::new(1, start), Freshness::new(2, start + ms(500)));
         let (before, now) = (start + ms(800), start + ms(1_000));
-        follower.heard(before, leader.report(before), 5, 5);
-        leader.led(now, 5, 5);
+        follower.record_report(before, leader.report(before), 5, 5);
+        leader.record_quorum_ack(now, 5, 5);
         (leader, follower, now)
     }
 
@@ -144,13 +153,13 @@ mod tests {
     fn lagging_follower_is_stale_despite_heartbeats() {
         let (mut leader, mut follower, now) = pair();
         assert_eq!(follower.age(now, 5), None, "the leader knew nothing yet");
-        follower.heard(now, leader.report(now), 5, 5);
+        follower.record_report(now, leader.report(now), 5, 5);
         assert_eq!(follower.age(now, 5), Some(ms(0)));
         // Entry 6 is committed but hasn't arrived yet. Later messages don't make the state any fresher.
         for beat in 1..=9 {
             let at = now + ms(beat * 100);
-            leader.led(at, 5, 6);
-            follower.heard(at, leader.report(at), 6, 5);
+            leader.record_quorum_ack(at, 5, 6);
+            follower.record_report(at, leader.report(at), 6, 5);
         }
         assert_eq!(follower.age(now + ms(900), 5), Some(ms(900)));
         assert_eq!(follower.age(now + ms(900), 6), Some(ms(800)), "as of the first message of it");
@@ -159,10 +168,10 @@ mod tests {
     #[test]
     fn message_delayed_by_follower_suspension_keeps_its_age() {
         let (leader, mut follower, now) = pair();
-        follower.heard(now + ms(2), leader.report(now), 5, 5);
+        follower.record_report(now + ms(2), leader.report(now), 5, 5);
         let old = leader.report(now + ms(100));
         let awake = now + ms(10_000);
-        follower.heard(awake, old, 5, 5);
+        follower.record_report(awake, old, 5, 5);
         assert_eq!(follower.age(awake, 5), Some(ms(10_000)));
     }
 
@@ -171,8 +180,8 @@ mod tests {
         let (_, mut follower, now) = pair();
         let (mut leader, awake) = (Freshness::new(3, now), now + ms(5_000));
         let mut send = |sent, arrives, follower: &mut Freshness| {
-            leader.led(sent, 5, 5);
-            follower.heard(arrives, leader.report(sent), 5, 5);
+            leader.record_quorum_ack(sent, 5, 5);
+            follower.record_report(arrives, leader.report(sent), 5, 5);
         };
         for sent in [100, 102, 700] {
             send(now + ms(sent), awake, &mut follower);
@@ -188,11 +197,11 @@ mod tests {
     fn leader_without_quorum_is_not_fresh() {
         let (leader, mut follower, now) = pair();
         let at = now + ms(700);
-        follower.heard(now, leader.report(now), 5, 5);
-        follower.heard(at, leader.report(at), 5, 5);
+        follower.record_report(now, leader.report(now), 5, 5);
+        follower.record_report(at, leader.report(at), 5, 5);
         assert_eq!(follower.age(at, 5), Some(ms(700)), "the others may have another leader");
         let restarted = Freshness::new(3, at);
-        follower.heard(at, restarted.report(at), 5, 5);
+        follower.record_report(at, restarted.report(at), 5, 5);
         assert_eq!(follower.age(at, 5), Some(ms(700)), "a new leader knows nothing yet");
     }
 }

@@ -17,7 +17,7 @@ use warren_core::id::NodeId;
 
 /// The timeout of each half of a transfer: the probe and the election. It's many times the normal duration, and shorter
 /// than an operator waits for a process to stop.
-const STEP_MAX: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A voter's response to a probe, which asks whether it could lead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -36,25 +36,29 @@ pub(crate) async fn transfer_leader(shared: &Shared) -> Result<NodeId, TransferE
     if is_only_voter(&raft) {
         return Err(TransferError::Alone);
     }
+
     let target = choose_target(shared, &raft).await?;
     shared.core.trigger().transfer_leader(target.0).await.map_err(|_| TransferError::NotLeader)?;
+
     // Once an entry of the next leader is applied here, every write that was in flight has its response.
     let term = raft.current_term;
     let succeeded = |raft: &Metrics| raft.last_applied.is_some_and(|id| id.leader_id.term > term);
-    shared.wait_until(STEP_MAX, succeeded).await;
+    shared.wait_until(STEP_TIMEOUT, succeeded).await;
     let Some(leader) = shared.metrics().current_leader.filter(|leader| *leader != raft.id) else {
         return Err(TransferError::NotTaken { why: format!("{target} did not win the election") });
     };
+
     // The proposer publishes the change a moment later, and callers expect to see it when this returns.
     let mut leadership = shared.leadership.clone();
-    let _ = timeout(STEP_MAX, leadership.wait_for(|now| *now != Leadership::Leader { term })).await;
+    let _ =
+        timeout(STEP_TIMEOUT, leadership.wait_for(|now| *now != Leadership::Leader { term })).await;
     tracing::info!(leader, "leadership transferred");
     Ok(NodeId(leader))
 }
 
 /// Transfers leadership because the disk of this manager is full. If all disks are full, it remains the leader, since
 /// the state can still be read.
-pub(crate) async fn leave_full_disk(shared: &Shared) {
+pub(crate) async fn transfer_on_full_disk(shared: &Shared) {
     tracing::warn!("the disk is full, transferring leadership to a manager with free space");
     if let Err(error) = transfer_leader(shared).await {
         tracing::warn!(error = %error, "leadership was not transferred, leading with a full disk");
@@ -66,27 +70,32 @@ pub(crate) async fn readiness(shared: &Shared, last: Option<u64>) -> Readiness {
     if shared.is_full() {
         return Readiness::DiskFull;
     }
-    match shared.wait_until(STEP_MAX * 3 / 4, |raft| raft.last_log_index >= last).await {
-        true => Readiness::Ready,
-        false => Readiness::Behind,
-    }
+    let caught_up =
+        shared.wait_until(STEP_TIMEOUT * 3 / 4, |raft| raft.last_log_index >= last).await;
+    if caught_up { Readiness::Ready } else { Readiness::Behind }
 }
 
 async fn choose_target(shared: &Shared, raft: &Metrics) -> Result<NodeId, TransferError> {
     let probe = async |id| {
-        let (node, address) = (NodeId(id), shared.address(id).unwrap_or_default());
-        (node, shared.peers.call(node, &address, Rpc::Probe, &raft.last_log_index, STEP_MAX).await)
+        let node = NodeId(id);
+        let address = shared.address(id).unwrap_or_default();
+        (
+            node,
+            shared.peers.call(node, &address, Rpc::Probe, &raft.last_log_index, STEP_TIMEOUT).await,
+        )
     };
     let voters = raft.membership_config.voter_ids().filter(|id| *id != raft.id);
     let mut probes: FuturesUnordered<_> = voters.map(probe).collect();
+
     let mut failures = Vec::new();
     while let Some((node, response)) = probes.next().await {
-        failures.push(match response {
+        let failure = match response {
             Ok(Readiness::Ready) => return Ok(node),
             Ok(Readiness::DiskFull) => format!("{node} has a full disk"),
             Ok(Readiness::Behind) => format!("{node} did not catch up"),
             Err(error) => error.to_string(),
-        });
+        };
+        failures.push(failure);
     }
     Err(TransferError::NotTaken { why: failures.join(", ") })
 }

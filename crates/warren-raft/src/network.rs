@@ -5,7 +5,7 @@ use crate::error::ReceiveError;
 use crate::freshness::FreshnessReport;
 use crate::leader_transfer;
 use crate::options::Timers;
-use crate::rpc::{self, PeerRpc};
+use crate::rpc::{self, Admission, PeerRpc};
 use crate::shared::Shared;
 use crate::snapshot_chunk::{Chunk, ChunkResponse};
 use crate::transport::{Rpc, TransportError};
@@ -83,10 +83,11 @@ pub(crate) async fn receive(
     message: &[u8],
 ) -> Result<Vec<u8>, ReceiveError> {
     let Shared { peers, core, .. } = shared;
-    let body = match peers.open(message, |node| shared.address(node))? {
-        Ok(body) => body,
-        Err(refusal) => return Ok(refusal),
+    let body = match peers.admit(message, |node| shared.address(node))? {
+        Admission::Accepted { body } => body,
+        Admission::Refused { response } => return Ok(response),
     };
+
     match rpc {
         Rpc::Append => peers.respond(&append(shared, rpc::read(body)?).await),
         Rpc::Snapshot => peers.respond(&install(shared, rpc::read(body)?).await),
@@ -104,8 +105,13 @@ async fn append(shared: &Shared, append: Append) -> Result<AppendResponse, RaftE
     let response = shared.core.append_entries(append.request).await?.map_err(Into::into);
     if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
         let applied = shared.applied();
-        shared.peers.freshness().heard(arrived, append.freshness, append.committed, applied);
-        shared.peers.contacts().led(arrived, shared.node, append.silent);
+        shared.peers.freshness().record_report(
+            arrived,
+            append.freshness,
+            append.committed,
+            applied,
+        );
+        shared.peers.contacts().record_leader_report(arrived, shared.node, append.silent);
     }
     Ok(response)
 }
@@ -116,14 +122,16 @@ async fn install(shared: &Shared, chunk: Chunk) -> Result<ChunkResponse, RaftErr
         Ok(snapshot) => Snapshot { meta: chunk.meta, snapshot },
         Err(offset) => return Ok(ChunkResponse::Continue(offset)),
     };
+
     let last = snapshot.meta.last_log_id;
     let vote = shared.core.install_full_snapshot(chunk.vote, snapshot).await?.vote;
+
     // openraft acknowledges a duplicate at once, even if the first copy isn't on the disk yet.
     let installed = |raft: &Metrics| raft.last_applied >= last;
-    match vote != chunk.vote || shared.wait_until(INSTALL_TIMEOUT, installed).await {
-        true => Ok(ChunkResponse::Done(vote)),
-        false => Err(Fatal::Stopped.into()),
+    if vote == chunk.vote && !shared.wait_until(INSTALL_TIMEOUT, installed).await {
+        return Err(Fatal::Stopped.into());
     }
+    Ok(ChunkResponse::Done(vote))
 }
 
 async fn vote(
@@ -136,19 +144,23 @@ async fn vote(
     if is_pre_vote {
         tracing::debug!(vote = %request.vote, "another manager asks for a pre-vote");
     }
-    match (data_loss::may_vote(raft.last_log_index), is_pre_vote) {
-        (false, _) => Ok(VoteResponse::new(raft.vote, None, false)),
-        (true, true) => shared.core.pre_vote(request).await,
-        (true, false) => shared.core.vote(request).await,
+
+    if !data_loss::may_vote(raft.last_log_index) {
+        return Ok(VoteResponse::new(raft.vote, None, false));
     }
+    if is_pre_vote { shared.core.pre_vote(request).await } else { shared.core.vote(request).await }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Links {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> Link {
-        let (first_address, append_timeout) = (node.address.clone(), self.timers.election_min);
-        Link { links: self.clone(), node: NodeId(target), first_address, append_timeout }
+        Link {
+            links: self.clone(),
+            node: NodeId(target),
+            first_address: node.address.clone(),
+            append_timeout: self.timers.election_min,
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Link {
@@ -175,14 +187,14 @@ impl Link {
             == Some(self.node.0)
     }
 
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    async fn call<Req: Serialize, Resp: DeserializeOwned>(
         &self,
         rpc: Rpc,
-        request: &Q,
+        request: &Req,
         timeout: Duration,
-    ) -> Result<A, RpcError> {
+    ) -> Result<Resp, RpcError> {
         let sent = self.links.peers.call(self.node, &self.address(), rpc, request, timeout).await;
-        let response: Result<A, RaftError<TypeConfig>> = sent.map_err(|error| match error {
+        let response: Result<Resp, RaftError<TypeConfig>> = sent.map_err(|error| match error {
             // openraft retries a network error immediately, and backs off from a manager that is unreachable.
             TransportError::Timeout { .. } => RpcError::Network(NetworkError::new(&error)),
             TransportError::Unreachable { .. } | TransportError::Refused { .. } => {
@@ -194,10 +206,11 @@ impl Link {
 
     /// Handles a follower that has lost `entry`. This manager no longer talks to it. openraft doesn't learn the reason,
     /// because it can only panic or refill the log, which would hide the loss.
-    fn has_lost(&self, entry: u64) -> RpcError {
-        let (node, address) = (self.node, self.address());
+    fn record_lost_entry(&self, entry: u64) -> RpcError {
+        let node = self.node;
+        let address = self.address();
         tracing::error!(%node, address, entry, "a manager has lost entries that it had acknowledged");
-        self.links.peers.incarnations().has_lost(node.0, entry);
+        self.links.peers.incarnations().record_lost_entry(node.0, entry);
         let why = format!("its log ends before entry {entry}, which it had acknowledged");
         Unreachable::new(&TransportError::Unreachable { node, address, why }).into()
     }
@@ -205,18 +218,21 @@ impl Link {
     async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, RpcError> {
         let Snapshot { meta, snapshot } = snapshot;
         let mut offset = 0;
-        let theirs = loop {
+        let follower_vote = loop {
             let chunk = Chunk::new(vote, &meta, &snapshot, offset);
             match self.call(Rpc::Snapshot, &chunk, INSTALL_TIMEOUT).await? {
                 ChunkResponse::Continue(next) => offset = next,
-                ChunkResponse::Done(theirs) => break theirs,
+                ChunkResponse::Done(follower_vote) => break follower_vote,
             }
         };
-        if let Some(last) = meta.last_log_id.filter(|_| theirs == vote) {
+
+        if follower_vote == vote
+            && let Some(last) = meta.last_log_id
+        {
             let term = vote.leader_id.term;
-            self.links.peers.incarnations().acknowledges(self.node.0, term, last.index);
+            self.links.peers.incarnations().record_ack(self.node.0, term, last.index);
         }
-        Ok(theirs)
+        Ok(follower_vote)
     }
 }
 
@@ -228,21 +244,27 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: AppendRequest,
         _option: RPCOption,
     ) -> Result<AppendResult, RpcError> {
-        let (peers, node, term) = (&self.links.peers, self.node.0, request.vote.leader_id.term);
+        let peers = &self.links.peers;
+        let node = self.node.0;
+        let term = request.vote.leader_id.term;
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let prev = index(request.prev_log_id);
+
         // This is read before the request. What the follower acknowledges in the meantime may be newer than its
         // response to this request.
-        let before = peers.incarnations().acknowledged(node, term);
+        let acked = peers.incarnations().acknowledged(node, term);
+
         let freshness = peers.freshness().report(Instant::now());
         let committed = self.metrics(|raft| index(raft.local_committed)).unwrap_or(0);
         let silent = peers.contacts().silent(Instant::now());
         let append = Append { request, freshness, committed, silent };
         let response: AppendResponse = self.call(Rpc::Append, &append, self.append_timeout).await?;
-        match (&response, before) {
-            (Ok(Some(last)), _) => peers.incarnations().acknowledges(node, term, last.index),
-            (Err(StreamAppendError::Conflict(_)), Some(entry)) if prev <= before => {
-                return Err(self.has_lost(entry));
+
+        match (&response, acked) {
+            (Ok(Some(last)), _) => peers.incarnations().record_ack(node, term, last.index),
+            // The follower no longer has an entry that it acknowledged in this term.
+            (Err(StreamAppendError::Conflict(_)), Some(entry)) if prev <= acked => {
+                return Err(self.record_lost_entry(entry));
             }
             _ => {}
         }

@@ -31,7 +31,8 @@ pub(crate) struct Proposal {
 
 /// Takes the proposals for the next entry. It drops those whose callers are no longer waiting.
 pub(crate) fn take_batch(waiting: &mut VecDeque<Proposal>) -> Vec<Proposal> {
-    let (mut bytes, mut commands) = (0, 0);
+    let mut bytes = 0;
+    let mut commands = 0;
     let mut batch: Vec<Proposal> = Vec::new();
     while let Some(proposal) = waiting.pop_front() {
         if proposal.reply.is_closed() {

@@ -42,10 +42,10 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// The delay between attempts by a leader with a full disk to transfer leadership. It is short, because all writes are
 /// refused meanwhile. An attempt that finds nobody costs one message to each manager.
-const LEAVE_PAUSE: Duration = Duration::from_secs(2);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long a shutdown waits for entries in flight, and for files to be closed.
-const STOP_MAX: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task behind a [`crate::Raft`] handle. Unless it runs, nothing is written and there is no leader.
 pub struct Proposer {
@@ -81,15 +81,15 @@ struct Progress {
     waiting: VecDeque<Proposal>,
     in_flight: JoinSet<()>,
     /// When a quorum last responded to this leader, or when it was elected. Absent if this manager doesn't lead.
-    heard: Option<Instant>,
+    last_quorum_ack: Option<Instant>,
     /// The bytes that had been written to the log when the last snapshot was requested.
     snapshot_bytes: u64,
     /// The last entry of the last requested snapshot.
-    snapshot_asked: u64,
+    snapshot_index: u64,
     /// The attempt to transfer leadership because the disk is full. There is at most one.
-    leaving: JoinSet<()>,
+    transfer: JoinSet<()>,
     /// The earliest time of the next attempt.
-    leave_at: Option<Instant>,
+    next_transfer_at: Option<Instant>,
 }
 
 impl Proposer {
@@ -103,10 +103,13 @@ impl Proposer {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let raft = self.shared.core.metrics();
         let mut signals = Signals { shutdown, raft, tick };
-        let (shared, mut timers) = (Arc::clone(&self.shared), JoinSet::new());
+
+        let shared = Arc::clone(&self.shared);
+        let mut timers = JoinSet::new();
         timers.spawn(
             async move { tokio::try_join!(watchdog::run(&shared), heartbeat::run(&shared)) },
         );
+
         let mut progress = Progress::default();
         loop {
             match next(&mut signals, &mut self.queue, &mut progress).await {
@@ -129,7 +132,7 @@ impl Proposer {
                     let raft = self.shared.metrics();
                     self.update_leadership(&raft, &mut progress);
                     self.step_down(&raft, &progress).await;
-                    self.leave_full_disk(&raft, &mut progress);
+                    self.transfer_on_full_disk(&raft, &mut progress);
                     self.update_metrics(&raft);
                     self.request_snapshot(&raft, &mut progress).await;
                 }
@@ -137,35 +140,44 @@ impl Proposer {
             }
             self.write(&mut progress).await;
         }
+
         self.shared.core.runtime_config().elect(false);
         timers.shutdown().await;
         self.stop(progress).await
     }
 
     fn update_leadership(&self, raft: &Metrics, progress: &mut Progress) {
-        let (now, leads) = (Instant::now(), raft.state == ServerState::Leader);
-        let acked = match raft.last_quorum_acked {
-            _ if leads && is_only_voter(raft) => Some(now),
-            Some(at) => now.checked_sub(at.elapsed()),
-            None => None,
+        let now = Instant::now();
+        let is_leader = raft.state == ServerState::Leader;
+        let acked = if is_leader && is_only_voter(raft) {
+            Some(now)
+        } else {
+            raft.last_quorum_acked.and_then(|at| now.checked_sub(at.elapsed()))
         };
-        progress.heard = leads.then(|| acked.max(progress.heard).unwrap_or(now));
-        if let Some(acked) = acked.filter(|_| has_applied_own_entry(raft)) {
+        progress.last_quorum_ack =
+            is_leader.then(|| acked.max(progress.last_quorum_ack).unwrap_or(now));
+
+        if let Some(acked) = acked
+            && has_applied_own_entry(raft)
+        {
             let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-            let (committed, applied) = (index(raft.local_committed), index(raft.last_applied));
-            self.shared.peers.freshness().led(acked, committed, applied);
+            let committed = index(raft.local_committed);
+            let applied = index(raft.last_applied);
+            self.shared.peers.freshness().record_quorum_ack(acked, committed, applied);
         }
+
         let has_lease = acked.is_some_and(|at| now < at + self.shared.timers.election_min);
-        let found = leadership(raft, has_lease);
-        self.leadership.send_if_modified(|known| {
-            let changed = *known != found;
+        let current = leadership(raft, has_lease);
+        self.leadership.send_if_modified(|published| {
+            let changed = *published != current;
             if changed {
-                tracing::info!(from = ?known, to = ?found, "leadership changed");
-                self.set_clock(found, now);
-                *known = found;
+                tracing::info!(from = ?published, to = ?current, "leadership changed");
+                self.set_clock(current, now);
+                *published = current;
             }
             changed
         });
+
         // The clock must be read regularly, or it loses time.
         self.shared.now(now);
     }
@@ -173,9 +185,13 @@ impl Proposer {
     /// Steps down if no quorum has responded for a long time (CheckQuorum). The others may still hear this leader, and
     /// would then never elect another one. openraft only stops accepting writes, and keeps retrying those it has.
     async fn step_down(&self, raft: &Metrics, progress: &Progress) {
-        if progress.heard.is_none_or(|at| at.elapsed() < self.shared.timers.election_max() * 2) {
+        if progress
+            .last_quorum_ack
+            .is_none_or(|at| at.elapsed() < self.shared.timers.election_max() * 2)
+        {
             return;
         }
+
         tracing::warn!(term = raft.current_term, "no majority responds, stepping down");
         // After this vote, any candidate of the next term can still get the vote of this manager.
         let vote = Vote::new(raft.current_term + 1, NOBODY);
@@ -187,19 +203,25 @@ impl Proposer {
 
     /// Transfers leadership to a manager that has free space if this leader's disk is full. Until then, it refuses
     /// every write.
-    fn leave_full_disk(&self, raft: &Metrics, progress: &mut Progress) {
+    fn transfer_on_full_disk(&self, raft: &Metrics, progress: &mut Progress) {
         let fault = self.check_space().err();
         let full = fault.is_some();
         *self.shared.full() = fault;
-        while progress.leaving.try_join_next().is_some() {}
-        let (leads, now) = (raft.state == ServerState::Leader, Instant::now());
-        let early = progress.leave_at.is_some_and(|at| now < at);
-        if !full || !leads || is_only_voter(raft) || early || !progress.leaving.is_empty() {
+
+        // Reap the previous attempt if it has finished.
+        while progress.transfer.try_join_next().is_some() {}
+        let is_leader = raft.state == ServerState::Leader;
+        let now = Instant::now();
+        let too_soon = progress.next_transfer_at.is_some_and(|at| now < at);
+        if !full || !is_leader || is_only_voter(raft) || too_soon || !progress.transfer.is_empty() {
             return;
         }
-        progress.leave_at = Some(now + LEAVE_PAUSE);
+
+        progress.next_transfer_at = Some(now + TRANSFER_RETRY_DELAY);
         let shared = Arc::clone(&self.shared);
-        progress.leaving.spawn(async move { leader_transfer::leave_full_disk(&shared).await });
+        progress
+            .transfer
+            .spawn(async move { leader_transfer::transfer_on_full_disk(&shared).await });
     }
 
     fn set_clock(&self, leadership: Leadership, now: Instant) {
@@ -215,7 +237,8 @@ impl Proposer {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         let leading = matches!(*self.leadership.borrow(), Leadership::Leader { .. });
         let last = raft.last_log_index.unwrap_or(0);
-        let (applied, snapshot) = (index(raft.last_applied), index(raft.snapshot));
+        let applied = index(raft.last_applied);
+        let snapshot = index(raft.snapshot);
         metrics::position(raft.current_term, last, applied, snapshot, leading);
         if let Some(free) = dir::free_bytes(&self.path) {
             metrics::warren_raft_disk_free_bytes().set(free as f64);
@@ -225,15 +248,17 @@ impl Proposer {
     /// Requests a snapshot if the log has grown enough and the disk has room for one.
     async fn request_snapshot(&self, raft: &Metrics, progress: &mut Progress) {
         let applied = raft.last_applied.map_or(0, |id| id.index);
-        let since = raft.snapshot.map_or(0, |id| id.index).max(progress.snapshot_asked);
+        let since = raft.snapshot.map_or(0, |id| id.index).max(progress.snapshot_index);
         let bytes = self.log.written_bytes();
-        let due = applied.saturating_sub(since) >= self.snapshots.entries
-            || (bytes - progress.snapshot_bytes >= self.snapshots.bytes && applied > since);
+        let enough_entries = applied.saturating_sub(since) >= self.snapshots.entries;
+        let enough_bytes = bytes - progress.snapshot_bytes >= self.snapshots.bytes;
+        let due = enough_entries || (enough_bytes && applied > since);
         if !due || self.check_space().is_err() {
             return;
         }
+
         if self.shared.core.trigger().snapshot().await.is_ok() {
-            progress.snapshot_asked = applied;
+            progress.snapshot_index = applied;
             progress.snapshot_bytes = bytes;
         }
     }
@@ -260,13 +285,19 @@ impl Proposer {
                 fail_all(proposals, &ProposeError::Storage(fault));
                 continue;
             }
+
             let mut commands = Vec::new();
             let mut callers = Vec::new();
             for mut proposal in proposals {
-                callers.push((proposal.commands.len(), proposal.reply, proposal._space));
+                callers.push(Caller {
+                    command_count: proposal.commands.len(),
+                    reply: proposal.reply,
+                    _space: proposal._space,
+                });
                 commands.append(&mut proposal.commands);
             }
             metrics::warren_raft_batch_commands().record(commands.len() as f64);
+
             let at = self.shared.now(Instant::now());
             let batch = Batch { at, wall: wall_now(), commands };
             let (responder, written) = ProgressResponder::complete_only();
@@ -277,8 +308,8 @@ impl Proposer {
                 }
                 Err(fatal) => {
                     let error = self.shared.fatal(&fatal);
-                    for (_, reply, _space) in callers {
-                        send_reply(reply, Err(error.clone()));
+                    for caller in callers {
+                        send_reply(caller.reply, Err(error.clone()));
                     }
                 }
             }
@@ -288,29 +319,36 @@ impl Proposer {
     async fn stop(mut self, mut progress: Progress) -> Result<(), StorageFault> {
         self.leadership.send_replace(Leadership::None);
         self.set_clock(Leadership::None, Instant::now());
+
+        // Fail the proposals that never reached the log.
         self.queue.close();
         while let Ok(proposal) = self.queue.try_recv() {
             progress.waiting.push_back(proposal);
         }
         fail_all(progress.waiting.into(), &self.shared.stopped());
-        progress.leaving.shutdown().await;
+
+        progress.transfer.shutdown().await;
         match leader_transfer::transfer_leader(&self.shared).await {
             Ok(_) | Err(TransferError::NotLeader | TransferError::Alone) => {}
             Err(error @ TransferError::NotTaken { .. }) => {
                 tracing::warn!(error = %error, "leadership was not transferred before the shutdown");
             }
         }
-        let settled =
-            timeout(STOP_MAX, async { while progress.in_flight.join_next().await.is_some() {} });
+
+        let settled = timeout(SHUTDOWN_TIMEOUT, async {
+            while progress.in_flight.join_next().await.is_some() {}
+        });
         if settled.await.is_err() {
             tracing::warn!("entries in flight were given up");
         }
         if let Err(error) = self.shared.core.shutdown().await {
             tracing::warn!(error = %error, "consensus did not stop cleanly");
         }
+
+        // `released` closes once the last clone of the log is dropped and its files are closed.
         let Self { log, mut released, shared, .. } = self;
         drop(log);
-        if timeout(STOP_MAX, released.changed()).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, released.changed()).await.is_err() {
             tracing::warn!("the log is still in use");
         }
         shared.faults.fault().map_or(Ok(()), Err)
@@ -322,7 +360,7 @@ async fn next(
     queue: &mut mpsc::Receiver<Proposal>,
     progress: &mut Progress,
 ) -> Wakeup {
-    let gather = progress.in_flight.len() < IN_FLIGHT_MAX && progress.waiting.is_empty();
+    let wants_proposals = progress.in_flight.len() < IN_FLIGHT_MAX && progress.waiting.is_empty();
     let mut arrived = Vec::new();
     let event = tokio::select! {
         biased;
@@ -330,7 +368,7 @@ async fn next(
         changed = signals.raft.changed() => Wakeup::Metrics { open: changed.is_ok() },
         Some(_) = progress.in_flight.join_next() => Wakeup::Replied,
         _ = signals.tick.tick() => Wakeup::Tick,
-        count = queue.recv_many(&mut arrived, BATCH_COMMANDS_MAX), if gather => {
+        count = queue.recv_many(&mut arrived, BATCH_COMMANDS_MAX), if wants_proposals => {
             Wakeup::Proposals { open: count > 0 }
         }
     };
@@ -338,7 +376,14 @@ async fn next(
     event
 }
 
-type Caller = (usize, oneshot::Sender<Result<CommandResults, ProposeError>>, OwnedSemaphorePermit);
+/// A caller whose commands are part of an entry in flight.
+struct Caller {
+    command_count: usize,
+    reply: oneshot::Sender<Result<CommandResults, ProposeError>>,
+    /// Its space in the queue, reserved until it gets its response.
+    _space: OwnedSemaphorePermit,
+}
+
 type Written = OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>;
 
 /// Waits until an entry is applied, and sends each caller its part of the response.
@@ -350,12 +395,14 @@ async fn reply_to_callers(shared: Arc<Shared>, written: Written, callers: Vec<Ca
         Ok(Ok(Err(_)) | Err(_)) => Err(shared.cut_off()),
         Err(_) => Err(ProposeError::Timeout),
     };
+
     let mut results = results.map(Vec::into_iter);
-    for (count, reply, _space) in callers {
-        send_reply(
-            reply,
-            results.as_mut().map(|all| all.take(count).collect()).map_err(|e| e.clone()),
-        );
+    for caller in callers {
+        let response = match &mut results {
+            Ok(remaining) => Ok(remaining.take(caller.command_count).collect()),
+            Err(error) => Err(error.clone()),
+        };
+        send_reply(caller.reply, response);
     }
 }
 

@@ -73,8 +73,8 @@ impl Status {
     #[must_use]
     pub fn caught_up(&self) -> BTreeSet<NodeId> {
         // In a young cluster, even an empty log is near the end, so the follower must also be accepting entries.
-        let almost = self.last.0.saturating_sub(CAUGHT_UP_MAX).max(1);
-        let near = self.followers.iter().filter(|(_, matched)| matched.0 >= almost);
+        let threshold = self.last.0.saturating_sub(CAUGHT_UP_MAX).max(1);
+        let near = self.followers.iter().filter(|(_, matched)| matched.0 >= threshold);
         near.map(|(node, _)| *node).filter(|node| !self.silent.contains_key(node)).collect()
     }
 }
@@ -116,7 +116,7 @@ impl Raft {
         &self,
         commands: Vec<Command>,
     ) -> Result<Vec<Result<Applied, Rejection>>, ProposeError> {
-        let outcomes = self.measured(commands).await?.into_iter();
+        let outcomes = self.propose_with_metrics(commands).await?.into_iter();
         Ok(outcomes.map(|outcome| outcome.map(|(applied, _)| applied)).collect())
     }
 
@@ -129,19 +129,22 @@ impl Raft {
         &self,
         command: Command,
     ) -> Result<Result<(Applied, Option<Record>), Rejection>, ProposeError> {
-        let outcome = self.measured(vec![command]).await?.pop();
+        let outcome = self.propose_with_metrics(vec![command]).await?.pop();
         // Each command has an outcome. If it were missing, the result would be unknown.
         outcome.ok_or(ProposeError::CutOff)
     }
 
-    async fn measured(&self, commands: Vec<Command>) -> Result<CommandResults, ProposeError> {
-        let begun = Instant::now();
-        let response = self.propose_until(commands, begun + self.shared.timers.propose).await;
+    async fn propose_with_metrics(
+        &self,
+        commands: Vec<Command>,
+    ) -> Result<CommandResults, ProposeError> {
+        let started = Instant::now();
+        let response = self.propose_until(commands, started + self.shared.timers.propose).await;
         let outcome = match &response {
             Ok(_) => "ok",
             Err(error) => error.outcome(),
         };
-        metrics::proposed(outcome, begun.elapsed());
+        metrics::proposed(outcome, started.elapsed());
         response
     }
 
@@ -155,19 +158,26 @@ impl Raft {
         }
         let bytes = encoded_bytes(&commands);
         if bytes > BATCH_BYTES_MAX || commands.len() > BATCH_COMMANDS_MAX {
-            let (commands, bytes_max) = (commands.len(), BATCH_BYTES_MAX);
-            let commands_max = BATCH_COMMANDS_MAX;
-            return Err(ProposeError::TooLarge { bytes, commands, bytes_max, commands_max });
+            return Err(ProposeError::TooLarge {
+                bytes,
+                commands: commands.len(),
+                bytes_max: BATCH_BYTES_MAX,
+                commands_max: BATCH_COMMANDS_MAX,
+            });
         }
+
+        // The semaphore bounds the queue in bytes, and the channel bounds it in proposals.
         let permits = u32::try_from(bytes).map_err(|_| ProposeError::Overloaded)?;
         let space = Arc::clone(&self.shared.queue_space).try_acquire_many_owned(permits);
         let space = space.map_err(|_| ProposeError::Overloaded)?;
+
         let (reply, response) = oneshot::channel();
         let proposal = Proposal { commands, bytes, reply, _space: space };
         self.shared.proposals.try_send(proposal).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => self.shared.stopped(),
         })?;
+
         match timeout_at(deadline, response).await {
             Ok(Ok(response)) => response,
             Ok(Err(_)) => Err(self.shared.cut_off()),
@@ -203,8 +213,8 @@ impl Raft {
         let deadline = Instant::now() + self.shared.timers.propose;
         loop {
             let read = self.shared.core.ensure_linearizable(ReadPolicy::ReadIndex);
-            let asked = timeout_at(deadline, read).await;
-            match asked.map_err(|_| ProposeError::Timeout)? {
+            let result = timeout_at(deadline, read).await;
+            match result.map_err(|_| ProposeError::Timeout)? {
                 Ok(_) => return Ok(()),
                 // The round has only as much time as the leader's lease, so it may fail first and then succeed.
                 Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {}
@@ -236,22 +246,27 @@ impl Raft {
     pub fn status(&self) -> Status {
         let raft = self.shared.metrics();
         let index = |id: Option<crate::types::LogId>| LogIndex(id.map_or(0, |id| id.index));
+
         let membership = raft.membership_config.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let (voting, learning): (BTreeMap<_, _>, BTreeMap<_, _>) = membership
+        let voter_ids: BTreeSet<u64> = membership.voter_ids().collect();
+        let (voters, learners): (BTreeMap<_, _>, BTreeMap<_, _>) = membership
             .nodes()
             .map(|(id, peer)| (NodeId(*id), peer.address.clone()))
-            .partition(|(id, _)| voters.contains(&id.0));
+            .partition(|(id, _)| voter_ids.contains(&id.0));
+        // During joint consensus, the last configuration is the target.
         let changing = match membership.get_joint_config().as_slice() {
             [_, .., target] => Some(target.iter().copied().map(NodeId).collect()),
             _ => None,
         };
+
         let followers = raft.replication.iter().flatten().filter(|(id, _)| **id != raft.id);
         let followers = followers.map(|(id, matched)| (NodeId(*id), index(*matched))).collect();
+
         let mut silent = self.shared.peers.contacts().silent(Instant::now());
         // This leaves out removed managers, and lost ones that no longer have an address.
-        let is_called = |peer: &Peer| !peer.address.is_empty();
-        silent.retain(|node, _| membership.get_node(&node.0).is_some_and(is_called));
+        let has_address = |peer: &Peer| !peer.address.is_empty();
+        silent.retain(|node, _| membership.get_node(&node.0).is_some_and(has_address));
+
         Status {
             node: self.shared.node,
             store: self.shared.store,
@@ -261,8 +276,8 @@ impl Raft {
             applied: index(raft.last_applied),
             snapshot: index(raft.snapshot),
             purged: index(raft.purged),
-            voters: voting,
-            learners: learning,
+            voters,
+            learners,
             changing,
             followers,
             silent,
@@ -304,13 +319,15 @@ impl Raft {
             );
             return Err(MembershipError::Refused(why));
         }
+
         let ids = BTreeSet::from([node.0]);
-        let votes = self.status().voters.contains_key(&node);
-        self.change(match votes {
-            true => ChangeMembers::RemoveVoters(ids),
-            false => ChangeMembers::RemoveNodes(ids),
-        })
-        .await
+        let is_voter = self.status().voters.contains_key(&node);
+        let change = if is_voter {
+            ChangeMembers::RemoveVoters(ids)
+        } else {
+            ChangeMembers::RemoveNodes(ids)
+        };
+        self.change(change).await
     }
 
     /// Transfers leadership to another voter that has caught up, and returns the new leader. This normally takes

@@ -43,6 +43,14 @@ struct ResponseHeader {
     refused: Option<StaleIncarnation>,
 }
 
+/// Whether a request may be handled.
+pub(crate) enum Admission<'a> {
+    /// `body` is the content that follows the header.
+    Accepted { body: &'a [u8] },
+    /// `response` is an encoded response with the reason.
+    Refused { response: Vec<u8> },
+}
+
 /// Sends requests to the other managers. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct PeerRpc {
@@ -96,8 +104,8 @@ impl PeerRpc {
     /// Logs when a manager becomes unreachable, and when it recovers.
     fn record_attempt(&self, node: NodeId, address: &str, failed: Option<&TransportError>) {
         let why = failed.map(ToString::to_string);
-        let news = self.contacts().record_attempt(Instant::now(), node, why.clone());
-        match news {
+        let change = self.contacts().record_attempt(Instant::now(), node, why.clone());
+        match change {
             Some(ContactChange::Lost) => {
                 tracing::warn!(%node, address, why, "another manager does not respond");
             }
@@ -118,37 +126,41 @@ impl PeerRpc {
     ///
     /// # Errors
     /// There is no response, it cannot be read, or it comes from an incarnation that this manager refuses.
-    pub(crate) async fn call<Q: Serialize, A: DeserializeOwned>(
+    pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
         &self,
         node: NodeId,
         address: &str,
         rpc: Rpc,
-        request: &Q,
+        request: &Req,
         timeout: Duration,
-    ) -> Result<A, TransportError> {
+    ) -> Result<Resp, TransportError> {
         let response = self.exchange(node, address, rpc, request, timeout).await;
         self.record_attempt(node, address, response.as_ref().err());
         response
     }
 
-    async fn exchange<Q: Serialize, A: DeserializeOwned>(
+    async fn exchange<Req: Serialize, Resp: DeserializeOwned>(
         &self,
         node: NodeId,
         address: &str,
         rpc: Rpc,
-        request: &Q,
+        request: &Req,
         timeout: Duration,
-    ) -> Result<A, TransportError> {
-        let unread = |error: ReceiveError| TransportError::Refused { node, why: error.to_string() };
+    ) -> Result<Resp, TransportError> {
+        let malformed =
+            |error: ReceiveError| TransportError::Refused { node, why: error.to_string() };
+        let unreachable = |why: &str| TransportError::Unreachable {
+            node,
+            address: address.to_owned(),
+            why: why.to_owned(),
+        };
+
         let to = self.incarnations().receiver(Instant::now(), node.0);
-        let body = encode(&Address { from: self.me.clone(), to }, request).map_err(unread)?;
+        let body = encode(&Address { from: self.me.clone(), to }, request).map_err(malformed)?;
         let timeout = timeout + TIMEOUT_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX);
         let bytes = self.transport.call(node, address, rpc, body, timeout).await?;
-        let (response, rest): (ResponseHeader, _) = decode(&bytes).map_err(unread)?;
-        let unreachable = |why: &str| {
-            let (address, why) = (address.to_owned(), why.to_owned());
-            TransportError::Unreachable { node, address, why }
-        };
+
+        let (response, rest): (ResponseHeader, _) = decode(&bytes).map_err(malformed)?;
         if self.incarnations().accept(Instant::now(), &response.from, Some(address)).is_err() {
             return Err(unreachable("a stale or duplicate process of that manager responds there"));
         }
@@ -161,7 +173,7 @@ impl PeerRpc {
                 }
             }));
         }
-        read(rest).map_err(unread)
+        read(rest).map_err(malformed)
     }
 
     /// Whether `node` may be running at `address`: see [`Transport::listens`].
@@ -175,58 +187,60 @@ impl PeerRpc {
         let duplicate = self.incarnations().refused(Instant::now(), me, by.0, why);
         if let Some(duplicate) = duplicate {
             self.duplicate.send_if_modified(|known| {
-                let news = known.is_none();
+                let is_first = known.is_none();
                 known.get_or_insert(duplicate);
-                news
+                is_first
             });
         }
     }
 
-    /// Checks the header of a request. It returns the content or, if the sender is refused, a response with the reason.
-    /// `agreed` finds the committed address of a manager.
+    /// Checks the header of a request. `member_address` finds the committed address of a manager.
     ///
     /// # Errors
     /// The request cannot be read.
-    pub(crate) fn open<'a>(
+    pub(crate) fn admit<'a>(
         &self,
         bytes: &'a [u8],
-        agreed: impl FnOnce(u64) -> Option<String>,
-    ) -> Result<Result<&'a [u8], Vec<u8>>, ReceiveError> {
-        let (address, rest): (Address, _) = decode(bytes)?;
-        let Address { from, to } = address;
-        let welcome = match to {
-            to if to == 0 || to == self.me.incarnation => {
-                let agreed = agreed(from.node);
-                self.incarnations().accept(Instant::now(), &from, agreed.as_deref())
-            }
-            _ => Err(StaleIncarnation::WrongReceiver),
+        member_address: impl FnOnce(u64) -> Option<String>,
+    ) -> Result<Admission<'a>, ReceiveError> {
+        let (header, body): (Address, _) = decode(bytes)?;
+        let Address { from, to } = header;
+        let accepted = if to == 0 || to == self.me.incarnation {
+            let address = member_address(from.node);
+            self.incarnations().accept(Instant::now(), &from, address.as_deref())
+        } else {
+            Err(StaleIncarnation::WrongReceiver)
         };
-        let Err(why) = welcome else { return Ok(Ok(rest)) };
+        let Err(why) = accepted else { return Ok(Admission::Accepted { body }) };
+
         let node = NodeId(from.node);
         tracing::debug!(%node, address = from.address, ?why, "refusing the messages of a manager");
-        let refused = Some(why);
-        encode(&ResponseHeader { from: self.me.clone(), refused }, &()).map(Err)
+        let header = ResponseHeader { from: self.me.clone(), refused: Some(why) };
+        Ok(Admission::Refused { response: encode(&header, &())? })
     }
 
     /// Encodes a response.
     ///
     /// # Errors
     /// The response cannot be encoded.
-    pub(crate) fn respond<A: Serialize>(&self, response: &A) -> Result<Vec<u8>, ReceiveError> {
+    pub(crate) fn respond<Resp: Serialize>(
+        &self,
+        response: &Resp,
+    ) -> Result<Vec<u8>, ReceiveError> {
         encode(&ResponseHeader { from: self.me.clone(), refused: None }, response)
     }
 }
 
 fn encode(header: &impl Serialize, content: &impl Serialize) -> Result<Vec<u8>, ReceiveError> {
     let mut bytes = vec![VERSION];
-    codec::append(&mut bytes, header).map_err(meaning)?;
-    codec::append(&mut bytes, content).map_err(meaning)?;
+    codec::append(&mut bytes, header).map_err(codec_error)?;
+    codec::append(&mut bytes, content).map_err(codec_error)?;
     Ok(bytes)
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), ReceiveError> {
     match bytes.split_first() {
-        Some((&VERSION, payload)) => codec::decode_prefix(payload).map_err(meaning),
+        Some((&VERSION, payload)) => codec::decode_prefix(payload).map_err(codec_error),
         other => {
             let found = other.map(|(version, _)| *version);
             Err(ReceiveError::Version { found, supported: VERSION })
@@ -239,9 +253,9 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), ReceiveError>
 /// # Errors
 /// The content does not have the expected type.
 pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ReceiveError> {
-    codec::decode(bytes).map_err(meaning)
+    codec::decode(bytes).map_err(codec_error)
 }
 
-fn meaning(error: impl std::error::Error) -> ReceiveError {
-    ReceiveError::Meaning(error.to_string())
+fn codec_error(error: impl std::error::Error) -> ReceiveError {
+    ReceiveError::Codec(error.to_string())
 }

@@ -37,7 +37,7 @@ pub(crate) fn encode(meta: &SnapshotMeta, state: &State) -> io::Result<Vec<u8>> 
 /// The bytes are damaged, or were written by a build that is too new or too old.
 pub(crate) fn decode(path: &Path, bytes: &[u8]) -> Result<(SnapshotMeta, State), StorageFault> {
     record::open(SNAPSHOT_PLACE, bytes)
-        .map_err(|flaw| StorageFault::flawed(path, "this snapshot", &flaw))
+        .map_err(|flaw| StorageFault::from_record_error(path, "this snapshot", &flaw))
 }
 
 impl SnapshotStore {
@@ -53,8 +53,10 @@ impl SnapshotStore {
                 return saved.map_err(|error| io_fault("write to", Path::new("memory"), error));
             }
         };
+
         let path = dir.join(file_name(index));
         write_durably(&path, &bytes).map_err(|error| io_fault("write", &path, error))?;
+
         let older = list(dir)?.into_iter().filter(|(other, _)| *other < index);
         for (_, path) in older {
             fs::remove_file(&path).map_err(|error| io_fault("remove", &path, error))?;

@@ -31,9 +31,16 @@ pub(crate) enum ChunkResponse {
 /// The part of a snapshot that has arrived so far.
 #[derive(Debug, Default)]
 pub(crate) struct PartialSnapshot {
-    /// Identifies the snapshot. Two leaders may encode the same state differently, so it includes the sender's vote.
-    id: Option<(Vote, SnapshotMeta, usize)>,
+    id: Option<TransferId>,
     bytes: Vec<u8>,
+}
+
+/// Identifies a snapshot. Two leaders may encode the same state differently, so it includes the sender's vote.
+#[derive(PartialEq, Debug)]
+struct TransferId {
+    vote: Vote,
+    meta: SnapshotMeta,
+    total: usize,
 }
 
 impl Chunk {
@@ -51,7 +58,8 @@ impl PartialSnapshot {
     /// # Errors
     /// The offset of the next chunk that is needed.
     pub(crate) fn add(&mut self, chunk: &Chunk) -> Result<Vec<u8>, usize> {
-        let id = Some((chunk.vote, chunk.meta.clone(), chunk.total));
+        let id =
+            Some(TransferId { vote: chunk.vote, meta: chunk.meta.clone(), total: chunk.total });
         if self.id != id {
             *self = Self { id, bytes: Vec::new() };
         }

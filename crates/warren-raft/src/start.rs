@@ -37,7 +37,7 @@ const APPEND_ENTRIES_MAX: u64 = 256;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// To take part in consensus: nothing that was acknowledged may be missing.
-    TakePart {
+    Participate {
         /// Whether this node had a log before.
         had_log: bool,
     },
@@ -63,10 +63,12 @@ pub async fn start(options: Options) -> Result<(Raft, Proposer), StartError> {
     let config = config(&options.timers, &options.snapshots)?;
     let faults = FaultCell::default();
     let opened = open(&options, faults.clone()).await?;
+
     let Options { node, address, timers, transport, .. } = options.clone();
     let peers = PeerRpc::new(node, address, &timers, transport);
     let links = Links { timers, peers: peers.clone(), metrics: Arc::default() };
     let metrics = Arc::clone(&links.metrics);
+
     let log = opened.log.clone();
     let core = Core::new(options.node.0, Arc::new(config), links, log, opened.state_machine).await;
     let core = core.map_err(|fatal| match faults.fault() {
@@ -74,8 +76,9 @@ pub async fn start(options: Options) -> Result<(Raft, Proposer), StartError> {
         None => StartError::Engine(fatal.to_string()),
     })?;
     metrics.get_or_init(|| core.metrics());
+
     let (proposals, queue) = mpsc::channel(QUEUE_PROPOSALS_MAX);
-    let (leadership, seen) = watch::channel(Leadership::None);
+    let (leadership, leadership_rx) = watch::channel(Leadership::None);
     let shared = Arc::new(Shared {
         node: options.node,
         store: options.store.name(),
@@ -86,11 +89,12 @@ pub async fn start(options: Options) -> Result<(Raft, Proposer), StartError> {
         proposals,
         queue_space: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)),
         state: opened.state,
-        leadership: seen,
+        leadership: leadership_rx,
         clock: Mutex::default(),
         faults,
         full: Mutex::default(),
     });
+
     let proposer = Proposer {
         shared: Arc::clone(&shared),
         queue,
@@ -105,11 +109,13 @@ pub async fn start(options: Options) -> Result<(Raft, Proposer), StartError> {
 }
 
 fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Config, StartError> {
-    let (heartbeat, lease) = (millis(timers.heartbeat), millis(timers.election_min));
+    let heartbeat = millis(timers.heartbeat);
+    let lease = millis(timers.election_min);
     if heartbeat * 2 >= lease {
         let timers = format!("heartbeat {heartbeat}ms, election min {lease}ms");
         return Err(StartError::Timers(timers));
     }
+
     let response_timeout = millis(timers.response_timeout());
     let config = openraft::Config {
         cluster_name: "warren".to_owned(),
@@ -139,12 +145,14 @@ fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Confi
 }
 
 async fn open(options: &Options, faults: FaultCell) -> Result<Opened, StartError> {
-    let (node, kind) = (options.node, options.store.clone());
+    let node = options.node;
+    let kind = options.store.clone();
     if let StoreKind::Memory(disk) = &kind {
         return open_memory(disk, faults);
     }
+
     let data_dir = options.data_dir.clone();
-    let purpose = Purpose::TakePart { had_log: options.had_log };
+    let purpose = Purpose::Participate { had_log: options.had_log };
     let opened =
         tokio::task::spawn_blocking(move || open_dir(&data_dir, node, &kind, purpose, faults));
     opened.await.map_err(|error| StartError::Engine(error.to_string()))?
@@ -155,7 +163,8 @@ fn open_memory(disk: &MemoryDisk, faults: FaultCell) -> Result<Opened, StartErro
     let path = PathBuf::from("memory");
     let snapshots = SnapshotStore::Memory(disk.clone());
     let (state_machine, state) = StateMachine::open(snapshots, faults.clone())?;
-    let (db, applied) = (Arc::new(disk.clone()), state_machine.applied());
+    let db = Arc::new(disk.clone());
+    let applied = state_machine.applied();
     let log = LogStore::open(db, path.clone(), None, applied, faults, None, alive)?;
     Ok(Opened { log, state_machine, state, path, released })
 }
@@ -167,23 +176,24 @@ pub(crate) fn open_dir(
     purpose: Purpose,
     faults: FaultCell,
 ) -> Result<Opened, StartError> {
-    let had_log = purpose != Purpose::TakePart { had_log: false };
+    let had_log = purpose != Purpose::Participate { had_log: false };
     let mut known = Known { had_log, last: None, vote: None };
     let root = data_dir.join("raft");
-    let check_new = |known: &Known<Vote>| {
+    let check_may_start_empty = |known: &Known<Vote>| {
         data_loss::check(known, None).map_err(|_| StorageFault::NoLog { path: root.clone() })
     };
     if !root.join("FORMAT").exists() {
         // This check comes before anything is created there. The directory may be the mount point of a disk that is not
         // mounted.
-        check_new(&known)?;
+        check_may_start_empty(&known)?;
     }
+
     let claimed = StoreDir::claim(data_dir, node, kind)?;
     let path = claimed.log(kind);
     dir::check_space_to_open(&path)?;
-    let unusable = |error| dir::io_fault("open", &path, error);
+
     let watermark = match purpose {
-        Purpose::TakePart { .. } => {
+        Purpose::Participate { .. } => {
             let watermark_path = claimed.watermark();
             let opened = WatermarkFile::open(&watermark_path);
             Some(opened.map_err(|error| dir::io_fault("open", &watermark_path, error))?)
@@ -193,13 +203,17 @@ pub(crate) fn open_dir(
         Purpose::Read => None,
     };
     if let Some((_, watermark)) = &watermark {
-        (known.last, known.vote) = (watermark.last, watermark.vote);
+        known.last = watermark.last;
+        known.vote = watermark.vote;
     }
+
+    let unusable = |error| dir::io_fault("open", &path, error);
     if !path.exists() {
-        check_new(&known)?;
+        check_may_start_empty(&known)?;
         claimed.make_log(kind, |new| open_engine(kind, new).map(drop)).map_err(unusable)?;
     }
     let db = open_engine(kind, &path).map_err(unusable)?;
+
     let (state_machine, state) =
         StateMachine::open(SnapshotStore::Dir(claimed.snapshots()), faults.clone())?;
     let (alive, released) = watch::channel(());

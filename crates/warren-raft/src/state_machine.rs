@@ -28,7 +28,7 @@ struct AppliedState {
 
 /// The state machine of one node.
 pub(crate) struct StateMachine {
-    now: AppliedState,
+    current: AppliedState,
     publish: watch::Sender<Arc<State>>,
     snapshots: Snapshots,
 }
@@ -64,28 +64,33 @@ impl StateMachine {
             }
             None => AppliedState::new(&SnapshotMeta::default(), State::default()),
         };
+
         let (publish, state) = watch::channel(Arc::clone(&point.state));
         let covers = Arc::new(AtomicU64::new(point.applied.map_or(0, |id| id.index)));
         let snapshots = Snapshots { store: snapshots, covers, faults };
-        Ok((Self { now: point, publish, snapshots }, state))
+        Ok((Self { current: point, publish, snapshots }, state))
     }
 
     /// The last applied entry. Right after [`Self::open`], it is the last entry of the snapshot.
     pub(crate) fn applied(&self) -> Option<LogId> {
-        self.now.applied
+        self.current.applied
     }
 
     fn apply_batch(&mut self, id: &LogId, batch: Batch) -> CommandResults {
         // Readers may still use the old state. Cloning it is cheap, since the clone shares nearly everything.
-        let state = Arc::make_mut(&mut self.now.state);
-        let (index, at, wall) = (LogIndex(id.index), batch.at, batch.wall);
-        let entries = batch.commands.into_iter();
-        let outcomes = entries.map(|command| {
-            let applied = state.apply(Entry { index, at, wall, command })?;
-            let record = state.record_of(&applied);
-            Ok((applied, record))
-        });
-        outcomes.collect()
+        let state = Arc::make_mut(&mut self.current.state);
+        let index = LogIndex(id.index);
+        let Batch { at, wall, commands } = batch;
+
+        let mut results = Vec::with_capacity(commands.len());
+        for command in commands {
+            let result = state.apply(Entry { index, at, wall, command });
+            results.push(result.map(|applied| {
+                let record = state.record_of(&applied);
+                (applied, record)
+            }));
+        }
+        results
     }
 }
 
@@ -108,16 +113,16 @@ impl Snapshots {
         &self,
         work: impl FnOnce(&SnapshotStore) -> Result<T, StorageFault> + Send + 'static,
     ) -> Result<T, io::Error> {
-        let done = if self.store.blocks() {
+        let result = if self.store.blocks() {
             let store = self.store.clone();
-            let done = tokio::task::spawn_blocking(move || work(&store)).await;
-            done.unwrap_or_else(|error| {
+            let result = tokio::task::spawn_blocking(move || work(&store)).await;
+            result.unwrap_or_else(|error| {
                 Err(io_fault("use", self.store.path(), io::Error::other(error)))
             })
         } else {
             work(&self.store)
         };
-        done.map_err(|fault| self.faults.fatal(fault))
+        result.map_err(|fault| self.faults.fatal(fault))
     }
 }
 
@@ -126,7 +131,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), io::Error> {
-        Ok((self.now.applied, self.now.membership.clone()))
+        Ok((self.current.applied, self.current.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
@@ -136,7 +141,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut responses = Vec::new();
         let mut changed = false;
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.now.applied = Some(entry.log_id);
+            self.current.applied = Some(entry.log_id);
             let results = match entry.payload {
                 EntryPayload::Blank => Vec::new(),
                 EntryPayload::Normal(batch) => {
@@ -144,14 +149,17 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     self.apply_batch(&entry.log_id, batch)
                 }
                 EntryPayload::Membership(membership) => {
-                    self.now.membership = Membership::new(Some(entry.log_id), membership);
+                    self.current.membership = Membership::new(Some(entry.log_id), membership);
                     Vec::new()
                 }
             };
-            responses.extend(responder.map(|responder| (responder, results)));
+            if let Some(responder) = responder {
+                responses.push((responder, results));
+            }
         }
+
         if changed {
-            self.publish.send_replace(Arc::clone(&self.now.state));
+            self.publish.send_replace(Arc::clone(&self.current.state));
         }
         // Callers expect to find their change in the state, so it's published first.
         for (responder, results) in responses {
@@ -161,7 +169,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { point: self.now.clone(), snapshots: self.snapshots.clone() }
+        Builder { point: self.current.clone(), snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(
@@ -178,8 +186,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             })
             .await?;
         self.snapshots.save(index, bytes).await?;
-        self.now = AppliedState::new(meta, state);
-        self.publish.send_replace(Arc::clone(&self.now.state));
+
+        self.current = AppliedState::new(meta, state);
+        self.publish.send_replace(Arc::clone(&self.current.state));
         metrics::warren_raft_snapshots_total("installed").increment(1);
         Ok(())
     }
@@ -198,6 +207,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if last.map_or(0, |id| id.index) >= covers {
             return Ok(found);
         }
+
         // openraft would stop without this snapshot. The state is still in memory, so it can be written again.
         let directory = self.snapshots.store.path().display().to_string();
         tracing::warn!(directory, covers, "a snapshot file was deleted, writing a new one");
@@ -211,16 +221,18 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let point = self.point.clone();
         let meta = SnapshotMeta { last_log_id: point.applied, last_membership: point.membership };
-        let begun = Instant::now();
+        let started = Instant::now();
         let index = point.applied.map_or(0, |id| id.index);
+
         let encoded = self.snapshots.run(move |snapshots| {
             let bytes = snapshot::encode(&meta, &point.state)
                 .map_err(|error| io_fault("encode for", snapshots.path(), error))?;
             Ok((meta, bytes))
         });
         let (meta, bytes) = encoded.await?;
+
         self.snapshots.save(index, bytes.clone()).await?;
-        metrics::snapshot_built(begun.elapsed(), bytes.len());
+        metrics::snapshot_built(started.elapsed(), bytes.len());
         Ok(Snapshot { meta, snapshot: bytes })
     }
 }

@@ -101,7 +101,8 @@ impl Transport for Alone {
         _body: Vec<u8>,
         _timeout: Duration,
     ) -> Result<Vec<u8>, TransportError> {
-        let (address, why) = (address.to_owned(), "this manager runs alone".to_owned());
+        let address = address.to_owned();
+        let why = "this manager runs alone".to_owned();
         Err(TransportError::Unreachable { node, address, why })
     }
 

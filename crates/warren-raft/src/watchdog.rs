@@ -17,7 +17,7 @@ use warren_core::id::NodeId;
 
 /// What decides whether this manager may campaign.
 #[derive(Clone, Copy, Debug)]
-struct Situation {
+struct ElectionState {
     node: u64,
     vote: Vote,
     /// The time since it heard from a leader or voted.
@@ -33,34 +33,41 @@ struct Situation {
 /// Runs until it's dropped, or until consensus stops. This manager doesn't campaign before it runs.
 pub(crate) async fn run(shared: &Shared) -> Result<Infallible, Fatal> {
     let overdue = overdue(&shared.timers);
-    let mut exited = None;
+    let mut exited_leader = None;
     loop {
-        let (node, is_full, last) = (shared.node.0, shared.is_full(), shared.last_log());
-        let now =
-            shared.core.with_raft_state(move |raft| Situation::new(node, raft, last, is_full));
-        let now = now.await?;
-        let Situation { vote, silence, .. } = now;
-        let may_campaign = now.may_campaign(&shared.timers);
+        let node = shared.node.0;
+        let is_full = shared.is_full();
+        let last = shared.last_log();
+        let state = shared
+            .core
+            .with_raft_state(move |raft| ElectionState::new(node, raft, last, is_full))
+            .await?;
+        let ElectionState { vote, silence, .. } = state;
+
+        let may_campaign = state.may_campaign(&shared.timers);
         shared.core.runtime_config().elect(may_campaign);
-        if may_campaign && now.is_only_voter && now.is_follower {
+        if may_campaign && state.is_only_voter && state.is_follower {
             // A single manager that has restarted needn't wait for the timer.
             shared.core.trigger().elect(false).await?;
         }
+
         if silence < overdue {
             sleep(overdue - silence).await;
             continue;
         }
-        if exited != Some(vote) && leader_has_exited(shared, &vote).await {
+
+        if exited_leader != Some(vote) && leader_has_exited(shared, &vote).await {
             // A transfer to nobody ends the lease without starting an election. openraft ignores it if another leader
             // has been elected in the meantime.
             let request = TransferLeaderRequest::new(vote, NOBODY, None);
-            exited = shared.core.handle_transfer_leader(request).await?.ok().map(|()| vote);
+            let lease_dropped = shared.core.handle_transfer_leader(request).await?.is_ok();
+            exited_leader = lease_dropped.then_some(vote);
         }
         sleep(shared.timers.heartbeat).await;
     }
 }
 
-impl Situation {
+impl ElectionState {
     fn new(node: u64, raft: &RaftState<TypeConfig>, last: Option<LogId>, is_full: bool) -> Self {
         let members = &raft.membership_state;
         let mut voters = members.effective().voter_ids().chain(members.committed().voter_ids());
@@ -102,8 +109,11 @@ fn overdue(timers: &Timers) -> Duration {
 /// Whether `vote` is for another manager that leads, and its machine refuses connections.
 async fn leader_has_exited(shared: &Shared, vote: &Vote) -> bool {
     let leader = NodeId(vote.leader_id.node_id);
-    let follows = vote.committed && leader != shared.node;
-    let Some(address) = shared.address(leader.0).filter(|_| follows) else { return false };
+    if !vote.committed || leader == shared.node {
+        return false;
+    }
+    let Some(address) = shared.address(leader.0) else { return false };
+
     let exited = !shared.peers.listens(leader, &address, shared.timers.heartbeat).await;
     if exited {
         tracing::info!(%leader, address, "the leader is silent, and nobody listens at its address");
@@ -116,8 +126,8 @@ mod tests {
     use super::*;
     use crate::TIMERS;
 
-    fn follower_of(leader: Vote, silence: Duration) -> Situation {
-        Situation {
+    fn follower_of(leader: Vote, silence: Duration) -> ElectionState {
+        ElectionState {
             node: 1,
             vote: leader,
             silence,
@@ -132,7 +142,7 @@ mod tests {
     #[test]
     fn node_with_full_disk_campaigns_last() {
         let after = |silence| follower_of(Vote::new_committed(3, 2), silence);
-        let full = |silence| Situation { is_full: true, ..after(silence) };
+        let full = |silence| ElectionState { is_full: true, ..after(silence) };
         assert!(after(TIMERS.response_timeout()).may_campaign(&TIMERS));
         assert!(!full(TIMERS.election_max()).may_campaign(&TIMERS));
         assert!(full(TIMERS.election_max() * 2).may_campaign(&TIMERS));
@@ -141,9 +151,11 @@ mod tests {
     #[test]
     fn only_voter_campaigns_unless_it_is_replaying_an_old_membership() {
         let follower = follower_of(Vote::new_committed(3, 2), Duration::MAX);
-        let left_alone = Situation { is_only_voter: true, is_full: true, ..follower };
+        let left_alone = ElectionState { is_only_voter: true, is_full: true, ..follower };
         assert!(left_alone.may_campaign(&TIMERS));
-        assert!(Situation { vote: Vote::new(4, 1), ..left_alone }.may_campaign(&TIMERS));
-        assert!(!Situation { vote: Vote::new_committed(7, 3), ..left_alone }.may_campaign(&TIMERS));
+        assert!(ElectionState { vote: Vote::new(4, 1), ..left_alone }.may_campaign(&TIMERS));
+        assert!(
+            !ElectionState { vote: Vote::new_committed(7, 3), ..left_alone }.may_campaign(&TIMERS)
+        );
     }
 }

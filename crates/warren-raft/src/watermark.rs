@@ -28,6 +28,15 @@ pub(crate) struct Watermark {
     pub(crate) vote: Option<Vote>,
 }
 
+/// Whether a write of the watermark waits for the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Durability {
+    /// The write may stay in the page cache.
+    Buffered,
+    /// The write is followed by an fdatasync.
+    Synced,
+}
+
 /// The file of a [`Watermark`].
 #[derive(Debug)]
 pub(crate) struct WatermarkFile {
@@ -52,18 +61,22 @@ impl WatermarkFile {
         Ok((Self { file }, mark))
     }
 
-    /// Replaces the watermark. With `durable`, this function waits until it is on the disk.
+    /// Replaces the watermark.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn write(&self, mark: &Watermark, durable: bool) -> io::Result<()> {
+    pub(crate) fn write(&self, mark: &Watermark, durability: Durability) -> io::Result<()> {
         let record = record::seal(0, mark).map_err(io::Error::other)?;
         let mut bytes = [0; FILE_BYTES];
         let length = u8::try_from(record.len()).map_err(io::Error::other)?;
         bytes[0] = length;
         bytes[1..=record.len()].copy_from_slice(&record);
+
         self.file.write_all_at(&bytes, 0)?;
-        if durable { self.file.sync_data() } else { Ok(()) }
+        match durability {
+            Durability::Buffered => Ok(()),
+            Durability::Synced => self.file.sync_data(),
+        }
     }
 }
 

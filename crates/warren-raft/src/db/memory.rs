@@ -90,6 +90,7 @@ impl LogDb for MemoryDisk {
         let latency = self.lock().latency;
         #[expect(clippy::disallowed_methods, reason = "it simulates a blocking disk")]
         std::thread::sleep(latency);
+
         let mut inner = self.lock();
         inner.check_writable()?;
         for op in ops {

@@ -93,14 +93,14 @@ pub trait LogDb: Send + Sync + 'static {
 }
 
 /// Runs engine code that may panic on an unexpected file. It converts a panic to the error for a damaged file.
-pub(crate) fn contain<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        let said = panic
+        let message = panic
             .downcast_ref::<String>()
             .map(String::as_str)
             .or_else(|| panic.downcast_ref::<&str>().copied())
             .unwrap_or("no message");
-        Err(damaged(format!("the storage engine crashed on it: {said}")))
+        Err(damaged(format!("the storage engine crashed on it: {message}")))
     })
 }
 

@@ -1,6 +1,6 @@
 //! Stores log records in redb, the default engine: one file, copy-on-write B-trees, and one fdatasync per commit.
 
-use super::{Key, LogDb, Op, contain, damaged};
+use super::{Key, LogDb, Op, catch_panic, damaged};
 use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, StorageError, Table, TableDefinition,
 };
@@ -30,7 +30,7 @@ impl RedbLog {
     /// # Errors
     /// See [`LogDb`].
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        contain(|| {
+        catch_panic(|| {
             let db = Database::builder().set_cache_size(CACHE_BYTES).create(path).map_err(error)?;
             let tx = db.begin_write().map_err(error)?;
             tx.open_table(LOG).map_err(error)?;
@@ -48,7 +48,7 @@ impl RedbLog {
 
 impl LogDb for RedbLog {
     fn commit(&self, ops: Vec<Op>) -> io::Result<()> {
-        contain(|| {
+        catch_panic(|| {
             let mut tx = self.db().begin_write().map_err(error)?;
             tx.set_durability(Durability::Immediate).map_err(error)?;
             {
@@ -64,7 +64,7 @@ impl LogDb for RedbLog {
 
     /// Verifies every page's checksum, and compares the free pages with the used ones.
     fn verify(&self) -> io::Result<()> {
-        contain(|| {
+        catch_panic(|| {
             let mut db = self.db.write().unwrap_or_else(PoisonError::into_inner);
             // False means that redb found inconsistent bookkeeping and rebuilt it. No record is affected.
             db.check_integrity().map(drop).map_err(error)
@@ -72,9 +72,10 @@ impl LogDb for RedbLog {
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
-        contain(|| {
+        catch_panic(|| {
             let tx = self.db().begin_read().map_err(error)?;
             let log = tx.open_table(LOG).map_err(error)?;
+
             let mut records = Vec::new();
             let mut bytes = 0;
             for item in log.range(range).map_err(error)? {
@@ -90,7 +91,7 @@ impl LogDb for RedbLog {
     }
 
     fn last(&self) -> io::Result<Option<(u64, Vec<u8>)>> {
-        contain(|| {
+        catch_panic(|| {
             let tx = self.db().begin_read().map_err(error)?;
             let log = tx.open_table(LOG).map_err(error)?;
             let last = log.last().map_err(error)?;
@@ -99,7 +100,7 @@ impl LogDb for RedbLog {
     }
 
     fn value(&self, key: Key) -> io::Result<Option<Vec<u8>>> {
-        contain(|| {
+        catch_panic(|| {
             let tx = self.db().begin_read().map_err(error)?;
             let values = tx.open_table(VALUES).map_err(error)?;
             let value = values.get(key.name()).map_err(error)?;

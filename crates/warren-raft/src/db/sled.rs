@@ -1,7 +1,7 @@
 //! Stores log records in sled. Its `flush` waits only for `sync_file_range`, which writes neither the file's metadata
 //! nor the drive's cache. So every commit here is a batch, a flush, and an additional fdatasync of sled's file.
 
-use super::{Key, LogDb, Op, contain, damaged};
+use super::{Key, LogDb, Op, catch_panic, damaged};
 use sled::{Batch, Db, Tree};
 use std::fs::{self, File};
 use std::io;
@@ -36,9 +36,10 @@ impl SledLog {
     /// # Errors
     /// See [`LogDb`].
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        contain(|| {
+        catch_panic(|| {
             wait_for_lock(&path.join("db"))?;
             remove_partial_snapshot(path)?;
+
             let config = sled::Config::new()
                 .path(path)
                 .segment_size(SEGMENT_BYTES)
@@ -46,6 +47,7 @@ impl SledLog {
                 .flush_every_ms(None);
             let db = config.open().map_err(error)?;
             let tree = db.open_tree("log").map_err(error)?;
+
             db.flush().map_err(error)?;
             let file = File::open(path.join("db"))?;
             file.sync_all()?;
@@ -54,8 +56,11 @@ impl SledLog {
         })
     }
 
-    fn keys(&self, range: impl std::ops::RangeBounds<[u8; 9]>) -> io::Result<Vec<sled::IVec>> {
-        self.tree.range(range).keys().collect::<Result<_, _>>().map_err(error)
+    fn remove_range(&self, batch: &mut Batch, indexes: Range<u64>) -> io::Result<()> {
+        for key in self.tree.range(log_key(indexes.start)..log_key(indexes.end)).keys() {
+            batch.remove(key.map_err(error)?);
+        }
+        Ok(())
     }
 
     fn batch(&self, ops: Vec<Op>) -> io::Result<Batch> {
@@ -63,9 +68,9 @@ impl SledLog {
         for op in ops {
             match op {
                 Op::Put(index, record) => {
-                    for key in self.keys(log_key(index)..log_key(index.saturating_add(1)))? {
-                        batch.remove(key);
-                    }
+                    // The record that this one replaces may have more parts.
+                    self.remove_range(&mut batch, index..index.saturating_add(1))?;
+
                     // Even an empty record has a first part.
                     for part in 0..record.len().div_ceil(PART_BYTES).max(1) {
                         let end = record.len().min((part + 1) * PART_BYTES);
@@ -73,16 +78,8 @@ impl SledLog {
                         batch.insert(part_key(index, part)?.as_slice(), bytes);
                     }
                 }
-                Op::TruncateFrom(index) => {
-                    for key in self.keys(log_key(index)..log_key(u64::MAX))? {
-                        batch.remove(key);
-                    }
-                }
-                Op::PurgeTo(index) => {
-                    for key in self.keys(log_key(0)..log_key(index.saturating_add(1)))? {
-                        batch.remove(key);
-                    }
-                }
+                Op::TruncateFrom(index) => self.remove_range(&mut batch, index..u64::MAX)?,
+                Op::PurgeTo(index) => self.remove_range(&mut batch, 0..index.saturating_add(1))?,
                 Op::Set(key, value) => batch.insert(value_key(key), value),
             }
         }
@@ -92,7 +89,7 @@ impl SledLog {
 
 impl LogDb for SledLog {
     fn commit(&self, ops: Vec<Op>) -> io::Result<()> {
-        contain(|| {
+        catch_panic(|| {
             self.tree.apply_batch(self.batch(ops)?).map_err(error)?;
             self.db.flush().map_err(error)?;
             self.file.sync_data()
@@ -100,7 +97,7 @@ impl LogDb for SledLog {
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
-        contain(|| {
+        catch_panic(|| {
             let mut records: Vec<(u64, Vec<u8>)> = Vec::new();
             let mut bytes = 0;
             for item in self.tree.range(log_key(range.start)..log_key(range.end)) {
@@ -118,7 +115,7 @@ impl LogDb for SledLog {
     }
 
     fn last(&self) -> io::Result<Option<(u64, Vec<u8>)>> {
-        contain(|| {
+        catch_panic(|| {
             let Some(last) = self.tree.range(log_key(0)..log_key(u64::MAX)).next_back() else {
                 return Ok(None);
             };
@@ -128,7 +125,9 @@ impl LogDb for SledLog {
     }
 
     fn value(&self, key: Key) -> io::Result<Option<Vec<u8>>> {
-        contain(|| Ok(self.tree.get(value_key(key)).map_err(error)?.map(|value| value.to_vec())))
+        catch_panic(|| {
+            Ok(self.tree.get(value_key(key)).map_err(error)?.map(|value| value.to_vec()))
+        })
     }
 }
 

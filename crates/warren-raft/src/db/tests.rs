@@ -121,7 +121,7 @@ fn sled_opens_after_a_crash_while_writing_its_snapshot() {
 
 #[test]
 fn engine_panic_is_reported_as_damage_with_its_message() {
-    let error = contain::<()>(|| panic!("tried to read {}", "nothing")).unwrap_err();
+    let error = catch_panic::<()>(|| panic!("tried to read {}", "nothing")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     assert!(error.to_string().contains("tried to read nothing"), "{error}");
 }

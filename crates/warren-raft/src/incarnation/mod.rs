@@ -85,20 +85,32 @@ pub(crate) struct Incarnations {
     /// How long an incarnation counts as active after its last message.
     lease: Duration,
     /// The maximum gap between two refusals that count as continuous.
-    break_min: Duration,
-    known: BTreeMap<u64, Known>,
+    refusal_gap_max: Duration,
+    known: BTreeMap<u64, KnownPeer>,
     refused: BTreeMap<u64, Refused>,
 }
 
 /// Another manager.
 #[derive(Debug)]
-struct Known {
+struct KnownPeer {
     sender: Sender,
-    heard: Instant,
-    /// The term in which this manager leads, and the last entry that the other manager acknowledged in that term.
-    acknowledged: Option<(u64, u64)>,
-    /// The incarnation that had lost acknowledged entries, and the last of them.
-    lost: Option<(u64, u64)>,
+    last_seen: Instant,
+    acknowledged: Option<Acknowledgement>,
+    lost: Option<LostEntries>,
+}
+
+/// The last entry that another manager acknowledged in a term that this manager leads.
+#[derive(Clone, Copy, Debug)]
+struct Acknowledgement {
+    term: u64,
+    entry: u64,
+}
+
+/// An incarnation whose log ends before an entry that its manager had acknowledged.
+#[derive(Clone, Copy, Debug)]
+struct LostEntries {
+    incarnation: u64,
+    acknowledged: u64,
 }
 
 /// Since when another manager refuses this incarnation, and when it last did.
@@ -114,13 +126,13 @@ impl Incarnations {
             lease: timers.election_min,
             // A manager that can't hear a leader sends a pre-vote request at least once per `election_max`. The limit
             // is three times that, since a response may be lost.
-            break_min: timers.election_max() * 3,
+            refusal_gap_max: timers.election_max() * 3,
             known: BTreeMap::new(),
             refused: BTreeMap::new(),
         }
     }
 
-    /// Records a message from `sender`. `agreed` is the address of that manager in the committed membership.
+    /// Records a message from `sender`. `member_address` is its address in the committed membership.
     ///
     /// # Errors
     /// The reason to refuse the message.
@@ -128,31 +140,38 @@ impl Incarnations {
         &mut self,
         now: Instant,
         sender: &Sender,
-        agreed: Option<&str>,
+        member_address: Option<&str>,
     ) -> Result<(), StaleIncarnation> {
         let Some(known) = self.known.get_mut(&sender.node) else {
-            let (sender, heard) = (sender.clone(), now);
-            let known = Known { sender, heard, acknowledged: None, lost: None };
+            let known = KnownPeer {
+                sender: sender.clone(),
+                last_seen: now,
+                acknowledged: None,
+                lost: None,
+            };
             self.known.insert(known.sender.node, known);
             return Ok(());
         };
-        if let Some((incarnation, acknowledged)) = known.lost
+
+        if let Some(LostEntries { incarnation, acknowledged }) = known.lost
             && incarnation == sender.incarnation
         {
             return Err(StaleIncarnation::LostEntries { acknowledged });
         }
+
         if known.sender.incarnation != sender.incarnation {
-            let is_there = now.saturating_duration_since(known.heard) < self.lease;
+            let is_active = now.saturating_duration_since(known.last_seen) < self.lease;
             // The other managers use the committed address, so the incarnation there replaces a copy at another
             // address.
-            let comes_home = agreed == Some(sender.address.as_str())
-                && agreed != Some(known.sender.address.as_str());
-            if is_there && !comes_home {
+            let replaces_copy = member_address == Some(sender.address.as_str())
+                && member_address != Some(known.sender.address.as_str());
+            if is_active && !replaces_copy {
                 return Err(StaleIncarnation::RunsTwice { address: known.sender.address.clone() });
             }
         }
+
         known.sender.clone_from(sender);
-        known.heard = known.heard.max(now);
+        known.last_seen = known.last_seen.max(now);
         Ok(())
     }
 
@@ -160,9 +179,9 @@ impl Incarnations {
     pub(crate) fn receiver(&self, now: Instant, node: u64) -> u64 {
         let Some(known) = self.known.get(&node) else { return 0 };
         let incarnation = known.sender.incarnation;
-        if known.lost.is_some_and(|(older, _)| older == incarnation) {
+        if known.lost.is_some_and(|lost| lost.incarnation == incarnation) {
             NOBODY
-        } else if now.saturating_duration_since(known.heard) < self.lease {
+        } else if now.saturating_duration_since(known.last_seen) < self.lease {
             incarnation
         } else {
             0
@@ -171,23 +190,25 @@ impl Incarnations {
 
     /// The last entry that `node` has acknowledged to this manager, which leads in `term`.
     pub(crate) fn acknowledged(&self, node: u64, term: u64) -> Option<u64> {
-        let (of, entry) = self.known.get(&node)?.acknowledged?;
-        (of == term).then_some(entry)
+        let ack = self.known.get(&node)?.acknowledged?;
+        (ack.term == term).then_some(ack.entry)
     }
 
     /// Records that `node` has the log of this manager, which leads in `term`, up to `entry`.
-    pub(crate) fn acknowledges(&mut self, node: u64, term: u64, entry: u64) {
+    pub(crate) fn record_ack(&mut self, node: u64, term: u64, entry: u64) {
         let Some(known) = self.known.get_mut(&node) else { return };
-        known.acknowledged = match known.acknowledged {
-            Some((of, before)) if of == term => Some((term, before.max(entry))),
-            Some(_) | None => Some((term, entry)),
+        let entry = match known.acknowledged {
+            Some(previous) if previous.term == term => previous.entry.max(entry),
+            Some(_) | None => entry,
         };
+        known.acknowledged = Some(Acknowledgement { term, entry });
     }
 
     /// Records that the active incarnation of `node` lacks `entry`, which `node` had acknowledged.
-    pub(crate) fn has_lost(&mut self, node: u64, entry: u64) {
+    pub(crate) fn record_lost_entry(&mut self, node: u64, entry: u64) {
         if let Some(known) = self.known.get_mut(&node) {
-            known.lost = Some((known.sender.incarnation, entry));
+            known.lost =
+                Some(LostEntries { incarnation: known.sender.incarnation, acknowledged: entry });
         }
     }
 
@@ -206,22 +227,27 @@ impl Incarnations {
         by: u64,
         why: &StaleIncarnation,
     ) -> Option<DuplicateNode> {
-        let (node, other) = (me, NodeId(by));
         match why {
             StaleIncarnation::WrongReceiver => None,
             StaleIncarnation::LostEntries { acknowledged } => {
                 let acknowledged = LogIndex(*acknowledged);
-                Some(DuplicateNode::LostEntries { node, acknowledged, by: other })
+                Some(DuplicateNode::LostEntries { node: me, acknowledged, by: NodeId(by) })
             }
             StaleIncarnation::RunsTwice { address } => {
                 let refused = self.refused.entry(by).or_insert(Refused { since: now, last: now });
-                if now.saturating_duration_since(refused.last) > self.break_min {
+                if now.saturating_duration_since(refused.last) > self.refusal_gap_max {
                     refused.since = now;
                 }
                 refused.last = now;
-                let certain = now.saturating_duration_since(refused.since) >= CERTAIN_AFTER;
-                let address = address.clone();
-                certain.then_some(DuplicateNode::RunsTwice { node, address, by: other })
+
+                if now.saturating_duration_since(refused.since) < CERTAIN_AFTER {
+                    return None;
+                }
+                Some(DuplicateNode::RunsTwice {
+                    node: me,
+                    address: address.clone(),
+                    by: NodeId(by),
+                })
             }
         }
     }

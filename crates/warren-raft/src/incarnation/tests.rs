@@ -56,14 +56,14 @@ fn incarnation_at_the_committed_address_beats_a_copy() {
 fn only_the_incarnation_that_lost_entries_is_refused_permanently() {
     let (mut incarnations, now) = (Incarnations::new(&TIMERS), Instant::now());
     incarnations.accept(now, &sender(10, "home"), HOME).unwrap();
-    incarnations.acknowledges(2, 5, 70);
-    incarnations.acknowledges(2, 5, 60);
+    incarnations.record_ack(2, 5, 70);
+    incarnations.record_ack(2, 5, 60);
     assert_eq!(incarnations.acknowledged(2, 5), Some(70), "late news take nothing back");
     assert_eq!(incarnations.acknowledged(2, 6), None, "a new leader begins again");
     let later = now + TIMERS.election_min;
     incarnations.accept(later, &sender(11, "home"), HOME).unwrap();
     assert_eq!(incarnations.acknowledged(2, 5), Some(70), "of the manager, not of the process");
-    incarnations.has_lost(2, 70);
+    incarnations.record_lost_entry(2, 70);
     assert_eq!(incarnations.receiver(later, 2), NOBODY);
     let much_later = later + TIMERS.election_max() * 100;
     let older = StaleIncarnation::LostEntries { acknowledged: 70 };

@@ -13,7 +13,7 @@ use crate::error::{FaultCell, StorageFault};
 use crate::metrics;
 use crate::record;
 use crate::types::{LogId, RawEntry, TypeConfig, Vote};
-use crate::watermark::{Watermark, WatermarkFile};
+use crate::watermark::{Durability, Watermark, WatermarkFile};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use recent::Recent;
@@ -52,7 +52,7 @@ pub(crate) struct LogStore {
 struct Shared {
     path: PathBuf,
     faults: FaultCell,
-    watermark: Mutex<(Watermark, Option<WatermarkFile>)>,
+    watermark: Mutex<WatermarkState>,
     /// Bytes of entries since the snapshot from which this node started, including those of earlier runs.
     written_bytes: AtomicU64,
     recent: Mutex<Recent>,
@@ -65,6 +65,12 @@ struct Shared {
     _dir: Option<StoreDir>,
     /// Dropped after the engine, so that the receiver knows when the files are closed.
     _open: watch::Sender<()>,
+}
+
+struct WatermarkState {
+    current: Watermark,
+    /// Absent if the log is in memory, or only opened for reading.
+    file: Option<WatermarkFile>,
 }
 
 /// The entries that were appended, and that no flush has taken yet.
@@ -99,7 +105,7 @@ impl LogStore {
         let shared = Shared {
             path,
             faults,
-            watermark: Mutex::new((expected, file)),
+            watermark: Mutex::new(WatermarkState { current: expected, file }),
             written_bytes: AtomicU64::new(0),
             recent: Mutex::default(),
             unflushed: Mutex::default(),
@@ -108,9 +114,10 @@ impl LogStore {
             _dir: dir,
             _open: open,
         };
+
         let found = shared.check(&expected, applied)?;
         shared.db.verify().map_err(|error| shared.unreadable(error))?;
-        shared.set_watermark(false, |watermark| *watermark = found)?;
+        shared.set_watermark(Durability::Buffered, |watermark| *watermark = found)?;
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -124,27 +131,27 @@ impl LogStore {
         let recent = self.shared.lock_recent().read(&range, bytes);
         match recent {
             Some(entries) => Ok(entries),
-            None => self.run(move |shared| shared.entries(range, bytes)).await,
+            None => self.flush_then(move |shared| shared.entries(range, bytes)).await,
         }
     }
 
     /// Flushes the log, and then runs `work`.
-    async fn run<T: Send + 'static>(
+    async fn flush_then<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Shared) -> Result<T, StorageFault> + Send + 'static,
     ) -> Result<T, io::Error> {
         let shared = Arc::clone(&self.shared);
         let work = |shared: &Shared| shared.flush().and_then(|()| work(shared));
-        let done = if shared.db.blocks() {
+        let result = if shared.db.blocks() {
             // The last `Arc` may be dropped on that thread. This is fine, since closing an engine also blocks.
-            let done = tokio::task::spawn_blocking(move || work(&shared)).await;
-            done.unwrap_or_else(|error| {
+            let result = tokio::task::spawn_blocking(move || work(&shared)).await;
+            result.unwrap_or_else(|error| {
                 Err(io_fault("use", &self.shared.path, io::Error::other(error)))
             })
         } else {
             work(&shared)
         };
-        done.map_err(|fault| self.shared.faults.fatal(fault))
+        result.map_err(|fault| self.shared.faults.fatal(fault))
     }
 }
 
@@ -153,8 +160,13 @@ impl Shared {
     fn flush(&self) -> Result<(), StorageFault> {
         let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
         let Unflushed { records, callbacks, .. } = std::mem::take(&mut *self.lock_unflushed());
+
         // After a failed commit, the next one would leave a gap in the log.
-        let flushed = self.faults.fault().map_or_else(|| self.write(records), Err);
+        let flushed = match self.faults.fault() {
+            Some(fault) => Err(fault),
+            None => self.write(records),
+        };
+
         for callback in callbacks {
             callback.io_completed(flushed.clone().map_err(|fault| self.faults.fatal(fault)));
         }
@@ -164,28 +176,31 @@ impl Shared {
     fn write(&self, records: Vec<(u64, Vec<u8>)>) -> Result<(), StorageFault> {
         let Some(&(last, _)) = records.last() else { return Ok(()) };
         self.commit(records.into_iter().map(|(index, record)| Op::Put(index, record)).collect())?;
-        self.set_watermark(false, |watermark| watermark.last = Some(last))
+        self.set_watermark(Durability::Buffered, |watermark| watermark.last = Some(last))
     }
 
     fn commit(&self, ops: Vec<Op>) -> Result<(), StorageFault> {
-        let begun = Instant::now();
-        let done = self.db.commit(ops);
-        metrics::commit(begun.elapsed(), done.is_ok());
-        done.map_err(|error| io_fault("write to", &self.path, error))
+        let started = Instant::now();
+        let result = self.db.commit(ops);
+        metrics::commit(started.elapsed(), result.is_ok());
+        result.map_err(|error| io_fault("write to", &self.path, error))
     }
 
-    /// Updates the watermark. With `durable`, it is on disk before this function returns.
+    /// Updates the watermark. Only a synced write can fail.
     fn set_watermark(
         &self,
-        durable: bool,
+        durability: Durability,
         set: impl FnOnce(&mut Watermark),
     ) -> Result<(), StorageFault> {
         let mut guard = self.lock_watermark();
-        set(&mut guard.0);
-        let (watermark, Some(file)) = &*guard else { return Ok(()) };
-        match file.write(watermark, durable) {
+        set(&mut guard.current);
+
+        let Some(file) = &guard.file else { return Ok(()) };
+        match file.write(&guard.current, durability) {
             Ok(()) => Ok(()),
-            Err(error) if durable => Err(io_fault("write to", &self.path, error)),
+            Err(error) if durability == Durability::Synced => {
+                Err(io_fault("write to", &self.path, error))
+            }
             // A stale watermark is behind the log. It may miss a loss, but never reports a false one.
             Err(error) => {
                 tracing::warn!(error = %error, "watermark not written");
@@ -194,7 +209,7 @@ impl Shared {
         }
     }
 
-    fn lock_watermark(&self) -> MutexGuard<'_, (Watermark, Option<WatermarkFile>)> {
+    fn lock_watermark(&self) -> MutexGuard<'_, WatermarkState> {
         // Lock poisoning is harmless: the watermark is a plain value that is replaced as a whole.
         self.watermark.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -235,7 +250,7 @@ impl Shared {
 
     fn encode<T: Serialize>(&self, place: u64, value: &T) -> Result<Vec<u8>, StorageFault> {
         record::seal(place, value)
-            .map_err(|flaw| io_fault("encode for", &self.path, io::Error::other(flaw)))
+            .map_err(|error| io_fault("encode for", &self.path, io::Error::other(error)))
     }
 
     fn decode<T: DeserializeOwned>(
@@ -244,7 +259,8 @@ impl Shared {
         what: &str,
         bytes: &[u8],
     ) -> Result<T, StorageFault> {
-        record::open(place, bytes).map_err(|flaw| StorageFault::flawed(&self.path, what, &flaw))
+        record::open(place, bytes)
+            .map_err(|error| StorageFault::from_record_error(&self.path, what, &error))
     }
 
     fn unreadable(&self, error: io::Error) -> StorageFault {
@@ -258,37 +274,14 @@ impl Shared {
         expected: &Watermark,
         applied: Option<LogId>,
     ) -> Result<Watermark, StorageFault> {
-        let damaged = |what: String| Err(StorageFault::damaged(&self.path, what));
         let purged: Option<LogId> = self.value(Key::Purged)?;
         let vote: Option<Vote> = self.value(Key::Vote)?;
-        let mut last = purged;
-        let mut next = purged.map_or(0, |id| id.index + 1);
-        loop {
-            let records = self
-                .db
-                .read(next..u64::MAX, CHECK_BYTES)
-                .map_err(|error| self.unreadable(error))?;
-            if records.is_empty() {
-                break;
-            }
-            for (index, record) in records {
-                if applied.is_none_or(|snapshot| index > snapshot.index) {
-                    self.written_bytes.fetch_add(record.len() as u64, Ordering::Relaxed);
-                }
+        let last = self.check_entries(purged, applied)?;
 
-                let entry = self.entry(index, &record)?;
-                if entry.log_id.index != next {
-                    let found = entry.log_id.index;
-                    return damaged(format!("log entry {next} is missing (the next is {found})"));
-                }
-                last = Some(entry.log_id);
-                next += 1;
-            }
-        }
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let known = Known { had_log: true, last: expected.last, vote: expected.vote };
-        let (purged, snapshot) = (index(purged), index(applied));
-        let found = Found { purged, snapshot, last: index(last), vote };
+        let found =
+            Found { purged: index(purged), snapshot: index(applied), last: index(last), vote };
         data_loss::check(&known, Some(&found)).map_err(|loss| match loss {
             Loss::Snapshot { .. } => {
                 let snapshots = self.path.with_file_name("snapshots");
@@ -298,6 +291,7 @@ impl Shared {
                 StorageFault::damaged(&self.path, loss.to_string())
             }
         })?;
+
         // An entry can be committed before it's durable here. Earlier entries of the same leader are committed too.
         let committed = match (expected.committed, last) {
             (Some(committed), Some(last)) if committed <= last => Some(committed),
@@ -305,6 +299,41 @@ impl Shared {
             _ => None,
         };
         Ok(Watermark { last: last.map(|id| id.index), committed, vote })
+    }
+
+    /// Checks that the entries after `purged` are intact and contiguous, and returns the end of the log. Those after
+    /// `applied` are added to `written_bytes`.
+    fn check_entries(
+        &self,
+        purged: Option<LogId>,
+        applied: Option<LogId>,
+    ) -> Result<Option<LogId>, StorageFault> {
+        let mut last = purged;
+        let mut next = purged.map_or(0, |id| id.index + 1);
+        loop {
+            let records = self
+                .db
+                .read(next..u64::MAX, CHECK_BYTES)
+                .map_err(|error| self.unreadable(error))?;
+            if records.is_empty() {
+                return Ok(last);
+            }
+
+            for (index, record) in records {
+                if applied.is_none_or(|snapshot| index > snapshot.index) {
+                    self.written_bytes.fetch_add(record.len() as u64, Ordering::Relaxed);
+                }
+
+                let entry = self.entry(index, &record)?;
+                if entry.log_id.index != next {
+                    let found = entry.log_id.index;
+                    let what = format!("log entry {next} is missing (the next is {found})");
+                    return Err(StorageFault::damaged(&self.path, what));
+                }
+                last = Some(entry.log_id);
+                next += 1;
+            }
+        }
     }
 }
 
@@ -327,7 +356,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.run(|shared| shared.value(Key::Vote)).await
+        self.flush_then(|shared| shared.value(Key::Vote)).await
     }
 
     async fn limited_get_log_entries(
@@ -343,7 +372,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        self.run(|shared| {
+        self.flush_then(|shared| {
             let last_purged_log_id: Option<LogId> = shared.value(Key::Purged)?;
             let last_log_id = shared.last()?.map(|entry| entry.log_id).or(last_purged_log_id);
             Ok(LogState { last_purged_log_id, last_log_id })
@@ -357,9 +386,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
-        self.run(move |shared| {
+        self.flush_then(move |shared| {
             shared.commit(vec![Op::Set(Key::Vote, shared.encode(VALUE_PLACE, &vote)?)])?;
-            shared.set_watermark(false, |watermark| watermark.vote = Some(vote))
+            shared.set_watermark(Durability::Buffered, |watermark| watermark.vote = Some(vote))
         })
         .await
     }
@@ -367,12 +396,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Stores the committed index in the watermark only. It need not be durable: it just shortens the wait after a
     /// restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let set = self.shared.set_watermark(false, |watermark| watermark.committed = committed);
+        let set = self
+            .shared
+            .set_watermark(Durability::Buffered, |watermark| watermark.committed = committed);
         set.map_err(|fault| self.shared.faults.fatal(fault))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.shared.lock_watermark().0.committed)
+        Ok(self.shared.lock_watermark().current.committed)
     }
 
     async fn append<I>(
@@ -385,7 +416,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let shared = Arc::clone(&self.shared);
-        let (mut records, mut sized) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut sized = Vec::new();
         for entry in entries {
             let index = entry.log_id.index;
             let record =
@@ -393,9 +425,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             sized.push((entry, record.len()));
             records.push((index, record));
         }
+
         let bytes: usize = sized.iter().map(|(_, bytes)| bytes).sum();
         shared.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         shared.lock_recent().push(sized);
+
         let (is_first, is_full) = {
             let mut unflushed = shared.lock_unflushed();
             unflushed.records.append(&mut records);
@@ -403,9 +437,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             unflushed.callbacks.push(callback);
             (unflushed.callbacks.len() == 1, unflushed.bytes > UNFLUSHED_BYTES_MAX)
         };
+
         if is_full || !shared.db.blocks() {
-            return self.run(|_| Ok(())).await;
+            return self.flush_then(|_| Ok(())).await;
         }
+        // If other appends are waiting, the flush that the first one started will take these entries too.
         if is_first {
             // The callbacks report the result. A shutdown waits for this task, because it keeps the engine open.
             drop(tokio::task::spawn_blocking(move || shared.flush()));
@@ -416,10 +452,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let last = last.map(|id| id.index);
         let from = last.map_or(0, |last| last + 1);
-        self.run(move |shared| {
+        self.flush_then(move |shared| {
             // The watermark is updated first, and durably. A watermark that is ahead of the log would look like lost
             // entries.
-            shared.set_watermark(true, |watermark| watermark.last = last)?;
+            shared.set_watermark(Durability::Synced, |watermark| watermark.last = last)?;
             shared.lock_recent().truncate(from);
             shared.commit(vec![Op::TruncateFrom(from)])
         })
@@ -427,7 +463,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        self.run(move |shared| {
+        self.flush_then(move |shared| {
             shared.lock_recent().purge(upto.index);
             let purged = Op::Set(Key::Purged, shared.encode(VALUE_PLACE, &upto)?);
             shared.commit(vec![Op::PurgeTo(upto.index), purged])

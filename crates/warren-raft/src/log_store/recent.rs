@@ -55,14 +55,17 @@ impl Recent {
         }
         let skipped = usize::try_from(range.start - first).ok()?;
         let wanted = usize::try_from(range.end - range.start).ok()?;
-        let mut left = bytes_max;
-        let fits = |(at, (_, bytes)): &(usize, &(RawEntry, usize))| {
-            let fits = *at == 0 || *bytes <= left;
-            left = left.saturating_sub(*bytes);
-            fits
-        };
-        let entries = self.entries.iter().skip(skipped).take(wanted).enumerate().take_while(fits);
-        Some(entries.map(|(_, (entry, _))| entry.clone()).collect())
+
+        let mut entries = Vec::new();
+        let mut remaining_bytes = bytes_max;
+        for (entry, bytes) in self.entries.iter().skip(skipped).take(wanted) {
+            if *bytes > remaining_bytes && !entries.is_empty() {
+                break;
+            }
+            remaining_bytes = remaining_bytes.saturating_sub(*bytes);
+            entries.push(entry.clone());
+        }
+        Some(entries)
     }
 
     fn end(&self) -> Option<u64> {

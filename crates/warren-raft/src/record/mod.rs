@@ -14,7 +14,7 @@ const HEADER_BYTES: usize = 5;
 
 /// Why bytes are not a valid record.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Flaw {
+pub(crate) enum RecordError {
     /// The record is shorter than its header.
     #[error("it is cut short after {0} bytes")]
     Short(usize),
@@ -29,16 +29,16 @@ pub(crate) enum Flaw {
     Checksum,
     /// The checksum matches, but this build can't decode the bytes.
     #[error("this build cannot read it: {0}")]
-    Meaning(String),
+    Codec(String),
 }
 
 /// Encodes `value` for storage at `place`.
 ///
 /// # Errors
 /// The value cannot be encoded, which is a bug in Warren.
-pub(crate) fn seal<T: Serialize>(place: u64, value: &T) -> Result<Vec<u8>, Flaw> {
+pub(crate) fn seal<T: Serialize>(place: u64, value: &T) -> Result<Vec<u8>, RecordError> {
     let mut bytes = vec![VERSION, 0, 0, 0, 0];
-    codec::append(&mut bytes, value).map_err(|error| Flaw::Meaning(error.to_string()))?;
+    codec::append(&mut bytes, value).map_err(|error| RecordError::Codec(error.to_string()))?;
     let checksum = checksum(place, &bytes);
     bytes[1..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
     Ok(bytes)
@@ -47,18 +47,18 @@ pub(crate) fn seal<T: Serialize>(place: u64, value: &T) -> Result<Vec<u8>, Flaw>
 /// Decodes the value in `bytes`, which was stored at `place`.
 ///
 /// # Errors
-/// See [`Flaw`].
-pub(crate) fn open<T: DeserializeOwned>(place: u64, bytes: &[u8]) -> Result<T, Flaw> {
+/// See [`RecordError`].
+pub(crate) fn open<T: DeserializeOwned>(place: u64, bytes: &[u8]) -> Result<T, RecordError> {
     let Some((header, payload)) = bytes.split_at_checked(HEADER_BYTES) else {
-        return Err(Flaw::Short(bytes.len()));
+        return Err(RecordError::Short(bytes.len()));
     };
     if header[1..] != checksum(place, bytes).to_le_bytes() {
-        return Err(Flaw::Checksum);
+        return Err(RecordError::Checksum);
     }
     if header[0] != VERSION {
-        return Err(Flaw::TooNew { found: header[0] });
+        return Err(RecordError::TooNew { found: header[0] });
     }
-    codec::decode(payload).map_err(|error| Flaw::Meaning(error.to_string()))
+    codec::decode(payload).map_err(|error| RecordError::Codec(error.to_string()))
 }
 
 /// The checksum of the place and of all bytes except the checksum itself.

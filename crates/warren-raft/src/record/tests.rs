@@ -17,7 +17,7 @@ fn record_format_is_stable() {
 fn unknown_field_is_reported_by_name_and_not_as_damage() {
     let record = seal(3, &BTreeMap::from([("address", "a:7400"), ("zone", "b")])).unwrap();
     let flaw = open::<Peer>(3, &record).unwrap_err();
-    let fault = StorageFault::flawed(Path::new("log"), "log entry 3", &flaw).to_string();
+    let fault = StorageFault::from_record_error(Path::new("log"), "log entry 3", &flaw).to_string();
     assert!(fault.starts_with("log comes from another build of Warren: log entry 3: "), "{fault}");
     assert!(fault.contains("unknown field `zone`"), "{fault}");
 }
@@ -25,10 +25,10 @@ fn unknown_field_is_reported_by_name_and_not_as_damage() {
 #[test]
 fn newer_format_is_not_reported_as_damage() {
     let mut bytes = vec![VERSION + 1, 0, 0, 0, 0, 42];
-    assert_eq!(open::<u8>(9, &bytes), Err(Flaw::Checksum));
+    assert_eq!(open::<u8>(9, &bytes), Err(RecordError::Checksum));
     let checksum = checksum(9, &bytes);
     bytes[1..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
-    assert_eq!(open::<u8>(9, &bytes), Err(Flaw::TooNew { found: VERSION + 1 }));
+    assert_eq!(open::<u8>(9, &bytes), Err(RecordError::TooNew { found: VERSION + 1 }));
 }
 
 proptest! {

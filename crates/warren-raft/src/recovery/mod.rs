@@ -26,14 +26,14 @@ const STATE_PLACE: u64 = 1;
 const READ_ENTRIES: u64 = 1_024;
 
 /// The directory in which a replacement log is created.
-const DRAFT: &str = "recovering";
+const STAGING_DIR: &str = "recovering";
 
 /// Encodes a state, with a version and a checksum.
 ///
 /// # Errors
 /// The state cannot be encoded, which is a bug in Warren.
 pub fn encode_state(state: &State) -> Result<Vec<u8>, String> {
-    record::seal(STATE_PLACE, state).map_err(|flaw| flaw.to_string())
+    record::seal(STATE_PLACE, state).map_err(|error| error.to_string())
 }
 
 /// Decodes a state that [`encode_state`] encoded.
@@ -41,7 +41,7 @@ pub fn encode_state(state: &State) -> Result<Vec<u8>, String> {
 /// # Errors
 /// The bytes are damaged, or were written by a build that is too new or too old.
 pub fn decode_state(bytes: &[u8]) -> Result<State, String> {
-    record::open(STATE_PLACE, bytes).map_err(|flaw| flaw.to_string())
+    record::open(STATE_PLACE, bytes).map_err(|error| error.to_string())
 }
 
 /// What a stopped manager has on its disk.
@@ -73,16 +73,21 @@ pub async fn read_log(
     kind: &StoreKind,
     node: NodeId,
 ) -> Result<LogContent, StartError> {
-    let (path, owned) = (data_dir.to_owned(), kind.clone());
+    let path = data_dir.to_owned();
+    let store = kind.clone();
     let opened = tokio::task::spawn_blocking(move || {
-        open_dir(&path, node, &owned, Purpose::Read, FaultCell::default())
+        open_dir(&path, node, &store, Purpose::Read, FaultCell::default())
     });
     let opened = opened.await.map_err(|error| StartError::Engine(error.to_string()))??;
     let unreadable = |error: std::io::Error| StartError::Engine(error.to_string());
-    let (mut log, mut state_machine) = (opened.log, opened.state_machine);
-    let ends = log.get_log_state().await.map_err(unreadable)?;
+    let mut log = opened.log;
+    let mut state_machine = opened.state_machine;
+
+    let log_state = log.get_log_state().await.map_err(unreadable)?;
     let vote = log.read_vote().await.map_err(unreadable)?;
-    let last = ends.last_log_id.map_or(0, |id| id.index);
+    let last = log_state.last_log_id.map_or(0, |id| id.index);
+
+    // Replay everything after the snapshot, committed or not.
     let mut next = state_machine.applied().map_or(0, |id| id.index + 1);
     while next <= last {
         let entries = log.try_get_log_entries(next..next + READ_ENTRIES).await;
@@ -95,15 +100,16 @@ pub async fn read_log(
         state_machine.apply(entries).await.map_err(unreadable)?;
         next = end + 1;
     }
+
     let (_, members) = state_machine.applied_state().await.map_err(unreadable)?;
-    let votes: BTreeSet<u64> = members.membership().voter_ids().collect();
-    let voters = members.membership().nodes().filter(|(id, _)| votes.contains(id));
+    let voter_ids: BTreeSet<u64> = members.membership().voter_ids().collect();
+    let voters = members.membership().nodes().filter(|(id, _)| voter_ids.contains(id));
     let term = vote.map_or(0, |vote| vote.leader_id.term);
     let state = opened.state.borrow().as_ref().clone();
     Ok(LogContent {
         state,
         last: LogIndex(last),
-        term: term.max(ends.last_log_id.map_or(0, |id| id.leader_id.term)),
+        term: term.max(log_state.last_log_id.map_or(0, |id| id.leader_id.term)),
         voters: voters.map(|(id, peer)| (NodeId(*id), peer.address.clone())).collect(),
     })
 }
@@ -131,13 +137,17 @@ pub fn create_log(data_dir: &Path, kind: &StoreKind, new_log: &NewLog) -> Result
         let source = std::io::Error::from(std::io::ErrorKind::AlreadyExists);
         return Err(StartError::NotWritable { path: raft, source });
     }
+
     let claimed = StoreDir::claim(data_dir, new_log.node, kind)?;
     let path = claimed.log(kind);
     dir::check_space(&path)?;
     let unusable = |error| dir::io_fault("write to", &path, error);
     claimed.make_log(kind, |new| open_engine(kind, new).map(drop)).map_err(unusable)?;
     let db = open_engine(kind, &path).map_err(unusable)?;
-    let (node, index) = (new_log.node.0, new_log.state.applied().0);
+
+    // The state becomes a snapshot in which this node is the only voter.
+    let node = new_log.node.0;
+    let index = new_log.state.applied().0;
     let leader = LeaderId { term: new_log.term, node_id: node };
     let last = LogId::new(leader, index);
     let peer = Peer { address: new_log.address.clone() };
@@ -150,8 +160,10 @@ pub fn create_log(data_dir: &Path, kind: &StoreKind, new_log: &NewLog) -> Result
     };
     let bytes = snapshot::encode(&meta, &new_log.state).map_err(unusable)?;
     SnapshotStore::Dir(claimed.snapshots()).save(index, bytes)?;
-    let sealed = |value: Result<Vec<u8>, record::Flaw>| {
-        value.map_err(|flaw| dir::io_fault("encode for", &path, std::io::Error::other(flaw)))
+
+    // The log itself stays empty, as if it had been purged up to the snapshot.
+    let sealed = |value: Result<Vec<u8>, record::RecordError>| {
+        value.map_err(|error| dir::io_fault("encode for", &path, std::io::Error::other(error)))
     };
     let vote = Vote::new(new_log.term, node);
     let values = vec![
@@ -171,31 +183,38 @@ pub fn replace_log(
     kind: &StoreKind,
     new_log: &NewLog,
 ) -> Result<PathBuf, StartError> {
-    let (raft, draft) = (data_dir.join("raft"), data_dir.join(DRAFT));
+    let raft = data_dir.join("raft");
+    let staging_dir = data_dir.join(STAGING_DIR);
+    let staged = staging_dir.join("raft");
     let failed = |error| StartError::Storage(dir::io_fault("replace", &raft, error));
+
     // An interrupted attempt may have left the original log here, so it is kept.
-    if draft.join("raft").exists() {
-        fs::rename(draft.join("raft"), free_name(data_dir)).map_err(failed)?;
+    if staged.exists() {
+        fs::rename(&staged, unused_backup_path(data_dir)).map_err(failed)?;
     }
-    fs::create_dir_all(&draft).map_err(failed)?;
-    create_log(&draft, kind, new_log)?;
-    let both = nix::fcntl::RenameFlags::RENAME_EXCHANGE;
-    let (here, new) = (nix::fcntl::AT_FDCWD, draft.join("raft"));
-    nix::fcntl::renameat2(here, &new, here, &raft, both).map_err(|e| failed(e.into()))?;
+    fs::create_dir_all(&staging_dir).map_err(failed)?;
+    create_log(&staging_dir, kind, new_log)?;
+
+    // Swap the directories atomically. From here on, `staged` holds the old log.
+    let exchange = nix::fcntl::RenameFlags::RENAME_EXCHANGE;
+    let cwd = nix::fcntl::AT_FDCWD;
+    nix::fcntl::renameat2(cwd, &staged, cwd, &raft, exchange)
+        .map_err(|errno| failed(errno.into()))?;
     // The watermark belongs to the old log.
     match fs::remove_file(raft.with_extension("mark")) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         Ok(()) | Err(_) => {}
     }
-    let kept = free_name(data_dir);
-    fs::rename(&new, &kept).map_err(failed)?;
-    fs::remove_dir(&draft).map_err(failed)?;
+
+    let backup = unused_backup_path(data_dir);
+    fs::rename(&staged, &backup).map_err(failed)?;
+    fs::remove_dir(&staging_dir).map_err(failed)?;
     sync_dir(data_dir).map_err(failed)?;
-    Ok(kept)
+    Ok(backup)
 }
 
 /// The path `raft.before-1`, or the one with the next free number.
-fn free_name(data_dir: &Path) -> PathBuf {
+fn unused_backup_path(data_dir: &Path) -> PathBuf {
     let names = (1_u64..).map(|number| data_dir.join(format!("raft.before-{number}")));
     names.into_iter().find(|path| !path.exists()).unwrap_or_else(|| data_dir.join("raft.before"))
 }

@@ -77,7 +77,7 @@ impl Images {
 }
 
 fn read(runtime: &Runtime, dir: &Path, kind: &StoreKind) -> Result<Vec<RawEntry>, StartError> {
-    let purpose = Purpose::TakePart { had_log: false };
+    let purpose = Purpose::Participate { had_log: false };
     let mut opened = open_dir(dir, ME, kind, purpose, FaultCell::default())?;
     Ok(runtime.block_on(opened.log.try_get_log_entries(0..)).unwrap())
 }
