@@ -47,10 +47,17 @@ pub(super) struct Reports {
     pub(super) counts: mpsc::Sender<internal::RequestCounts>,
     /// A counter of metrics requests.
     pub(super) metrics_requests: watch::Receiver<u64>,
-    /// The latest metrics, and the request counter's value when they arrived.
-    pub(super) metrics: watch::Sender<(u64, String)>,
+    pub(super) metrics: watch::Sender<MetricsReport>,
     /// The problems that the newest data plane sees in its traffic.
     pub(super) problems: watch::Sender<Problems>,
+}
+
+/// The latest metrics of a data plane.
+#[derive(Default)]
+pub(super) struct MetricsReport {
+    /// The value of the request counter when they arrived.
+    pub(super) requests: u64,
+    pub(super) text: String,
 }
 
 impl Reports {
@@ -64,8 +71,9 @@ impl Reports {
     }
 
     /// Mirrors the data plane's problems into the node's set, `all`. Never returns.
-    pub(super) async fn pass_on_problems(self, all: watch::Sender<Problems>) {
-        let (mut problems, mut reported) = (self.problems.subscribe(), Problems::new());
+    pub(super) async fn forward_problems(self, all: watch::Sender<Problems>) {
+        let mut problems = self.problems.subscribe();
+        let mut reported = Problems::new();
         loop {
             let found = problems.borrow_and_update().clone();
             for problem in conditions::report(&all, &mut reported, found) {
@@ -121,6 +129,7 @@ impl Connection<'_> {
     ) -> io::Result<()> {
         let dir = process::directory(data_dir)?;
         self.send_one(to_data_plane::Message::Settings(settings), &[&dir]).await?;
+
         let mut pending = PendingUpdates::new(self.number, updates, self.running);
         let mut instances = self.reports.instances.subscribe();
         loop {
@@ -159,58 +168,72 @@ impl Connection<'_> {
         }
     }
 
-    /// Receives the data plane's reports. It handles untrusted input, so every report is validated.
+    /// Receives the data plane's reports, until it closes the connection or falls silent.
     async fn receive(&self) -> io::Result<()> {
-        use from_data_plane::Message;
         loop {
             let next = self.running.channel.receive::<internal::FromDataPlane>();
-            let said = tokio::select! {
+            let received = tokio::select! {
                 biased;
-                said = timeout(SILENCE_MAX, next) => said,
+                received = timeout(SILENCE_MAX, next) => received,
                 () = self.frozen() => {
                     process::kill(self.pid);
                     return Err(io::Error::other("it was frozen"));
                 }
             };
-            let said = said.map_err(|_| io::Error::other("it does not report"))?;
-            let Some((said, _)) = said? else { return Ok(()) };
-            match said.message {
-                Some(Message::Applied(internal::TrafficApplied { epoch, drained_steps })) => {
-                    if drained_steps.len() > DRAINED_MAX {
-                        return Err(io::Error::other("it lists too many drained tasks"));
-                    }
-                    let drained = traffic::tasks("drained_steps", &drained_steps);
-                    let drained = drained.map_err(io::Error::other)?.into_iter().collect();
-                    self.reports.update(|instances| instances.report(self.number, epoch, drained));
-                }
-                Some(Message::Counts(counts)) => {
-                    if request_counts::check(&counts).is_ok() {
-                        // The agent drains these immediately. While it's starting or stopping, nobody needs them.
-                        let _ = self.reports.counts.try_send(counts);
-                    }
-                }
-                Some(Message::Metrics(text)) => {
-                    let count = *self.reports.metrics_requests.borrow();
-                    self.reports.metrics.send_replace((count, text));
-                }
-                Some(Message::CertificatesApplied(internal::CertificatesApplied { digest })) => {
-                    if digest.len() > DIGEST_BYTES_MAX {
-                        return Err(io::Error::other("the digest of its certificates is too long"));
-                    }
-                    self.reports.update(|instances| instances.certify(self.number, digest));
-                }
-                Some(Message::Problems(internal::DataPlaneProblems { texts })) => {
-                    if self.reports.instances.borrow().is_newest(self.number) {
-                        let line = |text: &String| {
-                            safe_text::line(text).chars().take(PROBLEM_CHARS_MAX).collect()
-                        };
-                        self.reports
-                            .problems
-                            .send_replace(texts.iter().take(PROBLEMS_MAX).map(line).collect());
-                    }
-                }
-                Some(Message::Hello(_)) | None => {}
+
+            let received = received.map_err(|_| io::Error::other("it does not report"))?;
+            let Some((report, _)) = received? else { return Ok(()) };
+            if let Some(message) = report.message {
+                self.handle_report(message)?;
             }
         }
+    }
+
+    /// The data plane handles untrusted input, so every report is validated.
+    fn handle_report(&self, message: from_data_plane::Message) -> io::Result<()> {
+        match message {
+            from_data_plane::Message::Applied(applied) => {
+                if applied.drained_steps.len() > DRAINED_MAX {
+                    return Err(io::Error::other("it lists too many drained tasks"));
+                }
+
+                let drained = traffic::tasks("drained_steps", &applied.drained_steps);
+                let drained = drained.map_err(io::Error::other)?.into_iter().collect();
+                self.reports
+                    .update(|instances| instances.report(self.number, applied.epoch, drained));
+            }
+            from_data_plane::Message::Counts(counts) => {
+                if request_counts::check(&counts).is_ok() {
+                    // The agent drains these immediately. While it's starting or stopping, nobody needs them.
+                    let _ = self.reports.counts.try_send(counts);
+                }
+            }
+            from_data_plane::Message::Metrics(text) => {
+                let requests = *self.reports.metrics_requests.borrow();
+                self.reports.metrics.send_replace(MetricsReport { requests, text });
+            }
+            from_data_plane::Message::CertificatesApplied(applied) => {
+                if applied.digest.len() > DIGEST_BYTES_MAX {
+                    return Err(io::Error::other("the digest of its certificates is too long"));
+                }
+                self.reports
+                    .update(|instances| instances.set_certificates(self.number, applied.digest));
+            }
+            from_data_plane::Message::Problems(problems) => self.handle_problems(&problems.texts),
+            from_data_plane::Message::Hello(_) => {}
+        }
+        Ok(())
+    }
+
+    fn handle_problems(&self, texts: &[String]) {
+        if !self.reports.instances.borrow().is_newest(self.number) {
+            return;
+        }
+
+        let mut problems = Problems::new();
+        for text in texts.iter().take(PROBLEMS_MAX) {
+            problems.insert(safe_text::line(text).chars().take(PROBLEM_CHARS_MAX).collect());
+        }
+        self.reports.problems.send_replace(problems);
     }
 }

@@ -13,7 +13,7 @@ const REVISION: RevisionNumber = RevisionNumber(1);
 
 /// Returns `view` with the dashboard's routes pointing to this port on the node `own`. Plain HTTP routes get no
 /// backend, because visitors would send their access tokens in cleartext.
-pub(super) fn lead(
+pub(super) fn apply(
     view: Arc<TrafficView>,
     own: NodeId,
     dashboard: Option<u16>,
@@ -21,6 +21,7 @@ pub(super) fn lead(
     let Some(port) = dashboard else { return view };
     let service = ServiceName::dashboard();
     let Some(known) = view.services.get(&service) else { return view };
+
     let routes = known.routes.iter().map(|traffic| {
         let is_secure = traffic.route.tls.is_on();
         let targets = is_secure.then_some((REVISION, port)).into_iter().collect();
@@ -33,14 +34,15 @@ pub(super) fn lead(
         address: Ipv4Addr::LOCALHOST,
         ready: true,
     };
-    let here = ServiceTraffic {
+    let local = ServiceTraffic {
         routes: routes.collect(),
         endpoints: vec![endpoint],
         ..ServiceTraffic::default()
     };
-    let mut led = TrafficView::clone(&view);
-    led.services.insert(service, Arc::new(here));
-    Arc::new(led)
+
+    let mut adapted = TrafficView::clone(&view);
+    adapted.services.insert(service, Arc::new(local));
+    Arc::new(adapted)
 }
 
 #[cfg(test)]
@@ -68,8 +70,8 @@ mod tests {
             hosts: [(HostName::parse("c").unwrap(), host)].into(),
             ..TrafficView::default()
         });
-        assert_eq!(lead(Arc::clone(&view), own, None), view);
-        let led = lead(view, own, Some(4711));
+        assert_eq!(apply(Arc::clone(&view), own, None), view);
+        let led = apply(view, own, Some(4711));
         let routes = Routes::new(&led, own, &BTreeSet::new());
         let backends = |host: &str| -> Vec<String> {
             let route = routes.find_host(host, "/rollouts").unwrap();

@@ -2,7 +2,7 @@
 //!
 //! Docker's own published ports bypass ufw, so people who come from Compose have never had to open one.
 
-use super::Open;
+use super::OpenSockets;
 use super::sockets::is_virtual;
 use super::wanted::{Wanted, wanted};
 use crate::status::conditions::{self, Problems};
@@ -26,7 +26,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn follow(
     own: NodeId,
     traffic: watch::Receiver<Arc<TrafficView>>,
-    mut sockets: watch::Receiver<Arc<Open>>,
+    mut sockets: watch::Receiver<Arc<OpenSockets>>,
     problems: watch::Sender<Problems>,
 ) {
     let mut reported = Problems::new();
@@ -51,7 +51,7 @@ pub(super) async fn follow(
 }
 
 /// The addresses at which the node expects clients from other machines.
-fn external_addresses(open: &Open) -> BTreeSet<IpAddr> {
+fn external_addresses(open: &OpenSockets) -> BTreeSet<IpAddr> {
     let addresses = open.keys().filter(|name| !name.is_dns()).map(|name| name.address.ip());
     addresses.filter(|ip| ip.is_ipv4() && !ip.is_loopback() && !is_virtual(*ip)).collect()
 }

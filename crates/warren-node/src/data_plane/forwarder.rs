@@ -1,10 +1,10 @@
 //! Keeps the kernel's rules for virtual addresses in step with the traffic view (ADR-027). It runs on nodes whose tasks
 //! are containers.
 
-use super::Open;
+use super::OpenSockets;
 use super::connection::Reports;
 use super::instances::KernelAck;
-use super::sockets::is_here;
+use super::sockets::is_local_address;
 use crate::status::conditions::{self, Problems};
 use ipnet::Ipv4Net;
 use socket2::SockRef;
@@ -27,20 +27,20 @@ use warren_drivers::network::{Backend, NetworkError, Owner};
 use warren_proxy::control::SocketName;
 
 /// How often the node checks that nobody has flushed its rules.
-const VERIFY_EVERY: Duration = Duration::from_secs(10);
+const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often it checks whether the connections to a task that has left are closed.
-const FLOWS_EVERY: Duration = Duration::from_millis(500);
+const FLOW_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The first wait after a failure. It doubles each time.
-const RETRY: Duration = Duration::from_millis(50);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
 /// After this many failures in a row, which take about 3s, short names fall back to task addresses. A few are normal at
 /// startup, until the route to the virtual addresses exists.
 const FAILURES_MAX: u32 = 7;
 
 /// How much longer than its drain time a task's connections are watched. The leader has stopped it by then.
-const WATCHED: Duration = Duration::from_secs(60);
+const WATCH_MARGIN: Duration = Duration::from_secs(60);
 
 /// The inputs and outputs of the loop.
 pub(super) struct Forwarder {
@@ -49,7 +49,7 @@ pub(super) struct Forwarder {
     pub(super) agent: Published,
     /// The traffic view, adapted to this node.
     pub(super) traffic: watch::Receiver<Arc<TrafficView>>,
-    pub(super) sockets: watch::Receiver<Arc<Open>>,
+    pub(super) sockets: watch::Receiver<Arc<OpenSockets>>,
     /// The epoch of the data plane that an earlier node process left running, or 0. The kernel's rules are that new.
     pub(super) adopted_epoch: u64,
     pub(super) reports: Reports,
@@ -58,83 +58,95 @@ pub(super) struct Forwarder {
     pub(super) problems: watch::Sender<Problems>,
 }
 
-/// What the loop remembers.
-struct Memory {
+/// What the loop knows about the kernel's rules and flows.
+struct KernelState {
     nat: Nat,
     filter: SourceFilter,
     /// The view that the rules were last written from.
     view: Arc<TrafficView>,
-    /// Tasks that have left the view but may have open connections, with their address and when to stop watching.
-    leaving: BTreeMap<TaskId, (Ipv4Addr, Instant)>,
+    /// Tasks that have left the view but may have open connections.
+    leaving: BTreeMap<TaskId, LeavingTask>,
     /// Whether conntrack may still pin UDP flows to tasks that shouldn't get them.
     has_stale_flows: bool,
     /// Why the rules don't see packets between this node's containers, if networks need that.
     unfiltered: Option<String>,
 }
 
+struct LeavingTask {
+    address: Ipv4Addr,
+    /// When to stop watching its connections.
+    until: Instant,
+}
+
 impl Forwarder {
     /// Runs forever.
     pub(super) async fn run(mut self) {
         let Some(me) = self.started().await else { return std::future::pending().await };
-        let nat = Nat::new(&self.owner, me.node);
-        let leaving = BTreeMap::new();
-        let mut memory = Memory {
-            nat,
+        let mut kernel = KernelState {
+            nat: Nat::new(&self.owner, me.node),
             filter: SourceFilter::new(&self.owner, me.node),
             view: Arc::default(),
-            leaving,
+            leaving: BTreeMap::new(),
             has_stale_flows: true,
             unfiltered: None,
         };
+
         // The previous node process had a lease, so don't reset a split while this one fetches its first.
         let grace = if self.adopted_epoch > 0 { TRAFFIC_LEASE } else { Duration::ZERO };
-        let (first_lease, mut verify_at) = (Instant::now() + grace, Instant::now() + VERIFY_EVERY);
-        let (mut failures, mut reported) = (0, Problems::new());
+        let first_lease = Instant::now() + grace;
+
+        let mut verify_at = Instant::now() + VERIFY_INTERVAL;
+        let mut failures = 0;
+        let mut reported = Problems::new();
         loop {
             if Instant::now() >= verify_at {
-                memory.nat.verify().await;
-                memory.filter.verify().await;
-                verify_at = Instant::now() + VERIFY_EVERY;
+                kernel.nat.verify().await;
+                kernel.filter.verify().await;
+                verify_at = Instant::now() + VERIFY_INTERVAL;
             }
-            let is_current = self.lease_end(first_lease) > Instant::now();
-            let written = self.write(&me, is_current, &mut memory).await;
+
+            let has_lease = self.lease_end(first_lease) > Instant::now();
+            let written = self.write(&me, has_lease, &mut kernel).await;
             failures = if written.is_ok() { 0 } else { failures + 1 };
             if failures == FAILURES_MAX && self.agent.scoped.borrow().is_empty() {
                 // Stale rules would send clients to tasks that are gone. But without any, apps wouldn't be isolated.
                 // If this fails too, the problem says why.
-                let _ = memory.nat.remove().await;
+                let _ = kernel.nat.remove().await;
             }
+
             let mut wake_at = verify_at;
             if (1..FAILURES_MAX).contains(&failures) {
-                wake_at = Instant::now() + RETRY * (1 << (failures - 1));
+                // Retry with exponential backoff before reporting anything.
+                wake_at = Instant::now() + INITIAL_BACKOFF * (1 << (failures - 1));
             } else {
                 // Listing connections is slow on a busy machine, and must hold up neither an epoch nor the next rules.
-                self.acknowledge(written.is_ok(), &memory);
+                self.acknowledge(written.is_ok(), &kernel);
                 let checked = tokio::select! {
                     biased;
-                    checked = memory.check_flows() => checked,
-                    () = self.changed(wake_at, is_current, first_lease) => continue,
+                    checked = kernel.check_flows() => checked,
+                    () = self.changed(wake_at, has_lease, first_lease) => continue,
                 };
-                self.acknowledge(written.is_ok(), &memory);
-                let found = problem(written, checked)
-                    .into_iter()
-                    .chain(memory.unfiltered.clone())
-                    .collect();
+                self.acknowledge(written.is_ok(), &kernel);
+
+                let mut found = Problems::new();
+                found.extend(problem(written, checked));
+                found.extend(kernel.unfiltered.clone());
                 for problem in conditions::report(&self.problems, &mut reported, found) {
                     tracing::warn!(problem, "virtual addresses have a problem");
                 }
             }
-            if !memory.leaving.is_empty() {
-                wake_at = wake_at.min(Instant::now() + FLOWS_EVERY);
+
+            if !kernel.leaving.is_empty() {
+                wake_at = wake_at.min(Instant::now() + FLOW_CHECK_INTERVAL);
             }
-            self.changed(wake_at, is_current, first_lease).await;
+            self.changed(wake_at, has_lease, first_lease).await;
         }
     }
 
     /// Waits until the node knows its subnet and a view that's no older than the rules in the kernel.
     async fn started(&mut self) -> Option<Membership> {
-        let least = self.adopted_epoch.max(1);
-        self.traffic.wait_for(|view| view.epoch >= least).await.ok()?;
+        let epoch_min = self.adopted_epoch.max(1);
+        self.traffic.wait_for(|view| view.epoch >= epoch_min).await.ok()?;
         self.agent.membership.wait_for(Option::is_some).await.ok()?.clone()
     }
 
@@ -143,10 +155,10 @@ impl Forwarder {
     }
 
     /// Waits for `wake_at` or for a change that may affect the rules. The mere renewal of a lease doesn't.
-    async fn changed(&mut self, wake_at: Instant, is_current: bool, first_lease: Instant) {
+    async fn changed(&mut self, wake_at: Instant, has_lease: bool, first_lease: Instant) {
         loop {
             let lease_end = self.lease_end(first_lease);
-            if is_current != (lease_end > Instant::now()) {
+            if has_lease != (lease_end > Instant::now()) {
                 return;
             }
             tokio::select! {
@@ -156,7 +168,7 @@ impl Forwarder {
                 Ok(()) = self.agent.scoped.changed() => return,
                 Ok(()) = self.agent.readiness.changed() => return,
                 Ok(()) = self.agent.traffic_lease.changed() => {}
-                () = sleep_until(lease_end), if is_current => {}
+                () = sleep_until(lease_end), if has_lease => {}
             }
         }
     }
@@ -165,33 +177,39 @@ impl Forwarder {
     async fn write(
         &mut self,
         me: &Membership,
-        is_current: bool,
-        memory: &mut Memory,
+        has_lease: bool,
+        kernel: &mut KernelState,
     ) -> Result<(), String> {
         let view = Arc::clone(&self.traffic.borrow_and_update());
         let readiness = Arc::clone(&self.agent.readiness.borrow_and_update());
         let open = Arc::clone(&self.sockets.borrow_and_update());
-        self.filter_sources(me, &view, &mut memory.filter)
+
+        self.filter_sources(me, &view, &mut kernel.filter)
             .await
             .map_err(|error| error.to_string())?;
-        if !is_here(VIRTUAL_POOL.network().into()) {
+        if !is_local_address(VIRTUAL_POOL.network().into()) {
             // Another network has these addresses, so containers may need to reach it.
             return Err(format!("this machine has no local route to {VIRTUAL_POOL}"));
         }
-        let services = match is_current {
-            true => services(&view, &readiness, &open),
-            false => services(&view.cut_off(), &readiness, &open),
+
+        let services = if has_lease {
+            services(&view, &readiness, &open)
+        } else {
+            services(&view.cut_off(), &readiness, &open)
         };
+
         let isolation = Isolation::new(&view, me.subnet, &self.agent.scoped.borrow_and_update());
         let has_members = !isolation.networks.is_empty() || !isolation.internal.is_empty();
         let filtered = if has_members { Nat::filter_bridges().await } else { Ok(()) };
-        memory.unfiltered =
+        kernel.unfiltered =
             filtered.err().map(|why| format!("tasks of apps can't start here: {why}"));
-        memory.nat.isolate(isolation);
-        memory.has_stale_flows |= memory.nat.written().is_none_or(|old| loses_task(old, &services));
-        let written = memory.nat.write((me.subnet, me.gateway()), services).await;
+        kernel.nat.isolate(isolation);
+
+        kernel.has_stale_flows |= kernel.nat.written().is_none_or(|old| loses_task(old, &services));
+        let written = kernel.nat.write((me.subnet, me.gateway()), services).await;
         written.map_err(|error| error.to_string())?;
-        memory.note_leaving(view);
+        kernel.note_leaving(view);
+
         if let Err(error) = Nat::allow_hairpin(me.gateway()).await {
             tracing::warn!(%error, "tasks may not reach themselves through a virtual address");
         }
@@ -218,10 +236,11 @@ impl Forwarder {
     }
 
     /// Tells the rest of the node what the kernel does now.
-    fn acknowledge(&self, forwards: bool, memory: &Memory) {
+    fn acknowledge(&self, forwards: bool, kernel: &KernelState) {
         self.forwards.send_if_modified(|known| std::mem::replace(known, forwards) != forwards);
-        let busy = memory.leaving.keys().copied().collect();
-        let (epoch, isolates) = (memory.view.epoch, memory.unfiltered.is_none());
+        let busy = kernel.leaving.keys().copied().collect();
+        let epoch = kernel.view.epoch;
+        let isolates = kernel.unfiltered.is_none();
         let ack = forwards.then_some(KernelAck { epoch, busy, isolates });
         self.reports.update(|instances| instances.set_kernel(ack));
     }
@@ -251,20 +270,23 @@ fn problem(written: Result<(), String>, checked: Result<(), NetworkError>) -> Op
     }
 }
 
-impl Memory {
+impl KernelState {
     /// Starts watching the tasks that `view` no longer lists.
     fn note_leaving(&mut self, view: Arc<TrafficView>) {
         let before = std::mem::replace(&mut self.view, view);
         let now = Instant::now();
         for (name, old) in &before.services {
             let new = self.view.services.get(name).map_or(&[][..], |new| &new.endpoints);
-            let has_left =
-                |one: &&Endpoint| new.binary_search_by_key(&one.task, |e| e.task).is_err();
-            let left = old.endpoints.iter().filter(has_left);
-            self.leaving
-                .extend(left.map(|one| (one.task, (one.address, now + old.drain + WATCHED))));
+            for endpoint in &old.endpoints {
+                if new.binary_search_by_key(&endpoint.task, |current| current.task).is_err() {
+                    let until = now + old.drain + WATCH_MARGIN;
+                    self.leaving
+                        .insert(endpoint.task, LeavingTask { address: endpoint.address, until });
+                }
+            }
         }
-        self.leaving.retain(|_, (_, until)| *until > now);
+
+        self.leaving.retain(|_, task| task.until > now);
     }
 
     /// Moves UDP flows off tasks that no longer get traffic, and forgets leaving tasks without an open connection.
@@ -273,10 +295,12 @@ impl Memory {
         if !self.has_stale_flows && self.leaving.is_empty() {
             return Ok(());
         }
+
         let flows = conntrack::flows(!self.has_stale_flows).await?;
         let (udp, tcp): (Vec<_>, Vec<_>) = flows.into_iter().partition(|flow| flow.is_udp);
         let connected: BTreeSet<_> = tcp.iter().map(|flow| flow.target).collect();
-        self.leaving.retain(|_, (address, _)| connected.contains(address));
+        self.leaving.retain(|_, task| connected.contains(&task.address));
+
         for flow in udp {
             let service = self.nat.written().and_then(|services| services.get(&flow.service));
             let tasks = service.map_or(&[][..], |service| &service.tasks);
@@ -295,7 +319,7 @@ fn loses_task(old: &VirtualServices, new: &VirtualServices) -> bool {
         let new = new.get(address).map_or(&[][..], |new| &new.tasks);
         let is_kept = |address| new.iter().any(|task| task.address == address);
         old.tasks != new
-            && (old.tasks.is_empty() || !old.tasks.iter().all(|one| is_kept(one.address)))
+            && (old.tasks.is_empty() || !old.tasks.iter().all(|task| is_kept(task.address)))
     })
 }
 
@@ -303,14 +327,17 @@ fn loses_task(old: &VirtualServices, new: &VirtualServices) -> bool {
 fn services(
     view: &TrafficView,
     readiness: &BTreeMap<TaskId, bool>,
-    open: &Open,
+    open: &OpenSockets,
 ) -> VirtualServices {
     let reachable = view.hosts.values().filter(|host| host.subnet.is_some());
     let reachable: BTreeSet<NodeId> = reachable.map(|host| host.node).collect();
-    let is_ready = |one: &Endpoint| one.ready && readiness.get(&one.task) != Some(&false);
+    let is_ready =
+        |endpoint: &Endpoint| endpoint.ready && readiness.get(&endpoint.task) != Some(&false);
+
     let services = view.services.values().filter_map(|service| {
         let address = service.virtual_address?;
-        let endpoints = service.endpoints.iter().filter(|one| reachable.contains(&one.node));
+        let endpoints =
+            service.endpoints.iter().filter(|endpoint| reachable.contains(&endpoint.node));
         let tasks = forwarded(service, &endpoints.collect::<Vec<_>>(), is_ready);
         Some((address, VirtualService { proxied: proxied(service, open), tasks }))
     });
@@ -318,9 +345,10 @@ fn services(
 }
 
 /// The HTTP ports that the proxy has a socket for. The kernel forwards any that it couldn't open.
-fn proxied(service: &ServiceTraffic, open: &Open) -> Vec<(u16, u16)> {
+fn proxied(service: &ServiceTraffic, open: &OpenSockets) -> Vec<(u16, u16)> {
     let ports = service.published.iter().filter_map(|published| {
-        let (address, port) = (published.virtual_address()?, published.port.port);
+        let address = published.virtual_address()?;
+        let port = published.port.port;
         let socket = open.get(&SocketName::published((address, port).into(), Protocol::Tcp))?;
         let listens_on = SockRef::from(socket).local_addr().ok()?.as_socket()?.port();
         published.app.has_requests().then_some((port, listens_on))

@@ -63,7 +63,7 @@ impl Instances {
     }
 
     /// Notes that a data plane uses the certificates with this digest.
-    pub(super) fn certify(&mut self, number: u32, digest: Vec<u8>) {
+    pub(super) fn set_certificates(&mut self, number: u32, digest: Vec<u8>) {
         if let Some(instance) = self.all.get_mut(&number) {
             instance.certificates = digest;
             self.update();
@@ -83,6 +83,7 @@ impl Instances {
             let is_current = !is_replacement || instance.epoch >= self.acked.epoch;
             instance.serves |= instance.epoch > 0 && is_current;
         }
+
         let serving = || self.all.values().filter(|instance| instance.serves);
         let Some(slowest) = serving().min_by_key(|instance| instance.epoch) else { return };
         let is_drained =
@@ -105,7 +106,8 @@ impl Instances {
         if let Some(KernelAck { epoch, busy, isolates }) = &self.kernel {
             let is_behind = *epoch < acked.epoch;
             acked.drained.retain(|task| !is_behind && !busy.contains(task));
-            (acked.epoch, acked.isolates) = (acked.epoch.min(*epoch), *isolates);
+            acked.epoch = acked.epoch.min(*epoch);
+            acked.isolates = *isolates;
         }
         acked
     }
@@ -183,10 +185,10 @@ mod tests {
     fn new_certificates_are_in_use_once_the_data_plane_with_the_ports_has_them() {
         let mut instances = Instances::default();
         let old = instances.add(7, true);
-        instances.certify(old, vec![1]);
+        instances.set_certificates(old, vec![1]);
         assert_eq!(instances.acked().certificates, [1]);
         let new = instances.add(0, false);
-        instances.certify(new, vec![2]);
+        instances.set_certificates(new, vec![2]);
         assert_eq!(instances.acked().certificates, [1], "it has no ports yet");
         instances.report(new, 7, BTreeSet::new());
         assert_eq!(instances.acked().certificates, [2], "the old one closes its ports");

@@ -16,11 +16,11 @@ use tokio::time::{Instant, sleep};
 use warren_wire::internal;
 
 /// The initial and maximum restart backoff. It doubles with each failure.
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// A data plane that has run this long is considered to have started successfully.
-const STABLE: Duration = Duration::from_secs(10);
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The node reports a problem after this many consecutive failures. A single one is repaired before anyone would
 /// notice.
@@ -30,7 +30,7 @@ const FAILURES_REPORTED: u32 = 3;
 const BREAKS_MAX: u32 = 3;
 
 /// How long an old data plane may keep running once it's been replaced. It should exit by itself within 10 minutes.
-const OLD_MAX: Duration = Duration::from_secs(660);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(660);
 
 /// Keeps a data plane with these settings running.
 #[derive(Clone)]
@@ -44,19 +44,24 @@ pub(super) struct Lifecycle {
 impl Lifecycle {
     /// Starts by adopting the data planes that are `running`. Never returns.
     pub(super) async fn run(self, running: Vec<Running>, problems: watch::Sender<Problems>) {
-        let is_current = |one: &Running| one.program == self.settings.program && !one.is_retiring;
+        let is_current =
+            |instance: &Running| instance.program == self.settings.program && !instance.is_retiring;
         let (mut current, mut old): (Vec<_>, Vec<_>) = running.into_iter().partition(is_current);
         // There's more than one if a node process exited in the middle of a replacement.
         let mut next = current.pop();
         old.append(&mut current);
+
         // Each one added replaces those before it, so the ones already retiring must come first.
-        old.sort_by_key(|one| !one.is_retiring);
+        old.sort_by_key(|instance| !instance.is_retiring);
         let mut retiring = JoinSet::new();
-        for one in old {
-            let number = self.reports.add(&one);
-            retiring.spawn(self.clone().retire(number, one));
+        for instance in old {
+            let number = self.reports.add(&instance);
+            retiring.spawn(self.clone().retire(number, instance));
         }
-        let (mut child, mut failures, mut reported) = (None, 0_u32, Problems::new());
+
+        let mut child = None;
+        let mut failures = 0_u32;
+        let mut reported = Problems::new();
         loop {
             let running = match next.take() {
                 Some(running) => Ok(running),
@@ -68,7 +73,7 @@ impl Lifecycle {
                     let mut served = Box::pin(self.serve(number, running, &mut child));
                     tokio::select! {
                         why = &mut served => why,
-                        () = sleep(STABLE) => {
+                        () = sleep(STABLE_AFTER) => {
                             failures = 0;
                             conditions::report(&problems, &mut reported, Problems::new());
                             served.await
@@ -77,13 +82,14 @@ impl Lifecycle {
                 }
                 Err(why) => why,
             };
+
             tracing::warn!(why, "the data plane has ended, starting it again");
             failures += 1;
             if failures >= FAILURES_REPORTED {
                 conditions::report(&problems, &mut reported, [problem(&why)].into());
                 self.reports.update(Instances::withdraw);
             }
-            sleep(pause(failures)).await;
+            sleep(backoff(failures)).await;
         }
     }
 
@@ -91,30 +97,34 @@ impl Lifecycle {
     async fn serve(&self, number: u32, mut running: Running, child: &mut Option<Child>) -> String {
         let mut breaks = 0;
         loop {
-            let begun = Instant::now();
+            let started = Instant::now();
             // A connection that's made before a new process listens has this process as its peer.
-            let own = child.as_ref().and_then(|child| Pid::from_raw(child.id()?.try_into().ok()?));
-            let pid = own.or_else(|| running.channel.peer());
+            let child_pid =
+                child.as_ref().and_then(|child| Pid::from_raw(child.id()?.try_into().ok()?));
+            let pid = child_pid.or_else(|| running.channel.peer());
             let connection = Connection { number, running: &running, pid, reports: &self.reports };
-            let (settings, updates) = (self.settings.clone(), self.updates.clone());
+            let settings = self.settings.clone();
+            let updates = self.updates.clone();
             let why = connection.run(&self.data_dir, settings, updates).await;
-            breaks = if begun.elapsed() < STABLE { breaks + 1 } else { 1 };
+
+            breaks = if started.elapsed() < STABLE_AFTER { breaks + 1 } else { 1 };
             // The process may still be running, for example if it was suspended for too long.
-            let again = if breaks < BREAKS_MAX {
+            let reconnected = if breaks < BREAKS_MAX {
                 process::connect_or_kill(&running.path, child).await
             } else {
                 let how = process::kill_now(&running.path, child).await;
                 Err(format!("the node has stopped it{how}"))
             };
-            match again {
-                Ok(again) => running = again,
+            match reconnected {
+                Ok(reconnected) => running = reconnected,
                 Err(how) => {
                     self.reports.update(|instances| instances.remove(number));
                     return format!("{why}: {how}");
                 }
             }
+
             tracing::warn!(why, "the connection to the data plane broke, connecting again");
-            sleep(PAUSE).await;
+            sleep(BACKOFF_MIN).await;
         }
     }
 
@@ -122,17 +132,18 @@ impl Lifecycle {
     async fn retire(self, number: u32, running: Running) {
         let path = running.path.clone();
         let mut instances = self.reports.instances.subscribe();
-        let time_is_up = async {
+        let deadline = async {
             if instances.wait_for(|instances| instances.is_dispensable(number)).await.is_err() {
                 std::future::pending::<()>().await;
             }
-            sleep(OLD_MAX).await;
+            sleep(RETIRE_TIMEOUT).await;
         };
+
         // An earlier node process started it, so it isn't our child.
         let mut child = None;
         tokio::select! {
             _ = self.serve(number, running, &mut child) => {}
-            () = time_is_up => {
+            () = deadline => {
                 tracing::warn!("an old data plane does not exit, killing it");
                 process::kill_now(&path, &mut None).await;
                 self.reports.update(|instances| instances.remove(number));
@@ -142,8 +153,8 @@ impl Lifecycle {
 }
 
 /// The backoff before the next start, after this many consecutive failures.
-fn pause(failures: u32) -> Duration {
-    PAUSE.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(PAUSE_MAX)
+fn backoff(failures: u32) -> Duration {
+    BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(BACKOFF_MAX)
 }
 
 fn problem(why: &str) -> String {
@@ -159,8 +170,8 @@ mod tests {
 
     #[test]
     fn restart_backoff_starts_short_and_is_capped() {
-        assert!((1..=3).map(pause).sum::<Duration>() < Duration::from_secs(1));
-        assert!((1..100).all(|failures| pause(failures) <= pause(failures + 1)));
-        assert_eq!(pause(u32::MAX), PAUSE_MAX);
+        assert!((1..=3).map(backoff).sum::<Duration>() < Duration::from_secs(1));
+        assert!((1..100).all(|failures| backoff(failures) <= backoff(failures + 1)));
+        assert_eq!(backoff(u32::MAX), BACKOFF_MAX);
     }
 }

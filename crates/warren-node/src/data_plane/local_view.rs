@@ -1,7 +1,7 @@
 //! The leader's traffic view, adapted to this node. Where a virtual address wouldn't work, the service's names resolve
 //! to its tasks instead. The splits that root has set replace those of the leader.
 
-use super::{Open, dashboard_routes};
+use super::{OpenSockets, dashboard_routes};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Inputs {
     /// The leader's view.
     pub(super) traffic: watch::Receiver<Arc<TrafficView>>,
     pub(super) splits: watch::Receiver<Arc<Splits>>,
-    pub(super) sockets: watch::Receiver<Arc<Open>>,
+    pub(super) sockets: watch::Receiver<Arc<OpenSockets>>,
     /// Whether the kernel forwards virtual addresses.
     pub(super) forwards: watch::Receiver<bool>,
     pub(super) paths: watch::Receiver<Option<Paths>>,
@@ -37,19 +37,20 @@ pub(super) async fn follow(
     let Inputs { mut traffic, mut splits, mut sockets, mut forwards, mut paths } = inputs;
     loop {
         let view = Arc::clone(&traffic.borrow_and_update());
-        let (open, by_kernel) =
-            (Arc::clone(&sockets.borrow_and_update()), *forwards.borrow_and_update());
-        let mut next = adapt(&view, own, &splits.borrow_and_update(), &open, by_kernel);
+        let open = Arc::clone(&sockets.borrow_and_update());
+        let kernel_forwards = *forwards.borrow_and_update();
+        let mut next = adapt(&view, own, &splits.borrow_and_update(), &open, kernel_forwards);
         if let Some(paths) = &*paths.borrow_and_update() {
             paths.avoid_broken(&mut next);
         }
 
-        let next = dashboard_routes::lead(next, own, dashboard);
+        let next = dashboard_routes::apply(next, own, dashboard);
         local.send_if_modified(|known| {
             let is_new = *known != next;
             *known = next;
             is_new
         });
+
         tokio::select! {
             Ok(()) = traffic.changed() => {}
             Ok(()) = splits.changed() => {}
@@ -67,35 +68,44 @@ fn adapt(
     view: &Arc<TrafficView>,
     own: NodeId,
     splits: &Splits,
-    open: &Open,
-    by_kernel: bool,
+    open: &OpenSockets,
+    kernel_forwards: bool,
 ) -> Arc<TrafficView> {
     let me = view.hosts.values().find(|host| host.node == own);
-    let changed = view.services.iter().filter_map(|(name, service)| {
+
+    let mut changed = Vec::new();
+    for (name, service) in &view.services {
         let split = splits.get(name);
-        let as_is = by_kernel || service.virtual_address.is_none();
-        if split.is_none() && as_is {
-            return None;
+        let needs_fallback = !kernel_forwards && service.virtual_address.is_some();
+        if split.is_none() && !needs_fallback {
+            continue;
         }
+
         let mut service = ServiceTraffic::clone(service);
-        if !as_is {
-            let served = me.and_then(|me| serve_on_loopback(&mut service, me, open));
-            match served.filter(|_| service.address_mode == AddressMode::Virtual) {
-                Some(address) => service.virtual_address = Some(address),
-                None => service.address_mode = AddressMode::Tasks,
+        if needs_fallback {
+            if let Some(me) = me
+                && let Some(address) = serve_on_loopback(&mut service, me, open)
+                && service.address_mode == AddressMode::Virtual
+            {
+                service.virtual_address = Some(address);
+            } else {
+                service.address_mode = AddressMode::Tasks;
             }
         }
         if let Some(weights) = split {
             service.weights.clone_from(weights);
-            (service.split, service.ttl, service.is_set_here) = (None, TTL_LIVE, true);
+            service.split = None;
+            service.ttl = TTL_LIVE;
+            service.is_set_here = true;
         }
-        Some((name.clone(), Arc::new(service)))
-    });
-    let changed: Vec<_> = changed.collect();
-    let hides_clients = !by_kernel && me.is_some_and(|me| me.subnet.is_some());
+        changed.push((name.clone(), Arc::new(service)));
+    }
+
+    let hides_clients = !kernel_forwards && me.is_some_and(|me| me.subnet.is_some());
     if changed.is_empty() && !hides_clients {
         return Arc::clone(view);
     }
+
     let mut adapted = TrafficView::clone(view);
     adapted.services.extend(changed);
     if let Some(me) = adapted.hosts.values_mut().find(|host| host.node == own) {
@@ -106,19 +116,26 @@ fn adapt(
 
 /// On a node whose tasks are processes, moves the virtual address's ports to its loopback equivalent. Returns that
 /// address if all its ports are open.
-fn serve_on_loopback(service: &mut ServiceTraffic, me: &Host, open: &Open) -> Option<Ipv4Addr> {
+fn serve_on_loopback(
+    service: &mut ServiceTraffic,
+    me: &Host,
+    open: &OpenSockets,
+) -> Option<Ipv4Addr> {
     me.virtual_share?;
-    let (mut address, mut are_open) = (None, true);
+
+    let mut address = None;
+    let mut are_open = true;
     for published in &mut service.published {
         let Some(shared) = published.virtual_address() else { continue };
         let own = me.virtual_address(shared)?;
         let at = SocketAddr::from((own, published.port.port));
         are_open &= open.contains_key(&SocketName::published(at, published.app.transport()));
+
         let port = PublishedPort { address: Some(own.into()), ..(*published.port).clone() };
         published.port = Arc::new(port);
         address = Some(own);
     }
-    address.filter(|_| are_open)
+    if are_open { address } else { None }
 }
 
 #[cfg(test)]
@@ -172,15 +189,19 @@ mod tests {
         Arc::new(TrafficView { epoch: 7, services, hosts, ..TrafficView::default() })
     }
 
-    fn opened(address: &str) -> Open {
+    fn opened(address: &str) -> OpenSockets {
         let any = TcpListener::bind("127.0.0.1:0").unwrap();
         let name = SocketName::published(address.parse().unwrap(), Protocol::Tcp);
         [(name, Arc::new(any.into()))].into()
     }
 
     /// The address of `web` on this node, unless its names resolve to tasks.
-    fn resolved(view: &Arc<TrafficView>, open: &Open, by_kernel: bool) -> Option<String> {
-        let adapted = adapt(view, OWN, &Splits::new(), open, by_kernel);
+    fn resolved(
+        view: &Arc<TrafficView>,
+        open: &OpenSockets,
+        kernel_forwards: bool,
+    ) -> Option<String> {
+        let adapted = adapt(view, OWN, &Splits::new(), open, kernel_forwards);
         let web = &adapted.services[&name("web")];
         let address = web.virtual_address.filter(|_| web.address_mode != AddressMode::Tasks);
         address.map(|address| address.to_string())
@@ -188,7 +209,7 @@ mod tests {
 
     #[test]
     fn containers_get_the_virtual_address_only_if_the_kernel_forwards_it() {
-        assert_eq!(resolved(&view(None), &Open::new(), true).as_deref(), Some("10.211.0.5"));
+        assert_eq!(resolved(&view(None), &OpenSockets::new(), true).as_deref(), Some("10.211.0.5"));
         assert_eq!(resolved(&view(None), &opened("10.211.0.5:80"), false), None);
     }
 
@@ -216,7 +237,7 @@ mod tests {
     fn a_split_that_root_has_set_also_applies_without_a_leader() {
         let (view, new) = (view(None), RevisionNumber(2));
         let splits = Splits::from([(name("web"), vec![(new, Weight::FULL)])]);
-        let adapted = adapt(&view, OWN, &splits, &Open::new(), true).cut_off();
+        let adapted = adapt(&view, OWN, &splits, &OpenSockets::new(), true).cut_off();
         let web = &adapted.services[&name("web")];
         assert_eq!((&web.weights[..], &web.split), (&[(new, Weight::FULL)][..], &None));
         assert_eq!(adapted.epoch, view.epoch);
@@ -227,6 +248,9 @@ mod tests {
         let mut plain = TrafficView::clone(&view(None));
         plain.services.remove(&name("web"));
         let plain = Arc::new(plain);
-        assert!(Arc::ptr_eq(&adapt(&plain, OWN, &Splits::new(), &Open::new(), false), &plain));
+        assert!(Arc::ptr_eq(
+            &adapt(&plain, OWN, &Splits::new(), &OpenSockets::new(), false),
+            &plain
+        ));
     }
 }

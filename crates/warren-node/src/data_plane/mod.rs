@@ -29,7 +29,7 @@ use crate::manager::cluster::FIRST_NODE;
 use crate::server::files_max;
 use crate::status::conditions::Problems;
 use crate::storage::data_dir::DataDir;
-use connection::Reports;
+use connection::{MetricsReport, Reports};
 use forwarder::Forwarder;
 use instances::{Instances, KernelAck};
 use ipnet::Ipv4Net;
@@ -72,7 +72,7 @@ const COUNTS_QUEUED: usize = SERVICES_MAX;
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Open sockets by their names.
-type Open = BTreeMap<SocketName, Arc<OwnedFd>>;
+type OpenSockets = BTreeMap<SocketName, Arc<OwnedFd>>;
 
 /// The data plane of this node, before it is connected with the agent.
 pub(crate) struct DataPlane {
@@ -116,31 +116,35 @@ impl DataPlane {
             sockets_max: sockets_max(files_max()),
         };
         let settings = settings(config, &socket_settings)?;
-        let (running, kept) = process::find(&config.data_dir).await;
-        let sockets = Sockets::new(socket_settings, kept.sockets, dns)?;
-        let (counts, counted) = mpsc::channel(COUNTS_QUEUED);
+
+        let (running, handover) = process::find(&config.data_dir).await;
+        let sockets = Sockets::new(socket_settings, handover.sockets, dns)?;
+
+        let (counts, counts_rx) = mpsc::channel(COUNTS_QUEUED);
         let metrics_requests = watch::channel(0).0;
         let reports = Reports {
             instances: watch::channel(Instances::default()).0,
             acked: watch::channel(Acked::default()).0,
             counts,
             metrics_requests: metrics_requests.subscribe(),
-            metrics: watch::channel((0, String::new())).0,
+            metrics: watch::Sender::default(),
             problems: watch::Sender::default(),
         };
+
+        let certificates = if config.ingress { handover.certificates } else { None };
         let data_plane = Self {
             data_dir: config.data_dir.clone(),
             settings,
             running,
             sockets,
             traffic_changes: TrafficChanges::open(dir)?,
-            certificates: kept.certificates.filter(|_| config.ingress).unwrap_or_default(),
+            certificates: certificates.unwrap_or_default(),
             reports,
             metrics_requests,
             dashboard: None,
             paths,
         };
-        Ok((data_plane, counted))
+        Ok((data_plane, counts_rx))
     }
 
     /// Connects the agent with the data plane. `counts` are the requests that the leader counts.
@@ -195,11 +199,14 @@ impl DataPlane {
             traffic: traffic.clone(),
             sockets: open.clone(),
         };
-        let Self { data_dir, settings, running, sockets, traffic_changes, .. } = self;
-        let (reports, dashboard) = (self.reports, self.dashboard);
-        let (own, splits) = (NodeId(settings.node_id), traffic_changes.splits());
-        let (mut sources, containers) = (JoinSet::new(), network.is_some());
-        let (forwards, by_kernel) = watch::channel(containers);
+
+        let Self { data_dir, settings, running, sockets, traffic_changes, reports, .. } = self;
+        let own = NodeId(settings.node_id);
+        let splits = traffic_changes.splits();
+
+        let mut loops = JoinSet::new();
+        let has_containers = network.is_some();
+        let (forwards, forwards_rx) = watch::channel(has_containers);
         if let Some((owner, backend)) = network {
             reports.update(|instances| instances.set_kernel(Some(KernelAck::default())));
             let forwarder = Forwarder {
@@ -208,33 +215,41 @@ impl DataPlane {
                 agent: agent.clone(),
                 traffic,
                 sockets: open.clone(),
-                adopted_epoch: running.iter().map(|one| one.epoch).max().unwrap_or_default(),
+                adopted_epoch: running
+                    .iter()
+                    .map(|instance| instance.epoch)
+                    .max()
+                    .unwrap_or_default(),
                 reports: reports.clone(),
                 forwards,
                 problems: problems.clone(),
             };
-            sources.spawn(forwarder.run());
+            loops.spawn(forwarder.run());
         }
-        sources.spawn(reports.clone().pass_on_problems(problems.clone()));
-        let lifecycle = Lifecycle { data_dir, settings, updates, reports };
+
+        loops.spawn(reports.clone().forward_problems(problems.clone()));
         let view = agent.traffic.clone();
-        sources.spawn(firewalled::follow(own, view.clone(), open.clone(), problems.clone()));
+        loops.spawn(firewalled::follow(own, view.clone(), open.clone(), problems.clone()));
+
         let inputs = local_view::Inputs {
             traffic: view,
             splits,
             sockets: open,
-            forwards: by_kernel,
+            forwards: forwards_rx,
             paths: self.paths,
         };
-        sources.spawn(local_view::follow(own, inputs, dashboard, adapted));
-        sources.spawn(traffic_changes.run(agent.clone(), shutdown.clone()));
+        loops.spawn(local_view::follow(own, inputs, self.dashboard, adapted));
+
+        loops.spawn(traffic_changes.run(agent.clone(), shutdown.clone()));
         // Finding out who holds a port is slow on a large machine, and the data plane mustn't wait for it.
-        sources.spawn(sockets.follow(agent, containers, problems.clone()));
+        loops.spawn(sockets.follow(agent, has_containers, problems.clone()));
+
+        let lifecycle = Lifecycle { data_dir, settings, updates, reports };
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = lifecycle.run(running, problems) => {}
             // Before the shutdown, this only happens if one of them panics.
-            _ = sources.join_next() => {}
+            _ = loops.join_next() => {}
         }
     }
 }
@@ -244,8 +259,7 @@ impl DataPlane {
 pub(crate) struct Metrics {
     /// The number of requests.
     requests: watch::Sender<u64>,
-    /// The latest response, and the number of requests that it covers.
-    responses: watch::Receiver<(u64, String)>,
+    responses: watch::Receiver<MetricsReport>,
 }
 
 impl Metrics {
@@ -256,10 +270,11 @@ impl Metrics {
             *count += 1;
             number = *count;
         });
+
         let mut responses = self.responses.clone();
-        let response = responses.wait_for(|(count, _)| *count >= number);
+        let response = responses.wait_for(|report| report.requests >= number);
         let response = timeout(METRICS_TIMEOUT, response).await.ok().and_then(Result::ok);
-        response.map(|response| response.1.clone()).unwrap_or_default()
+        response.map(|response| response.text.clone()).unwrap_or_default()
     }
 }
 
@@ -279,6 +294,7 @@ fn settings(config: &NodeConfig, sockets: &SocketSettings) -> Result<internal::D
         log_colors: config.log_colors,
         dns: Some(dns),
     };
+
     // A data plane's settings are immutable, so changing them requires a new one. So does dropping an entry point's
     // certificates.
     let mut hasher = DefaultHasher::new();

@@ -1,7 +1,7 @@
 //! Finds, starts and stops data plane processes. Each listens on a socket in the data directory's `proxy` subdirectory,
 //! which only the node's user can open.
 
-use super::Open;
+use super::OpenSockets;
 use crate::DATA_PLANE;
 use crate::error::{Error, Kind, Result};
 use nix::unistd::{User, geteuid};
@@ -62,8 +62,8 @@ pub(super) struct Running {
 /// What data planes hand over to the next node process. A port stays open as long as anyone holds its socket, so only
 /// [`Sockets`](super::sockets::Sockets) may keep these.
 #[derive(Default)]
-pub(super) struct Kept {
-    pub(super) sockets: Open,
+pub(super) struct Handover {
+    pub(super) sockets: OpenSockets,
     /// The certificates for routes. Absent before the first ones.
     pub(super) certificates: Option<internal::Certificates>,
 }
@@ -85,10 +85,10 @@ pub(super) fn directory(data_dir: &Path) -> io::Result<OwnedFd> {
 }
 
 /// Connects to the data plane at `path`.
-async fn connect(path: &Path) -> io::Result<(Running, Kept)> {
+async fn connect(path: &Path) -> io::Result<(Running, Handover)> {
     let connected = async {
         let channel = Channel::connect(path).await?;
-        let (hello, kept) = hello(&channel).await?;
+        let (hello, handover) = hello(&channel).await?;
         let running = Running {
             path: path.to_owned(),
             channel,
@@ -96,34 +96,38 @@ async fn connect(path: &Path) -> io::Result<(Running, Kept)> {
             is_same_version: hello.version == env!("CARGO_PKG_VERSION"),
             epoch: hello.epoch,
             is_retiring: hello.retiring,
-            sockets: kept.sockets.keys().copied().collect(),
+            sockets: handover.sockets.keys().copied().collect(),
         };
-        Ok::<_, io::Error>((running, kept))
+        Ok::<_, io::Error>((running, handover))
     };
     let connected = timeout(HELLO_TIMEOUT, connected).await;
     connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
 }
 
 /// Receives the data plane's hello, along with its sockets and certificates.
-async fn hello(channel: &Channel) -> io::Result<(internal::DataPlaneHello, Kept)> {
-    let mut kept = Kept::default();
+async fn hello(channel: &Channel) -> io::Result<(internal::DataPlaneHello, Handover)> {
+    let mut handover = Handover::default();
     for _ in 0..HELLOS_MAX {
         let received = channel.receive::<internal::FromDataPlane>().await?;
         let (message, sockets) = received.ok_or(ErrorKind::UnexpectedEof)?;
         let Some(Message::Hello(mut hello)) = message.message else {
             return Err(io::Error::other("the data plane does not begin with its hello"));
         };
+
         for (name, socket) in hello.sockets.iter().zip(sockets) {
             match SocketName::of(name, &socket) {
                 Some(name) => {
-                    kept.sockets.insert(name, Arc::new(socket));
+                    handover.sockets.insert(name, Arc::new(socket));
                 }
                 None => tracing::warn!("the data plane returned another socket"),
             }
         }
-        kept.certificates = kept.certificates.or_else(|| hello.certificates.take());
+        if handover.certificates.is_none() {
+            handover.certificates = hello.certificates.take();
+        }
+
         if !hello.more {
-            return Ok((hello, kept));
+            return Ok((hello, handover));
         }
     }
     Err(io::Error::other("the hello of the data plane does not end"))
@@ -131,19 +135,21 @@ async fn hello(channel: &Channel) -> io::Result<(internal::DataPlaneHello, Kept)
 
 /// Finds and connects to the running data planes of the node in `data_dir`. One that doesn't respond, or that belongs
 /// to an earlier data directory at this path, is killed, because it holds ports that this node needs.
-pub(super) async fn find(data_dir: &Path) -> (Vec<Running>, Kept) {
+pub(super) async fn find(data_dir: &Path) -> (Vec<Running>, Handover) {
     match end_lost_listeners(&data_dir.join(SOCKET_DIR)) {
         Ok(false) => {}
         Ok(true) => tracing::info!("stopped the data plane of an earlier data directory"),
         Err(error) => tracing::warn!(%error, "cannot stop an earlier data plane"),
     }
-    let (mut found, mut all) = (Vec::new(), Kept::default());
+
+    let mut found = Vec::new();
+    let mut all = Handover::default();
     for path in paths(data_dir) {
         match connect(&path).await {
-            Ok((running, kept)) => {
+            Ok((running, handover)) => {
                 found.push(running);
-                all.sockets.extend(kept.sockets);
-                all.certificates = all.certificates.or(kept.certificates);
+                all.sockets.extend(handover.sockets);
+                all.certificates = all.certificates.or(handover.certificates);
             }
             Err(error) => {
                 if !is_gone(&error) {
@@ -198,18 +204,18 @@ pub(super) async fn connect_or_kill(
 /// Kills the data plane at `path` if it's still running, and deletes its socket file. `child` is as in
 /// [`connect_or_kill`]. Returns the exit status, formatted as a suffix for an error message.
 pub(super) async fn kill_now(path: &Path, child: &mut Option<Child>) -> String {
-    let mut how = String::new();
+    let mut suffix = String::new();
     if let Some(mut child) = child.take() {
         // This is a no-op if the process has already exited.
         let _ = child.start_kill();
         if let Ok(Ok(status)) = timeout(EXIT_TIMEOUT, child.wait()).await {
-            how = format!(" ({status})");
+            suffix = format!(" ({status})");
         }
     } else if let Err(error) = kill_listener(path).await {
         tracing::warn!(path = %path.display(), %error, "a data plane does not end");
     }
     let _ = std::fs::remove_file(path);
-    how
+    suffix
 }
 
 /// Kills the data plane listening at `path`, and waits for it to exit. This works even if it hangs, because the kernel
@@ -235,18 +241,18 @@ pub(super) fn kill(process: Option<Pid>) {
 pub(super) fn is_idle(process: Option<Pid>) -> bool {
     let Some(process) = process.filter(|process| is_data_plane(*process)) else { return false };
     let threads = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_pid()));
-    threads.is_ok_and(|threads| {
-        let stats =
-            threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));
-        !stats.flatten().any(|stat| stat.contains(") R "))
-    })
+    let Ok(threads) = threads else { return false };
+
+    // In `stat`, the state follows the command name, which is in parentheses.
+    let stats = threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+    !stats.flatten().any(|stat| stat.contains(") R "))
 }
 
 /// Whether a process is a data plane. Until it listens, the kernel reports the node process that spawned it as the
 /// peer.
 fn is_data_plane(process: Pid) -> bool {
     let line = std::fs::read(format!("/proc/{}/cmdline", process.as_raw_pid()));
-    line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|word| word == DATA_PLANE.as_bytes()))
+    line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|arg| arg == DATA_PLANE.as_bytes()))
 }
 
 fn spawn(data_dir: &Path) -> io::Result<(PathBuf, Child)> {
@@ -256,6 +262,7 @@ fn spawn(data_dir: &Path) -> io::Result<(PathBuf, Child)> {
     let mut paths = (1_u32..).map(|number| dir.join(number.to_string()));
     let path = paths.find(|path| !path.exists()).ok_or(ErrorKind::AlreadyExists)?;
     let listener = control::listen(&path)?;
+
     // This is the running binary, even after an upgrade has replaced the file.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("warren").arg(DATA_PLANE).env_clear().current_dir("/");
@@ -264,18 +271,25 @@ fn spawn(data_dir: &Path) -> io::Result<(PathBuf, Child)> {
     if let Some((user, group)) = user() {
         command.args([user.to_string(), group.to_string()]);
     }
-    let child = command.spawn().inspect_err(|_| {
-        let _ = std::fs::remove_file(&path);
-    })?;
-    Ok((path, child))
+
+    match command.spawn() {
+        Ok(child) => Ok((path, child)),
+        Err(error) => {
+            let _ = std::fs::remove_file(&path);
+            Err(error)
+        }
+    }
 }
 
 /// The user and the group of the data plane. Without root, they are those of this process.
 fn user() -> Option<(u32, u32)> {
-    geteuid().is_root().then(|| {
-        let known = User::from_name(USER).ok().flatten();
-        known.map_or((USER_ID, USER_ID), |user| (user.uid.as_raw(), user.gid.as_raw()))
-    })
+    if !geteuid().is_root() {
+        return None;
+    }
+    match User::from_name(USER) {
+        Ok(Some(user)) => Some((user.uid.as_raw(), user.gid.as_raw())),
+        Ok(None) | Err(_) => Some((USER_ID, USER_ID)),
+    }
 }
 
 /// Identifies the running binary. An upgrade replaces the file, which changes the result.
@@ -295,14 +309,15 @@ pub(super) fn program() -> io::Result<String> {
 pub async fn end_data_plane(data_dir: &Path) -> Result<bool> {
     let mut was_running = false;
     for path in paths(data_dir) {
-        let ended = match connect(&path).await {
-            Ok((running, _)) => end(&running).await,
+        let exited = match connect(&path).await {
+            Ok((running, _)) => request_exit(&running).await,
             Err(error) => Err(error),
         };
-        was_running |= !ended.as_ref().is_err_and(is_gone);
+        was_running |= !exited.as_ref().is_err_and(is_gone);
+
         // A hung process won't react to the message.
-        let ended = if ended.is_err() { kill_listener(&path).await } else { ended };
-        ended.map_err(|error| {
+        let exited = if exited.is_err() { kill_listener(&path).await } else { exited };
+        exited.map_err(|error| {
             let shown = path.display();
             Error::new(Kind::Unfinished, format!("cannot stop the data plane at {shown}: {error}"))
                 .hint("find its process, `warren __data-plane`, with `ps`, and kill it with `kill -9`")
@@ -312,9 +327,9 @@ pub async fn end_data_plane(data_dir: &Path) -> Result<bool> {
     Ok(was_running)
 }
 
-async fn end(Running { path, channel, .. }: &Running) -> io::Result<()> {
+async fn request_exit(Running { path, channel, .. }: &Running) -> io::Result<()> {
     let message = Some(to_data_plane::Message::Exit(internal::Exit {}));
-    let ended = async {
+    let exited = async {
         channel.send(&internal::ToDataPlane { message }, &[]).await?;
         while let Ok(Some(_)) = channel.receive::<internal::FromDataPlane>().await {}
         // The process closes its ports on exit, just after it closes its control socket.
@@ -323,5 +338,5 @@ async fn end(Running { path, channel, .. }: &Running) -> io::Result<()> {
         }
         Ok::<_, io::Error>(())
     };
-    timeout(EXIT_TIMEOUT, ended).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
+    timeout(EXIT_TIMEOUT, exited).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
 }

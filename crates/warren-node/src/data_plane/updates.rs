@@ -1,6 +1,6 @@
 //! The updates pending for a data plane. Those that affect traffic immediately are sent first.
 
-use super::Open;
+use super::OpenSockets;
 use super::instances::Instances;
 use super::process::Running;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,7 +36,7 @@ pub(super) struct Updates {
     /// The certificates and ACME challenges of routes.
     pub(super) certificates: watch::Receiver<Arc<internal::Certificates>>,
     pub(super) traffic: watch::Receiver<Arc<TrafficView>>,
-    pub(super) sockets: watch::Receiver<Arc<Open>>,
+    pub(super) sockets: watch::Receiver<Arc<OpenSockets>>,
 }
 
 /// The updates that one data plane hasn't received yet.
@@ -44,14 +44,14 @@ pub(super) struct PendingUpdates {
     number: u32,
     updates: Updates,
     /// The data plane's traffic epoch when the connection started.
-    begun_at: u64,
+    initial_epoch: u64,
     /// Whether the data plane can compute the digest of a view. Another version may not know all of its fields.
     checks_digests: bool,
     /// The view that the data plane has, once it has received `parts`. Absent before the first one.
     view: Option<Arc<TrafficView>>,
     parts: VecDeque<Vec<u8>>,
     /// The sockets that this process has, and the names of those that the data plane has.
-    open: Arc<Open>,
+    open: Arc<OpenSockets>,
     has: BTreeSet<SocketName>,
     is_retiring: bool,
 }
@@ -73,7 +73,7 @@ impl PendingUpdates {
         Self {
             number,
             updates,
-            begun_at: running.epoch,
+            initial_epoch: running.epoch,
             checks_digests: running.is_same_version,
             view: None,
             parts: VecDeque::new(),
@@ -86,12 +86,11 @@ impl PendingUpdates {
     /// The next message, if there is one. `instances` are all data planes.
     pub(super) fn next(&mut self, instances: &Instances) -> Option<Outgoing> {
         self.open = Arc::clone(&self.updates.sockets.borrow_and_update());
-        let message = self.urgent(instances).or_else(|| self.certificates());
-        let message = message.or_else(|| self.traffic()).or_else(|| {
-            let retires = instances.is_replaced(self.number) && !self.is_retiring;
-            self.is_retiring |= retires;
-            retires.then_some(Message::Retire(internal::Retire {}))
-        });
+        let message = self
+            .urgent(instances)
+            .or_else(|| self.certificates())
+            .or_else(|| self.traffic())
+            .or_else(|| self.retire(instances));
         match message {
             Some(message) => Some((message, Vec::new())),
             None if instances.serves(self.number) && !self.is_retiring => self.sockets(),
@@ -107,17 +106,21 @@ impl PendingUpdates {
             let own_dns = own_dns.iter().map(|address| address.to_bits()).collect();
             return Some(Message::Readiness(internal::Readiness { unready, own_dns }));
         }
+
         // No lease means that this process has just started, and the data plane's last one is still valid.
         if let Some(until) = unread(&mut self.updates.lease).flatten() {
             return Some(Message::Lease(internal::TrafficLease { until_ns: monotonic(until) }));
         }
+
         if let Some(services) = unread(&mut self.updates.counted_services) {
-            let services = services.iter().map(|(name, it)| (name.to_string(), *it)).collect();
+            let services =
+                services.iter().map(|(name, number)| (name.to_string(), *number)).collect();
             return Some(Message::CountRequests(internal::CountRequests { services }));
         }
-        let is_asked = unread(&mut self.updates.metrics_requests).is_some();
-        let responses = is_asked && instances.is_newest(self.number);
-        responses.then_some(Message::Metrics(internal::MetricsRequest {}))
+
+        let wants_metrics = unread(&mut self.updates.metrics_requests).is_some();
+        let should_respond = wants_metrics && instances.is_newest(self.number);
+        should_respond.then_some(Message::Metrics(internal::MetricsRequest {}))
     }
 
     /// The certificates, if there are any. They come before the sockets that need them.
@@ -130,22 +133,35 @@ impl PendingUpdates {
     /// The next chunk of the traffic view. A new view waits until the previous one has been sent in full.
     fn traffic(&mut self) -> Option<Message> {
         // A node that has just started may know an older view than its data plane, or none, which has epoch 0.
-        let least = self.begun_at.max(1);
+        let epoch_min = self.initial_epoch.max(1);
         if self.parts.is_empty()
-            && let Some(view) = unread(&mut self.updates.traffic).filter(|view| view.epoch >= least)
+            && let Some(view) =
+                unread(&mut self.updates.traffic).filter(|view| view.epoch >= epoch_min)
         {
             let digest = view.digest();
             let mut message = match &self.view {
                 Some(known) => traffic::changes(known, &view, digest),
                 None => Some(traffic::full(&view, digest)),
             };
-            if let Some(message) = message.as_mut().filter(|_| !self.checks_digests) {
+            if !self.checks_digests
+                && let Some(message) = &mut message
+            {
                 message.digest.clear();
             }
+
             self.parts = message.into_iter().flat_map(traffic::encode).collect();
             self.view = Some(view);
         }
         self.parts.pop_front().map(Message::Traffic)
+    }
+
+    /// Tells the data plane to retire, once, when a newer one has replaced it.
+    fn retire(&mut self, instances: &Instances) -> Option<Message> {
+        if !instances.is_replaced(self.number) || self.is_retiring {
+            return None;
+        }
+        self.is_retiring = true;
+        Some(Message::Retire(internal::Retire {}))
     }
 
     /// The sockets that the data plane lacks, and the names of those that it must close.
@@ -159,6 +175,7 @@ impl PendingUpdates {
         if names.is_empty() && closed.is_empty() {
             return None;
         }
+
         self.has.retain(|name| self.open.contains_key(name));
         self.has.extend(&names);
         let change = internal::SocketChange {
@@ -222,7 +239,7 @@ mod tests {
         metrics_requests: watch::Sender<u64>,
         certificates: watch::Sender<Arc<internal::Certificates>>,
         traffic: watch::Sender<Arc<TrafficView>>,
-        sockets: watch::Sender<Arc<Open>>,
+        sockets: watch::Sender<Arc<OpenSockets>>,
     }
 
     impl Senders {

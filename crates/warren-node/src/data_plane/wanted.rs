@@ -6,7 +6,7 @@ use warren_core::closed_ports::PortUse;
 use warren_core::id::NodeId;
 use warren_core::spec::{AddressMode, HTTP_PORT, HTTPS_PORT, Protocol};
 use warren_core::traffic::route;
-use warren_core::traffic::{PublishedTraffic, ServiceTraffic, TrafficView};
+use warren_core::traffic::{Host, PublishedTraffic, ServiceTraffic, TrafficView};
 use warren_proxy::control::SocketName;
 use warren_wire::internal::SocketUse;
 
@@ -19,7 +19,8 @@ pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAdd
     let Some(me) = view.hosts.values().find(|host| host.node == own) else { return Wanted::new() };
     let reached = view.hosts.values().filter(|host| route::reaches(me, host));
     let reached: BTreeSet<NodeId> = reached.map(|host| host.node).collect();
-    let mut wanted = of_routes(view, addresses);
+
+    let mut wanted = route_sockets(view, addresses);
     for (name, service) in &view.services {
         for published in &service.published {
             let port = &published.port;
@@ -30,26 +31,35 @@ pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAdd
                     wanted.insert(socket, port_use.clone());
                 }
             };
+
             if let Some(shared) = published.virtual_address() {
                 // Keep it open even without a task, to respond that there is none. Clients cache the address for a long
                 // time.
-                let is_proxied = match me.virtual_share {
-                    Some(_) => service.address_mode == AddressMode::Virtual,
-                    None => {
-                        service.address_mode != AddressMode::Tasks && published.app.has_requests()
-                    }
-                };
-                if let Some(own) = me.virtual_address(shared).filter(|_| is_proxied) {
+                if let Some(own) = me.virtual_address(shared)
+                    && is_proxied(published, service, me)
+                {
                     add(own.into(), &PortUse::Virtual(name.clone()));
                 }
             } else if is_served(published, service, &reached) {
                 let port_use = PortUse::Published(name.clone());
-                let is_for = |ip: &&IpAddr| port.address.is_none_or(|only| only == **ip);
-                addresses.iter().filter(is_for).for_each(|ip| add(*ip, &port_use));
+                for &ip in addresses {
+                    if port.address.is_none_or(|only| only == ip) {
+                        add(ip, &port_use);
+                    }
+                }
             }
         }
     }
     wanted
+}
+
+/// Whether the proxy on the node `me` serves this port of a virtual address.
+fn is_proxied(port: &PublishedTraffic, service: &ServiceTraffic, me: &Host) -> bool {
+    match me.virtual_share {
+        // Tasks are processes, so there are no kernel rules, and the proxy serves every protocol.
+        Some(_) => service.address_mode == AddressMode::Virtual,
+        None => service.address_mode != AddressMode::Tasks && port.app.has_requests(),
+    }
 }
 
 /// Whether a node opens a published port, if it reaches the tasks of the nodes in `reached`. While a service has no
@@ -67,19 +77,25 @@ fn is_served(
 }
 
 /// The sockets that all routes share. They're open on every entry point, because each one serves ACME challenges.
-fn of_routes(view: &TrafficView, addresses: &BTreeSet<IpAddr>) -> Wanted {
+fn route_sockets(view: &TrafficView, addresses: &BTreeSet<IpAddr>) -> Wanted {
     let routes = || view.services.values().flat_map(|service| &service.routes);
-    let http = routes().next().map(|_| (SocketUse::IngressHttp, HTTP_PORT));
-    let https = routes().find(|one| one.route.tls.is_on());
-    let https = https.map(|_| (SocketUse::IngressHttps, HTTPS_PORT));
-    let ports = http.into_iter().chain(https);
-    let sockets = ports.flat_map(|(purpose, port)| {
-        addresses.iter().map(move |ip| {
-            let address = SocketAddr::new(*ip, port);
-            (SocketName { purpose, address, protocol: Protocol::Tcp, index: 0 }, PortUse::Routes)
-        })
-    });
-    sockets.collect()
+    let mut ports = Vec::new();
+    if routes().next().is_some() {
+        ports.push((SocketUse::IngressHttp, HTTP_PORT));
+    }
+    if routes().any(|traffic| traffic.route.tls.is_on()) {
+        ports.push((SocketUse::IngressHttps, HTTPS_PORT));
+    }
+
+    let mut wanted = Wanted::new();
+    for (purpose, port) in ports {
+        for &ip in addresses {
+            let address = SocketAddr::new(ip, port);
+            let socket = SocketName { purpose, address, protocol: Protocol::Tcp, index: 0 };
+            wanted.insert(socket, PortUse::Routes);
+        }
+    }
+    wanted
 }
 
 #[cfg(test)]

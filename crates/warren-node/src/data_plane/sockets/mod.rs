@@ -2,7 +2,7 @@
 //! them because the data plane is unprivileged, and keeps a copy of each for the next data plane.
 
 use super::wanted::{Wanted, wanted};
-use super::{Open, addresses};
+use super::{OpenSockets, addresses};
 use crate::error::{Error, Kind, Result};
 use crate::listen;
 use crate::status::conditions::{self, Problems};
@@ -42,8 +42,14 @@ const BACKLOG: i32 = 4096;
 /// The DNS port for containers.
 pub(crate) const CONTAINER_PORT: u16 = 53;
 
-/// Groups ports that failed to bind for the same reason: their use, protocol, port and errno.
-type Refused = (PortUse, Protocol, u16, i32);
+/// Groups ports that failed to bind for the same reason.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BindFailure {
+    port_use: PortUse,
+    protocol: Protocol,
+    port: u16,
+    errno: i32,
+}
 
 /// The settings that decide which sockets are opened.
 pub(super) struct SocketSettings {
@@ -64,15 +70,15 @@ pub(super) struct SocketSettings {
 /// The open sockets.
 pub(super) struct Sockets {
     settings: SocketSettings,
-    open: Open,
+    open: OpenSockets,
     /// When to close the ports that the node does not need any more.
     closing: BTreeMap<SocketName, Instant>,
     /// The cached explanation for each port that failed to bind, since finding out who holds one is slow.
-    reasons: BTreeMap<Refused, String>,
+    reasons: BTreeMap<BindFailure, String>,
     /// The DNS addresses from the settings.
     dns: Vec<SocketAddr>,
     /// The copy of `open` for subscribers.
-    current: watch::Sender<Arc<Open>>,
+    current: watch::Sender<Arc<OpenSockets>>,
 }
 
 impl Sockets {
@@ -80,7 +86,11 @@ impl Sockets {
     ///
     /// # Errors
     /// The node cannot listen on one of these addresses.
-    pub(super) fn new(settings: SocketSettings, open: Open, dns: &[SocketAddr]) -> Result<Self> {
+    pub(super) fn new(
+        settings: SocketSettings,
+        open: OpenSockets,
+        dns: &[SocketAddr],
+    ) -> Result<Self> {
         let mut sockets = Self {
             settings,
             open,
@@ -89,6 +99,7 @@ impl Sockets {
             dns: Vec::new(),
             current: watch::channel(Arc::default()).0,
         };
+
         for address in dns {
             let address = match sockets.dns_at(*address) {
                 Some(open) => open,
@@ -129,7 +140,7 @@ impl Sockets {
     }
 
     /// The open sockets, also after each change.
-    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Open>> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<Arc<OpenSockets>> {
         self.current.subscribe()
     }
 
@@ -151,15 +162,19 @@ impl Sockets {
         containers: bool,
         problems: watch::Sender<Problems>,
     ) {
-        let (mut traffic, mut network) = (agent.traffic, agent.network);
+        let mut traffic = agent.traffic;
+        let mut network = agent.network;
         let mut reported = Problems::new();
         loop {
             let gateway = network.borrow_and_update().as_ref().map(|network| network.gateway);
             let mut found = Problems::new();
-            if !containers || gateway.is_some() {
-                let gateway = gateway.filter(|_| containers);
-                found.extend(self.serve_dns(gateway.map(|ip| (ip, CONTAINER_PORT).into())));
+            // Until the gateway is known, keep the DNS sockets that an earlier run opened there.
+            if !containers {
+                found.extend(self.serve_dns(None));
+            } else if let Some(gateway) = gateway {
+                found.extend(self.serve_dns(Some((gateway, CONTAINER_PORT).into())));
             }
+
             let addresses = self.addresses();
             let view = Arc::clone(&traffic.borrow_and_update());
             let wanted = wanted(&view, self.settings.node, &addresses);
@@ -167,15 +182,17 @@ impl Sockets {
             if view.epoch > 0 {
                 found.extend(self.publish(&wanted, Instant::now()));
             }
+
             self.notify();
             for problem in conditions::report(&problems, &mut reported, found) {
                 tracing::warn!(problem, "a port of the data plane is not open");
             }
+
             let own = self.settings.node;
             tokio::select! {
                 () = sleep(CHECK_INTERVAL) => {}
                 Ok(()) = network.changed() => {}
-                () = other_ports(&mut traffic, own, &addresses, &wanted) => {}
+                () = wanted_ports_changed(&mut traffic, own, &addresses, &wanted) => {}
             }
         }
     }
@@ -185,6 +202,7 @@ impl Sockets {
     fn serve_dns(&mut self, gateway: Option<SocketAddr>) -> Option<String> {
         let is_wanted = |address| self.dns.contains(&address) || gateway == Some(address);
         self.open.retain(|name, _| !name.is_dns() || is_wanted(name.address));
+
         let missing = gateway.filter(|gateway| self.dns_at(*gateway).is_none())?;
         match warren_dns::Sockets::bind(missing, self.settings.workers) {
             Ok(sockets) => {
@@ -213,24 +231,42 @@ impl Sockets {
     /// Opens the missing sockets of `wanted`, and closes those that have not been wanted for a while. Returns the
     /// problems.
     fn publish(&mut self, wanted: &Wanted, now: Instant) -> Problems {
+        self.close_unwanted(wanted, now);
+        let failures = self.open_missing(wanted);
+
+        let mut cached = std::mem::take(&mut self.reasons);
+        let mut problems = Problems::new();
+        for (failure, addresses) in failures {
+            let reason = cached.remove(&failure).unwrap_or_else(|| reason(&failure, addresses[0]));
+            problems.insert(problem(&failure, &addresses, &reason));
+            self.reasons.insert(failure, reason);
+        }
+        problems
+    }
+
+    /// Closes the sockets that have been unwanted for [`CLOSE_DELAY`].
+    fn close_unwanted(&mut self, wanted: &Wanted, now: Instant) {
         let unwanted = |name: &SocketName| !name.is_dns() && !wanted.contains_key(name);
         self.closing.retain(|name, _| unwanted(name));
         for name in self.open.keys().filter(|name| unwanted(name)) {
             self.closing.entry(*name).or_insert(now + CLOSE_DELAY);
         }
+
         self.open.retain(|name, _| self.closing.get(name).is_none_or(|at| now < *at));
         self.closing.retain(|name, _| self.open.contains_key(name));
+    }
 
-        let mut refused: BTreeMap<Refused, Vec<SocketAddr>> = BTreeMap::new();
+    /// Returns the addresses that couldn't be bound.
+    fn open_missing(&mut self, wanted: &Wanted) -> BTreeMap<BindFailure, Vec<SocketAddr>> {
+        let mut failures: BTreeMap<BindFailure, Vec<SocketAddr>> = BTreeMap::new();
         for (name, port_use) in wanted {
             if self.open.contains_key(name) || self.reuse(name, wanted) {
                 continue;
             }
+
             let SocketName { address, protocol, .. } = *name;
-            let opened = match self.open.len() < self.settings.sockets_max {
-                true => open(name),
-                false => Err(Errno::MFILE.into()),
-            };
+            let has_room = self.open.len() < self.settings.sockets_max;
+            let opened = if has_room { open(name) } else { Err(Errno::MFILE.into()) };
             match opened {
                 Ok(socket) => {
                     self.open.insert(*name, Arc::new(socket));
@@ -240,20 +276,17 @@ impl Sockets {
                     if error.kind() == io::ErrorKind::AddrNotAvailable
                         && self.settings.publish_addresses.is_empty() => {}
                 Err(error) => {
-                    let code = error.raw_os_error().unwrap_or_default();
-                    let port = (port_use.clone(), protocol, address.port(), code);
-                    refused.entry(port).or_default().push(address);
+                    let failure = BindFailure {
+                        port_use: port_use.clone(),
+                        protocol,
+                        port: address.port(),
+                        errno: error.raw_os_error().unwrap_or_default(),
+                    };
+                    failures.entry(failure).or_default().push(address);
                 }
             }
         }
-        let mut before = std::mem::take(&mut self.reasons);
-        let mut problems = Problems::new();
-        for (port, addresses) in refused {
-            let reason = before.remove(&port).unwrap_or_else(|| reason(&port, addresses[0]));
-            problems.insert(problem(&port, &addresses, &reason));
-            self.reasons.insert(port, reason);
-        }
-        problems
+        failures
     }
 
     /// Reuses an open socket that had another purpose for `name`, such as a published port that routes take over, so
@@ -264,15 +297,15 @@ impl Sockets {
                 && !other.is_dns()
                 && !wanted.contains_key(*other)
         };
-        let other = self.open.keys().find(is_same).copied();
-        let socket = other.and_then(|other| self.open.remove(&other));
-        socket.is_some_and(|socket| self.open.insert(*name, socket).is_none())
+        let Some(other) = self.open.keys().find(is_same).copied() else { return false };
+        let Some(socket) = self.open.remove(&other) else { return false };
+        self.open.insert(*name, socket).is_none()
     }
 }
 
 /// Whether `ip` is local to this machine, in which case it's also the source address for packets sent to it. Trying to
 /// bind wouldn't tell: with `ip_nonlocal_bind`, the kernel accepts any address.
-pub(super) fn is_here(ip: IpAddr) -> bool {
+pub(super) fn is_local_address(ip: IpAddr) -> bool {
     let Ok(socket) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)) else { return true };
     // This sends nothing, so the port does not matter.
     let from = socket.connect((ip, 9)).and_then(|()| socket.local_addr());
@@ -292,7 +325,7 @@ fn bind_dns(address: SocketAddr, workers: NonZeroUsize) -> Result<warren_dns::So
         listen::reclaim(address.port(), kind, || warren_dns::Sockets::bind(address, workers));
     bound.map_err(|error| {
         let is_taken = kind(&error) == io::ErrorKind::AddrInUse;
-        let holder = is_taken.then(|| listener_at(address, Protocol::Tcp)).flatten();
+        let holder = if is_taken { listener_at(address, Protocol::Tcp) } else { None };
         let hint = match holder.filter(|who| who.starts_with("warren ")) {
             Some(who) => format!(
                 "{who} belongs to a node with another data directory: stop it with `warren down --data-dir DIR`"
@@ -304,7 +337,7 @@ fn bind_dns(address: SocketAddr, workers: NonZeroUsize) -> Result<warren_dns::So
 }
 
 /// Waits until the node needs other ports than `before`.
-async fn other_ports(
+async fn wanted_ports_changed(
     traffic: &mut watch::Receiver<Arc<TrafficView>>,
     own: NodeId,
     addresses: &BTreeSet<IpAddr>,
@@ -323,6 +356,7 @@ fn open(name: &SocketName) -> io::Result<OwnedFd> {
         Protocol::Udp => Type::DGRAM,
     };
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
+
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
@@ -335,6 +369,7 @@ fn open(name: &SocketName) -> io::Result<OwnedFd> {
         socket.set_freebind_v4(true)?;
         address.set_port(0);
     }
+
     socket.bind(&address.into())?;
     if protocol == Protocol::Tcp {
         socket.listen(BACKLOG)?;
@@ -343,13 +378,15 @@ fn open(name: &SocketName) -> io::Result<OwnedFd> {
 }
 
 /// Why a port cannot be opened, and what to do.
-fn reason((port_use, protocol, port, code): &Refused, address: SocketAddr) -> String {
-    let error = io::Error::from_raw_os_error(*code);
+fn reason(failure: &BindFailure, address: SocketAddr) -> String {
+    let BindFailure { port_use, protocol, port, errno } = failure;
+    let error = io::Error::from_raw_os_error(*errno);
     let instead = match port_use {
         PortUse::Routes => ", or start this node with --ingress off",
         PortUse::Published(_) => ", or publish another port",
         PortUse::Virtual(_) => "; until then, requests to the service bypass the proxy here",
     };
+
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             let who = listener_at(address, *protocol);
@@ -371,8 +408,8 @@ fn reason((port_use, protocol, port, code): &Refused, address: SocketAddr) -> St
     }
 }
 
-fn problem(port: &Refused, addresses: &[SocketAddr], reason: &str) -> String {
-    let (port_use, protocol, port, _) = port;
+fn problem(failure: &BindFailure, addresses: &[SocketAddr], reason: &str) -> String {
+    let BindFailure { port_use, protocol, port, .. } = failure;
     let more = match addresses.len() {
         0 | 1 => String::new(),
         count => format!(" and {} more", count - 1),

@@ -18,7 +18,7 @@ fn sockets() -> Sockets {
         workers: NonZeroUsize::MIN,
         sockets_max: 100,
     };
-    Sockets::new(settings, Open::new(), &[]).unwrap()
+    Sockets::new(settings, OpenSockets::new(), &[]).unwrap()
 }
 
 #[tokio::test]
@@ -119,8 +119,8 @@ async fn a_virtual_address_leaves_its_port_to_the_host() {
 
 #[tokio::test]
 async fn dns_sockets_of_an_earlier_run_are_used_again() {
-    let before = sockets_with_dns(Open::new(), "127.0.0.1:0");
-    let open: Open = before.open.clone();
+    let before = sockets_with_dns(OpenSockets::new(), "127.0.0.1:0");
+    let open: OpenSockets = before.open.clone();
     let again = sockets_with_dns(open.clone(), "127.0.0.1:0");
     assert_eq!(again.dns(), before.dns());
     assert_eq!(again.open.len(), 2, "one for TCP and one for UDP");
@@ -130,7 +130,7 @@ async fn dns_sockets_of_an_earlier_run_are_used_again() {
     assert!(other.open.keys().all(|name| name.address.ip() == IpAddr::from([127, 0, 0, 2])));
 }
 
-fn sockets_with_dns(open: Open, address: &str) -> Sockets {
+fn sockets_with_dns(open: OpenSockets, address: &str) -> Sockets {
     let Sockets { settings, .. } = sockets();
     Sockets::new(settings, open, &[address.parse().unwrap()]).unwrap()
 }

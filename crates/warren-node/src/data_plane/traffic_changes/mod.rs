@@ -89,6 +89,7 @@ impl TrafficChanges {
         let listener = control::listen(&path).and_then(Listener::from_fd).map_err(|error| {
             Error::new(Kind::Failed, format!("cannot listen at {}: {error}", path.display()))
         })?;
+
         let changes: Option<Vec<Change>> = dir.read_json(FILE).unwrap_or_else(|failure| {
             tracing::error!(why = %failure.message, "cannot read earlier traffic changes, they are lost");
             None
@@ -105,13 +106,16 @@ impl TrafficChanges {
 
     /// Accepts changes until `shutdown`.
     pub(super) async fn run(mut self, agent: Published, shutdown: CancellationToken) {
-        let (mut connected, mut leader) = (agent.connected.clone(), agent.leader.clone());
+        let mut connected = agent.connected.clone();
+        let mut leader = agent.leader.clone();
         loop {
+            // Overrides only last while there is no leader.
             if *connected.borrow_and_update() {
                 self.end(|_| true);
             }
+
             let ended = self.changes.iter().find_map(Change::report);
-            let recorded = record(ended, leader.borrow_and_update().clone());
+            let recorded = report_to_leader(ended, leader.borrow_and_update().clone());
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 Ok(()) = connected.changed() => {}
@@ -126,8 +130,8 @@ impl TrafficChanges {
     }
 
     async fn respond(&mut self, client: &control::Channel, agent: &Published) {
-        let asked = timeout(RESPONSE_TIMEOUT, client.receive::<internal::TrafficChange>()).await;
-        let Ok(Ok(Some((change, _)))) = asked else { return };
+        let request = timeout(RESPONSE_TIMEOUT, client.receive::<internal::TrafficChange>()).await;
+        let Ok(Ok(Some((change, _)))) = request else { return };
         let refused = self.accept(change, agent).err().unwrap_or_default();
         let result = internal::TrafficChangeResult { refused };
         if !matches!(timeout(RESPONSE_TIMEOUT, client.send(&result, &[])).await, Ok(Ok(()))) {
@@ -152,15 +156,16 @@ impl TrafficChanges {
         if is_new && self.changes.len() >= CHANGES_MAX {
             return Err(format!("{CHANGES_MAX} earlier changes still wait for a leader"));
         }
+
         let user = change.user.clone();
         let (service, weights) =
-            checked(change, &agent.traffic.borrow(), &agent.readiness.borrow())?;
+            validate_change(change, &agent.traffic.borrow(), &agent.readiness.borrow())?;
         let id = RequestId::generate().map_err(|error| error.to_string())?.to_string();
+
         self.end(|earlier| earlier.service == service);
         if is_new {
             tracing::warn!(%service, ?weights, user, "root sets the traffic of a service");
-            let (begun, ended) = (now(), None);
-            self.changes.push(Change { id, service, weights, user, begun, ended });
+            self.changes.push(Change { id, service, weights, user, begun: now(), ended: None });
             self.update();
         }
         Ok(())
@@ -169,13 +174,13 @@ impl TrafficChanges {
     /// Ends those changes for which `is_over` is true.
     fn end(&mut self, is_over: impl Fn(&Change) -> bool) {
         let applies = |change: &&mut Change| change.ended.is_none() && is_over(change);
-        let mut is_new = false;
+        let mut any_ended = false;
         for change in self.changes.iter_mut().filter(applies) {
             tracing::info!(service = %change.service, "traffic change ended");
             change.ended = Some(now());
-            is_new = true;
+            any_ended = true;
         }
-        if is_new {
+        if any_ended {
             self.update();
         }
     }
@@ -204,7 +209,7 @@ fn now() -> u64 {
 ///
 /// # Errors
 /// What is wrong with it.
-fn checked(
+fn validate_change(
     change: internal::TrafficChange,
     view: &TrafficView,
     readiness: &BTreeMap<TaskId, bool>,
@@ -212,12 +217,14 @@ fn checked(
     let name = ServiceName::parse(&change.service).map_err(|error| error.to_string())?;
     let service = view.services.get(&name);
     let service = service.ok_or_else(|| format!("this node knows no service named {name}"))?;
+
     let weights = change.weights.into_iter().map(traffic::weight).collect::<Result<Vec<_>, _>>();
     let weights = weights.map_err(|error| error.to_string())?;
     let total: u32 = weights.iter().map(|(_, weight)| u32::from(weight.per_mille())).sum();
     if !weights.is_empty() && total != u32::from(Weight::FULL.per_mille()) {
         return Err("the weights must add up to 100%".to_owned());
     }
+
     for (revision, _) in weights.iter().filter(|(_, weight)| *weight > Weight::ZERO) {
         let is_ready = service.endpoints.iter().any(|endpoint| {
             let is_down = readiness.get(&endpoint.task) == Some(&false);
@@ -232,13 +239,14 @@ fn checked(
 
 /// Retries reporting a change until the leader has recorded it, and returns its ID. Never completes without a change or
 /// a leader.
-async fn record(
+async fn report_to_leader(
     change: Option<internal::ReportTrafficChangeRequest>,
     leader: Option<Channel>,
 ) -> String {
     let (Some(change), Some(leader)) = (change, leader) else {
         return std::future::pending().await;
     };
+
     let mut leader = SessionsClient::new(leader);
     loop {
         let recorded = leader.report_traffic_change(change.clone());
@@ -260,12 +268,13 @@ async fn record(
 /// The node isn't running, or rejects the change. It only accepts one from root, and only while no leader is reachable.
 pub async fn set_traffic(data_dir: &Path, change: internal::TrafficChange) -> Result {
     let path = data_dir.join(ROOT_SOCKET);
-    let asked = async {
+    let call = async {
         let node = control::Channel::connect(&path).await?;
         node.send(&change, &[]).await?;
         node.receive::<internal::TrafficChangeResult>().await
     };
-    let response = timeout(RESPONSE_TIMEOUT, asked).await;
+
+    let response = timeout(RESPONSE_TIMEOUT, call).await;
     match response.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
         Ok(Some((result, _))) if result.refused.is_empty() => Ok(()),
         Ok(Some((result, _))) => Err(Error::new(Kind::Failed, result.refused)),

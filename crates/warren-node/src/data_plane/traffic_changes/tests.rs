@@ -31,14 +31,14 @@ fn change(service: &str, shares: &[(u32, u32)]) -> internal::TrafficChange {
 
 #[test]
 fn a_version_without_a_ready_task_gets_no_traffic() {
-    let checked = |service: &str, shares: &[(u32, u32)], down: &[u64]| {
+    let validate_change = |service: &str, shares: &[(u32, u32)], down: &[u64]| {
         let readiness = down.iter().map(|task| (TaskId(*task), false)).collect();
-        checked(change(service, shares), &view(), &readiness).map(|(_, weights)| weights)
+        validate_change(change(service, shares), &view(), &readiness).map(|(_, weights)| weights)
     };
     let full = vec![(RevisionNumber(2), Weight::FULL)];
-    assert_eq!(checked("web", &[(2, 1_000)], &[]), Ok(full));
-    assert_eq!(checked("web", &[], &[]), Ok(Vec::new()), "it ends");
-    assert!(checked("web", &[(1, 0), (2, 1_000)], &[]).is_ok());
+    assert_eq!(validate_change("web", &[(2, 1_000)], &[]), Ok(full));
+    assert_eq!(validate_change("web", &[], &[]), Ok(Vec::new()), "it ends");
+    assert!(validate_change("web", &[(1, 0), (2, 1_000)], &[]).is_ok());
     for (service, shares, down, why) in [
         ("db", &[(2, 1_000)][..], &[][..], "no service named db"),
         ("web", &[(2, 900)], &[], "add up to 100%"),
@@ -46,7 +46,7 @@ fn a_version_without_a_ready_task_gets_no_traffic() {
         ("web", &[(1, 100), (2, 900)], &[], "v1 of web has no ready task"),
         ("web", &[(2, 1_000)], &[2], "v2 of web has no ready task"),
     ] {
-        let refused = checked(service, shares, down).unwrap_err();
+        let refused = validate_change(service, shares, down).unwrap_err();
         assert!(refused.contains(why), "{refused}");
     }
 }
