@@ -55,10 +55,10 @@ pub(crate) struct CertificateHolder {
 impl CertificateHolder {
     /// Renews the certificate when it is due, until `shutdown`.
     pub(crate) async fn keep_fresh(self, signer: Signer, shutdown: CancellationToken) {
-        let mut shown = self.identity.credentials();
+        let mut credentials = self.identity.credentials();
         loop {
-            shown.mark_unchanged();
-            let wait = match self.due() {
+            credentials.mark_unchanged();
+            let wait = match self.time_until_renewal() {
                 Some(left) if left > SOON => CHECK_INTERVAL,
                 Some(left) if left > Duration::ZERO => CHECK_INTERVAL_SHORT,
                 Some(_) | None => match self.renew(&signer).await {
@@ -72,32 +72,34 @@ impl CertificateHolder {
                     }
                 },
             };
+
             // Check again after a renewal or a CA change.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = sleep(wait) => {}
-                Ok(()) = shown.changed(), if wait > RETRY => {}
+                Ok(()) = credentials.changed(), if wait > RETRY => {}
             }
         }
     }
 
     /// The time until renewal. `None` means renew now, because the time is unknown or a different CA signed the
     /// certificate.
-    fn due(&self) -> Option<Duration> {
-        let shown = self.identity.credentials().borrow().clone()?;
-        let certificate = shown.certificate_der().ok()?;
-        if !is_signed_by(&certificate, &shown.authority_der().ok()?) {
+    fn time_until_renewal(&self) -> Option<Duration> {
+        let credentials = self.identity.credentials().borrow().clone()?;
+        let certificate = credentials.certificate_der().ok()?;
+        if !is_signed_by(&certificate, &credentials.authority_der().ok()?) {
             return None;
         }
-        let (validity, spread) =
-            (validity_of(&certificate).ok()?, self.identity.fingerprint().0[0]);
-        Some(validity.until_renewal(spread, SystemTime::now()))
+
+        let validity = validity_of(&certificate).ok()?;
+        let jitter = self.identity.fingerprint().0[0];
+        Some(validity.until_renewal(jitter, SystemTime::now()))
     }
 
     async fn renew(&self, signer: &Signer) -> Result {
         match signer {
             Signer::Itself(node_ca) => self.sign(node_ca),
-            Signer::Managers => self.ask().await.map(drop),
+            Signer::Managers => self.request_certificate().await.map(drop),
         }
     }
 
@@ -112,6 +114,7 @@ impl CertificateHolder {
         let certificate = node_ca
             .certify(&request, self.member.node, Role::Manager)
             .map_err(|error| refused(&error))?;
+
         let authority = node_ca.authority_pem();
         let authority = authority
             .ok_or_else(|| Error::new(Kind::Failed, "the cluster has no authority yet"))?;
@@ -122,24 +125,24 @@ impl CertificateHolder {
     ///
     /// # Errors
     /// No manager signed the certificate. The error has the last reason.
-    pub(crate) async fn ask(&self) -> Result<Role> {
-        let mut last = Error::new(Kind::Unreachable, "no manager is known");
+    pub(crate) async fn request_certificate(&self) -> Result<Role> {
+        let mut last_error = Error::new(Kind::Unreachable, "no manager is known");
         let dialer = self.identity.dialer();
         for address in dialer.managers() {
             let channel = dialer.connect(&Target::Tcp(address.clone())).await;
             let response = match channel {
-                Ok(channel) => self.renew_by(channel).await,
+                Ok(channel) => self.call_renew(channel).await,
                 Err(error) => Err(Error::new(Kind::Unreachable, error)),
             };
             match response {
-                Ok(response) => return self.keep(response),
-                Err(failure) => last = failure,
+                Ok(response) => return self.store_renewal(response),
+                Err(failure) => last_error = failure,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    fn keep(&self, response: internal::RenewResponse) -> Result<Role> {
+    fn store_renewal(&self, response: internal::RenewResponse) -> Result<Role> {
         if let Some(seal) = SealKeys::parse(&response.seal_key) {
             self.identity.keep_seal(&self.dir, &seal)?;
         }
@@ -147,7 +150,7 @@ impl CertificateHolder {
         Ok(if response.role == "manager" { Role::Manager } else { Role::Worker })
     }
 
-    async fn renew_by(&self, channel: Channel) -> Result<internal::RenewResponse> {
+    async fn call_renew(&self, channel: Channel) -> Result<internal::RenewResponse> {
         let request = internal::RenewRequest { certificate_request: self.identity.request()? };
         let mut client = MembershipClient::new(channel);
         let response = timeout(RESPONSE_TIMEOUT, client.renew(request)).await;
@@ -165,32 +168,45 @@ impl CertificateHolder {
     ) -> Role {
         loop {
             let wanted = *wanted_role.borrow_and_update();
-            if wanted.is_some_and(|wanted| wanted != self.member.role) {
-                if wanted == Some(Role::Manager) && !port.can_open() {
-                    sleep(RETRY).await;
-                    continue;
+            if wanted.is_none_or(|wanted| wanted == self.member.role) {
+                if wanted_role.changed().await.is_err() {
+                    std::future::pending::<()>().await;
                 }
-                match self.ask().await {
-                    Ok(role) if role != self.member.role => {
-                        // A node that becomes a manager again starts without a log.
-                        let kept = self.identity.change_member(&self.dir, |member| {
-                            (member.role, member.had_log) = (role, false);
-                        });
-                        match kept {
-                            Ok(()) => return role,
-                            Err(failure) => tracing::error!(why = %failure, "new role not stored"),
-                        }
-                    }
-                    Ok(_) => tracing::debug!("the manager does not know the new role yet"),
-                    Err(failure) => {
-                        tracing::warn!(why = %failure, "no certificate for the new role")
-                    }
-                }
-                sleep(RETRY).await;
-            } else if wanted_role.changed().await.is_err() {
-                std::future::pending::<()>().await;
+                continue;
             }
+
+            let lacks_port = wanted == Some(Role::Manager) && !port.can_open();
+            if !lacks_port && let Some(role) = self.try_change_role().await {
+                return role;
+            }
+            sleep(RETRY).await;
         }
+    }
+
+    /// Requests a certificate and, if it's for a new role, stores and returns that role. Failures are logged.
+    async fn try_change_role(&self) -> Option<Role> {
+        let role = match self.request_certificate().await {
+            Ok(role) => role,
+            Err(failure) => {
+                tracing::warn!(why = %failure, "no certificate for the new role");
+                return None;
+            }
+        };
+        if role == self.member.role {
+            tracing::debug!("the manager does not know the new role yet");
+            return None;
+        }
+
+        let stored = self.identity.change_member(&self.dir, |member| {
+            member.role = role;
+            // A node that becomes a manager again starts without a log.
+            member.had_log = false;
+        });
+        if let Err(failure) = stored {
+            tracing::error!(why = %failure, "new role not stored");
+            return None;
+        }
+        Some(role)
     }
 }
 
@@ -209,21 +225,19 @@ impl ManagerPort {
     /// Whether the port can be bound. If the node stopped to change roles and then failed to start, its tasks would be
     /// left without an agent, so it keeps its role and reports the problem until the port is available.
     fn can_open(&self) -> bool {
-        let begins = "cannot become a manager: ";
-        let refused = match self.is_open {
-            true => None,
-            false => server::bind(self.listen).err(),
-        };
-        let problem = refused.map(|Error { message, hint, .. }| {
-            format!("{begins}{message}: {hint}, and restart Warren")
+        let prefix = "cannot become a manager: ";
+        let bind_error = if self.is_open { None } else { server::bind(self.listen).err() };
+        let problem = bind_error.map(|Error { message, hint, .. }| {
+            format!("{prefix}{message}: {hint}, and restart Warren")
         });
+
         let is_new = self.problems.send_if_modified(|problems| {
             let before = problems.clone();
-            problems.retain(|known| !known.starts_with(begins));
+            problems.retain(|known| !known.starts_with(prefix));
             problems.extend(problem.clone());
             *problems != before
         });
-        if let (true, Some(problem)) = (is_new, &problem) {
+        if is_new && let Some(problem) = &problem {
             tracing::warn!(problem, "this node cannot change its role");
         }
         problem.is_none()

@@ -38,25 +38,30 @@ pub(crate) async fn join(
         Error::usage("--join needs --token")
             .hint("`warren cluster token` on a manager of the cluster prints both")
     })?;
+
     let authority = authority_of(&join.manager, token).await?;
     let refused =
         |error: ConnectError| Error::new(Kind::Unreachable, format!("{}: {error}", join.manager));
     let channel = connect_by_ca(&join.manager, &authority).await.map_err(refused)?;
     let mut client = MembershipClient::new(channel);
+
     if has_pool {
         // Check before joining; afterwards, the cluster would be left waiting for this machine.
         let known =
-            awaited(&join.manager, client.get_managers(internal::GetManagersRequest {})).await?;
+            call_with_timeout(&join.manager, client.get_managers(internal::GetManagersRequest {}))
+                .await?;
         let pool: Ipv4Net = known.pool.parse().map_err(|_| invalid_response("pool"))?;
         network::check_free(pool).await.map_err(|failure| pool_taken(&failure.message))?;
     }
+
     let request = internal::JoinRequest {
         secret: token.secret.to_text().to_string(),
         certificate_request: identity.request()?,
         hello: Some(hello),
     };
-    let joined = awaited(&join.manager, client.join(request)).await?;
+    let joined = call_with_timeout(&join.manager, client.join(request)).await?;
     let member = member_of(&joined, &token.secret)?;
+
     if let Some(seal) = SealKeys::parse(&joined.seal_key) {
         identity.keep_seal(dir, &seal)?;
     }
@@ -80,10 +85,11 @@ pub(crate) async fn confirm(
     member: &Member,
 ) -> Result {
     let Some(token) = join.token.as_ref() else { return Ok(()) };
-    let used = hex(&token.secret.hash());
-    if member.token == used {
+    let token_hash = hex(&token.secret.hash());
+    if member.token == token_hash {
         return Ok(());
     }
+
     let authority = authority_of(&join.manager, token).await?;
     let failure = |why: &dyn std::fmt::Display| {
         Error::new(Kind::Unreachable, format!("{}: {why}", join.manager))
@@ -91,13 +97,15 @@ pub(crate) async fn confirm(
     };
     let channel = connect_by_ca(&join.manager, &authority).await;
     let mut client = MembershipClient::new(channel.map_err(|error| failure(&error))?);
+
     let reply = timeout(JOIN_TIMEOUT, client.get_managers(internal::GetManagersRequest {})).await;
     let reply = reply.map_err(|_| failure(&format!("no response within {JOIN_TIMEOUT:?}")))?;
     let reply = reply.map_err(|status| failure(&status.message()))?.into_inner();
     let managers = parse(&reply.managers).map_err(|error| failure(&error))?;
+
     identity.change_member(dir, |member| {
         member.managers = managers;
-        member.token = used;
+        member.token = token_hash;
     })?;
     identity.trust_ca(dir, &authority)?;
     tracing::info!(manager = join.manager, "an operator confirmed the managers of the cluster");
@@ -126,19 +134,19 @@ pub(crate) fn pool_taken(overlap: &str) -> Error {
     )
 }
 
-/// Refuses to join this process itself, which listens at `taken`.
+/// Refuses to join this process itself, which listens at `listen`.
 ///
 /// # Errors
 /// `manager` is the address of this process.
-pub(crate) fn check_not_self(manager: &str, taken: Option<SocketAddr>) -> Result {
-    let Some(taken) = taken else { return Ok(()) };
+pub(crate) fn check_not_self(manager: &str, listen: Option<SocketAddr>) -> Result {
+    let Some(listen) = listen else { return Ok(()) };
     // An unresolvable hostname isn't an error here; the connection attempt will report it.
     let found = manager.to_socket_addrs().into_iter().flatten();
     let is_ours = |address: &SocketAddr| {
         // Only an address of this machine can be bound.
         let here = || UdpSocket::bind((address.ip(), 0)).is_ok();
-        address.port() == taken.port()
-            && (address.ip() == taken.ip() || (taken.ip().is_unspecified() && here()))
+        address.port() == listen.port()
+            && (address.ip() == listen.ip() || (listen.ip().is_unspecified() && here()))
     };
     match found.into_iter().find(is_ours) {
         None => Ok(()),
@@ -149,7 +157,7 @@ pub(crate) fn check_not_self(manager: &str, taken: Option<SocketAddr>) -> Result
 }
 
 /// Awaits a manager's response during a join, with a timeout.
-async fn awaited<T>(
+async fn call_with_timeout<T>(
     manager: &str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T> {

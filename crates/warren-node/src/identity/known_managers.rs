@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a worker without a leader keeps trusting the managers it knows. It's longer than an election, and bounds
 /// how long a stolen manager that has since been removed could deceive the worker.
-const TRUSTED_ALONE: Duration = Duration::from_secs(60);
+const LEADERLESS_TRUST_MAX: Duration = Duration::from_secs(60);
 
 /// The wait before a node asks the managers again.
 const RETRY: Duration = Duration::from_secs(5);
@@ -47,7 +47,8 @@ pub(crate) async fn follow_state(
     stop: CancellationToken,
 ) {
     let CertificateHolder { identity, dir, .. } = &holder;
-    let (mut states, mut ask_at) = (raft.state(), Instant::now() + RETRY);
+    let mut states = raft.state();
+    let mut discover_at = Instant::now() + RETRY;
     let mut advise_at = Instant::now() + ADVICE_INTERVAL;
     loop {
         // A replay passes through every former list of managers and every former CA. Adopting one would lock out
@@ -69,17 +70,19 @@ pub(crate) async fn follow_state(
             if let Some(trust) = state.trust() {
                 log_failure(identity.trust_ca(dir, &to_pem(&trust.authority)));
             }
-        } else if ask_at <= Instant::now() {
+        } else if discover_at <= Instant::now() {
             stop.run_until_cancelled(async { log_failure(trust_newer(identity, dir).await) }).await;
-            ask_at = Instant::now() + RETRY;
+            discover_at = Instant::now() + RETRY;
         }
-        let look = Instant::now() + CHECK_INTERVAL;
+
+        // Sleep until the next poll, or until the nodes or the CA change.
+        let poll_at = Instant::now() + CHECK_INTERVAL;
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = sleep_until(look) => break,
+                () = sleep_until(poll_at) => break,
                 changed = states.changed() => match changed {
-                    Ok(()) if has_same(&states.borrow(), &state) => {}
+                    Ok(()) if same_nodes_and_ca(&states.borrow(), &state) => {}
                     Ok(()) => break,
                     Err(_) => return,
                 },
@@ -91,7 +94,7 @@ pub(crate) async fn follow_state(
 /// Trusts the managers that were added while this one was away, since one of them may lead by now. It drops nobody: an
 /// election may need the vote of a demoted manager, which the others no longer list.
 async fn trust_newer(identity: &Identity, dir: &DataDir) -> Result {
-    let (mut known, discovery) = ask_known(identity, dir, &[]).await?;
+    let (mut known, discovery) = query_known(identity, dir, &[]).await?;
     if let Conclusion::Changed { mut managers, .. } = discovery.conclusion {
         managers.retain(|new| known.iter().all(|old| old.node != new.node));
         known.extend(managers);
@@ -100,20 +103,20 @@ async fn trust_newer(identity: &Identity, dir: &DataDir) -> Result {
 }
 
 /// Asks the remembered managers for the current list. Returns them with their responses.
-async fn ask_known(
+async fn query_known(
     identity: &Identity,
     dir: &DataDir,
     elsewhere: &[String],
 ) -> Result<(Vec<KnownManager>, Discovery)> {
     let known = identity.member(dir)?.map(|member| member.managers).unwrap_or_default();
-    let shown = identity.credentials();
-    let ca = shown.borrow().as_ref().and_then(|shown| shown.authority_der().ok());
-    let discovery = ask_managers(&known, &ca.unwrap_or_default(), &shown, elsewhere).await;
+    let credentials = identity.credentials();
+    let ca = credentials.borrow().as_ref().and_then(|credentials| credentials.authority_der().ok());
+    let discovery = ask_managers(&known, &ca.unwrap_or_default(), &credentials, elsewhere).await;
     Ok((known, discovery))
 }
 
 /// Whether the nodes and the CA are the same in both.
-fn has_same(one: &State, other: &State) -> bool {
+fn same_nodes_and_ca(one: &State, other: &State) -> bool {
     one.has_nodes_of(other) && one.trust() == other.trust()
 }
 
@@ -126,12 +129,16 @@ async fn follow_keys(node_ca: &NodeCa, holder: &CertificateHolder) {
         Ok(Some(keys)) => log_failure(identity.keep_seal(dir, keys)),
         Err(error) => {
             tracing::warn!(%error, "this manager does not have the cluster's seal key, asking for it");
-            match holder.ask().await {
-                Ok(_) => {
-                    let keys = identity.seal(dir);
-                    log_failure(keys.map(|keys| keys.iter().for_each(|key| node_ca.take(key))));
-                }
-                Err(failure) => tracing::warn!(why = %failure, "no manager sent the seal key"),
+            if let Err(failure) = holder.request_certificate().await {
+                tracing::warn!(why = %failure, "no manager sent the seal key");
+                return;
+            }
+
+            // The renewal has stored the keys that came with the certificate.
+            match identity.seal(dir) {
+                Ok(Some(keys)) => node_ca.take(&keys),
+                Ok(None) => {}
+                Err(failure) => log_failure(Err(failure)),
             }
         }
     }
@@ -147,12 +154,12 @@ pub(crate) struct TrustedManagers {
 
 impl TrustedManagers {
     /// Updates the list with what the leader sends to the agent, until `stop`.
-    pub(crate) async fn follow(self, mut known: Published, stop: CancellationToken) {
+    pub(crate) async fn follow(self, mut agent: Published, stop: CancellationToken) {
         let work = async {
             loop {
                 self.identity.trust_nobody();
                 self.discover().await;
-                self.follow_leader(&mut known).await;
+                self.follow_leader(&mut agent).await;
             }
         };
         tokio::select! {
@@ -165,7 +172,7 @@ impl TrustedManagers {
     async fn discover(&self) {
         let mut warned = String::new();
         loop {
-            let why = match self.ask().await {
+            let why = match self.discover_once().await {
                 Ok(None) => return,
                 Ok(Some(why)) => why,
                 Err(failure) => failure.to_string(),
@@ -179,9 +186,10 @@ impl TrustedManagers {
     }
 
     /// Asks the remembered managers once. If the worker can trust none of them, returns the reason.
-    async fn ask(&self) -> Result<Option<String>> {
+    async fn discover_once(&self) -> Result<Option<String>> {
         let (known, Discovery { conclusion, ca, failures, .. }) =
-            ask_known(&self.identity, &self.dir, &self.elsewhere).await?;
+            query_known(&self.identity, &self.dir, &self.elsewhere).await?;
+
         match conclusion {
             Conclusion::Unchanged => {
                 if !failures.is_empty() {
@@ -215,42 +223,42 @@ impl TrustedManagers {
     }
 
     /// Follows the leader until the worker has been without one for too long.
-    async fn follow_leader(&self, known: &mut Published) {
-        let mut heard = Instant::now();
-        while heard.elapsed() < TRUSTED_ALONE {
+    async fn follow_leader(&self, agent: &mut Published) {
+        let mut last_connected = Instant::now();
+        while last_connected.elapsed() < LEADERLESS_TRUST_MAX {
             tokio::select! {
-                Ok(()) = known.managers.changed() => {
-                    let managers = known.managers.borrow_and_update().clone();
+                Ok(()) = agent.managers.changed() => {
+                    let managers = agent.managers.borrow_and_update().clone();
                     if let Some(managers) = managers {
-                        log_failure(self.take(&managers));
+                        log_failure(self.apply_update(&managers));
                     }
                 }
                 () = sleep(CHECK_INTERVAL) => {}
             }
-            if *known.connected.borrow() {
-                heard = Instant::now();
+            if *agent.connected.borrow() {
+                last_connected = Instant::now();
             }
         }
         tracing::info!("no leader for a minute, asking all managers for the current list");
     }
 
-    fn take(&self, said: &v1::Managers) -> Result {
-        let managers = parse(&said.managers).map_err(failed)?;
+    fn apply_update(&self, update: &v1::Managers) -> Result {
+        let managers = parse(&update.managers).map_err(failed)?;
         // A new leader may not know its own address yet.
         if !managers.is_empty() {
             self.identity.trust(&self.dir, managers)?;
         }
-        if said.ca.is_empty() {
+        if update.ca.is_empty() {
             Ok(())
         } else {
-            self.identity.trust_ca(&self.dir, &to_pem(&said.ca))
+            self.identity.trust_ca(&self.dir, &to_pem(&update.ca))
         }
     }
 }
 
 /// Logs a failed write. A disk that is full for a moment does not stop a node.
-fn log_failure(kept: Result) {
-    if let Err(failure) = kept {
+fn log_failure(result: Result) {
+    if let Err(failure) = result {
         tracing::error!(why = %failure, "cannot store the list of managers");
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct Identity {
     credentials: watch::Sender<Option<Credentials>>,
     managers: watch::Sender<Vec<KnownManager>>,
     /// Held while `member.json` is changed.
-    changing: Mutex<()>,
+    member_lock: Mutex<()>,
 }
 
 impl Identity {
@@ -81,6 +81,7 @@ impl Identity {
                 key
             }
         };
+
         let credentials = match (dir.read_text(AUTHORITY)?, dir.read_text(CERTIFICATE)?) {
             (Some(authority), Some(certificate)) => Some(key.credentials(authority, certificate)),
             _ => None,
@@ -90,7 +91,7 @@ impl Identity {
             key,
             credentials,
             managers: watch::channel(Vec::new()).0,
-            changing: Mutex::default(),
+            member_lock: Mutex::default(),
         })
     }
 
@@ -158,7 +159,7 @@ impl Identity {
     /// # Errors
     /// The file cannot be read or written.
     pub(crate) fn change_member(&self, dir: &DataDir, change: impl FnOnce(&mut Member)) -> Result {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.member_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(before) = self.member(dir)? else { return Ok(()) };
         let mut member = before.clone();
         change(&mut member);
@@ -170,11 +171,11 @@ impl Identity {
     /// # Errors
     /// The file cannot be written.
     pub(crate) fn trust_ca(&self, dir: &DataDir, ca: &str) -> Result {
-        let shown = self.credentials.borrow().clone();
-        match shown {
-            Some(shown) if shown.authority != ca => {
+        let current = self.credentials.borrow().clone();
+        match current {
+            Some(current) if current.authority != ca => {
                 tracing::info!("the cluster has a new CA");
-                self.certified(dir, ca.to_owned(), shown.certificate)
+                self.certified(dir, ca.to_owned(), current.certificate)
             }
             Some(_) | None => Ok(()),
         }
@@ -201,8 +202,8 @@ impl Identity {
     /// # Errors
     /// The node has no certificate yet, or a file cannot be written.
     pub(crate) fn renewed(&self, dir: &DataDir, certificate: String) -> Result {
-        let shown = self.credentials.borrow().clone();
-        let ca = shown.map(|shown| shown.authority);
+        let current = self.credentials.borrow().clone();
+        let ca = current.map(|current| current.authority);
         let ca = ca.ok_or_else(|| Error::new(Kind::Failed, "this node has not joined yet"))?;
         self.certified(dir, ca, certificate)
     }
@@ -274,10 +275,12 @@ impl NodeFiles {
                     .hint("run this as the user that runs Warren, usually root, and name its directory with --data-dir")
             })
         };
+
         let member = serde_json::from_str::<Member>(&text(MEMBER)?);
         let member = member.map_err(|error| {
             Error::new(Kind::Failed, format!("{}: {error}", path.join(MEMBER).display()))
         })?;
+
         let key = NodeKey::from_pem(&text(KEY)?).map_err(failed)?;
         let credentials = key.credentials(text(AUTHORITY)?, text(CERTIFICATE)?);
         let credentials = watch::channel(Some(credentials)).1;

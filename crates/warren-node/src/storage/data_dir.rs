@@ -79,59 +79,10 @@ impl DataDir {
     /// # Errors
     /// The directory cannot be created or written, or another process has locked it. The error names that process.
     pub(crate) async fn claim(path: &Path) -> Result<Self> {
-        let shown = path.display();
-        let unusable = |what: &str, error: std::io::Error| {
-            Error::new(Kind::Failed, format!("{what} the data directory {shown}: {error}")).hint(
-                match error.kind() {
-                    ErrorKind::StorageFull => {
-                        "free some space, or choose another directory with --data-dir"
-                    }
-                    ErrorKind::ReadOnlyFilesystem => {
-                        "make the file system writable, or choose another directory with --data-dir"
-                    }
-                    ErrorKind::NotADirectory => "choose a directory with --data-dir",
-                    _ => "run this as root, or choose a writable directory with --data-dir",
-                },
-            )
-        };
-        if path.exists() && !path.is_dir() {
-            return Err(unusable("cannot use", ErrorKind::NotADirectory.into()));
-        }
-        // Libraries write some of the files here, and they don't set a mode.
-        umask(Mode::from_bits_truncate(0o077));
-        if !path.exists() {
-            let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-            made.map_err(|error| unusable("cannot create", error))?;
-        }
-        let may = AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK;
-        access(path, may).map_err(|error| unusable("cannot write to", error.into()))?;
-        let file = path.join(LOCK);
-        let mut lock = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(&file)
-            .map_err(|error| unusable("cannot write to", error))?;
-        match try_lock(&lock).await {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let by = read_pid(&mut lock).map(|pid| format!(" as process {pid}"));
-                let why = format!("Warren already runs on {shown}{}", by.unwrap_or_default());
-                return Err(Error::new(Kind::Failed, why).hint(
-                    "stop it with `warren down`, or choose another directory with --data-dir",
-                ));
-            }
-            Err(TryLockError::Error(error)) => return Err(unusable("cannot lock", error)),
-        }
-        let mut write = || {
-            lock.set_len(0)?;
-            lock.rewind()?;
-            write!(lock, "{}", std::process::id())
-        };
-        write().map_err(|error| unusable("cannot write to", error))?;
+        ensure_writable(path)?;
+        let lock = acquire_lock(path).await?;
         let claimed = Self { path: path.to_owned(), _lock: lock };
+
         // These files may be left from an earlier run.
         claimed.delete_run_info();
         let _ = std::fs::remove_file(path.join(DOWN_PROBLEM));
@@ -180,8 +131,8 @@ impl DataDir {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn store_runtime(&self, kept: &StoredRuntime) -> Result {
-        self.write_json(NODE, kept)
+    pub(crate) fn store_runtime(&self, runtime: &StoredRuntime) -> Result {
+        self.write_json(NODE, runtime)
     }
 
     /// Reads a JSON file. `None` if it does not exist.
@@ -237,14 +188,15 @@ impl DataDir {
     /// must not be able to decrypt the cluster's secrets. If it becomes a manager again, the other managers send it
     /// both.
     pub(crate) fn forget_log(&self) {
-        let [log, mark, seal] =
-            ["raft", "raft.mark", "pki/seal.key"].map(|name| self.path.join(name));
-        let deleted = std::fs::remove_dir_all(&log);
+        let log = self.path.join("raft");
+        let mark = self.path.join("raft.mark");
+        let seal = self.path.join("pki/seal.key");
         let deleted = [
-            (&log, deleted),
+            (&log, std::fs::remove_dir_all(&log)),
             (&mark, std::fs::remove_file(&mark)),
             (&seal, std::fs::remove_file(&seal)),
         ];
+
         for (path, deleted) in deleted {
             if let Err(error) = deleted
                 && error.kind() != ErrorKind::NotFound
@@ -261,6 +213,63 @@ impl DataDir {
             Error::new(Kind::Failed, format!("cannot write {}: {error}", path.display()))
         })
     }
+}
+
+/// Creates the data directory if it's missing, and checks that this process can use it. Also sets the process's umask.
+fn ensure_writable(path: &Path) -> Result {
+    if path.exists() && !path.is_dir() {
+        return Err(unusable(path, "cannot use", ErrorKind::NotADirectory.into()));
+    }
+
+    // Libraries write some of the files here, and they don't set a mode.
+    umask(Mode::from_bits_truncate(0o077));
+    if !path.exists() {
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.map_err(|error| unusable(path, "cannot create", error))?;
+    }
+
+    let needed = AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK;
+    access(path, needed).map_err(|error| unusable(path, "cannot write to", error.into()))
+}
+
+/// Locks the data directory, and records this process's ID in the lock file.
+async fn acquire_lock(path: &Path) -> Result<File> {
+    let mut lock = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path.join(LOCK))
+        .map_err(|error| unusable(path, "cannot write to", error))?;
+
+    match try_lock(&lock).await {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            let by = read_pid(&mut lock).map(|pid| format!(" as process {pid}"));
+            let why =
+                format!("Warren already runs on {}{}", path.display(), by.unwrap_or_default());
+            return Err(Error::new(Kind::Failed, why)
+                .hint("stop it with `warren down`, or choose another directory with --data-dir"));
+        }
+        Err(TryLockError::Error(error)) => return Err(unusable(path, "cannot lock", error)),
+    }
+
+    write_pid(&mut lock).map_err(|error| unusable(path, "cannot write to", error))?;
+    Ok(lock)
+}
+
+fn unusable(path: &Path, what: &str, error: std::io::Error) -> Error {
+    let hint = match error.kind() {
+        ErrorKind::StorageFull => "free some space, or choose another directory with --data-dir",
+        ErrorKind::ReadOnlyFilesystem => {
+            "make the file system writable, or choose another directory with --data-dir"
+        }
+        ErrorKind::NotADirectory => "choose a directory with --data-dir",
+        _ => "run this as root, or choose a writable directory with --data-dir",
+    };
+    let why = format!("{what} the data directory {}: {error}", path.display());
+    Error::new(Kind::Failed, why).hint(hint)
 }
 
 /// Takes the lock, with retries because [`running_process`] also holds it briefly.
@@ -307,6 +316,12 @@ pub(crate) fn runtime_in(path: &Path) -> Option<StoredRuntime> {
     read(&path.join(NODE)).ok().flatten()
 }
 
+fn write_pid(lock: &mut File) -> std::io::Result<()> {
+    lock.set_len(0)?;
+    lock.rewind()?;
+    write!(lock, "{}", std::process::id())
+}
+
 fn read_pid(lock: &mut File) -> Option<u32> {
     let mut text = String::new();
     lock.take(PID_BYTES_MAX).read_to_string(&mut text).ok()?;
@@ -330,6 +345,7 @@ pub fn running_process(path: &Path) -> Result<Option<(u32, Option<RunInfo>)>> {
             .hint("run this as the user that runs Warren, usually root: sudo warren …"));
         }
     };
+
     match lock.try_lock_shared() {
         Ok(()) => Ok(None),
         Err(TryLockError::WouldBlock) => {

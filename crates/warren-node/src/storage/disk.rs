@@ -24,7 +24,7 @@ pub(crate) async fn watch(
 ) {
     let mut reported = Problems::new();
     loop {
-        for problem in conditions::report(&problems, &mut reported, look(&path).await) {
+        for problem in conditions::report(&problems, &mut reported, check(&path).await) {
             tracing::warn!(problem, "the disk is nearly full");
         }
         tokio::select! {
@@ -48,13 +48,13 @@ pub(crate) async fn space(path: &Path) -> Option<Space> {
     Some(Space { free: disk.blocks_available() * size, total: disk.blocks() * size })
 }
 
-async fn look(path: &Path) -> Problems {
+async fn check(path: &Path) -> Problems {
     space(path).await.and_then(|space| problem(path, space.free, space.total)).into_iter().collect()
 }
 
-pub(crate) fn problem(path: &Path, left: u64, all: u64) -> Option<String> {
-    let little = left < FREE_BYTES_MIN && left < all / FREE_PART_MIN;
-    little.then(|| {
+pub(crate) fn problem(path: &Path, free: u64, total: u64) -> Option<String> {
+    let is_low = free < FREE_BYTES_MIN && free < total / FREE_PART_MIN;
+    is_low.then(|| {
         format!(
             "the disk of {} is nearly full: free some space, because a manager with a full disk cannot lead or write \
              changes",
@@ -78,6 +78,6 @@ mod tests {
             let told = problem(path, left, all).unwrap();
             assert!(told.contains("/var/lib/warren is nearly full"), "{told}");
         }
-        assert_eq!(look(Path::new("/nowhere/at/all")).await, Problems::new(), "not known");
+        assert_eq!(check(Path::new("/nowhere/at/all")).await, Problems::new(), "not known");
     }
 }

@@ -24,7 +24,8 @@ pub(crate) fn restrict(path: &Path) -> Result {
 }
 
 fn restrict_all(path: &Path) -> io::Result<()> {
-    let (mut files, mut is_shared) = (Vec::new(), false);
+    let mut files = Vec::new();
+    let mut is_shared = false;
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -42,6 +43,7 @@ fn restrict_all(path: &Path) -> io::Result<()> {
             _ => files.push(entry.path()),
         }
     }
+
     if is_shared {
         return Ok(());
     }

@@ -81,56 +81,62 @@ pub fn has_cluster(path: &Path) -> bool {
 ///
 /// # Errors
 /// The backup does not contain what was asked for, or the directory cannot be written.
-pub async fn restore(path: &Path, state: State, wanted: Restore) -> Result<Restored> {
+pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Restored> {
     let refused = |why: String| Error::new(Kind::Failed, why);
     let cluster = cluster_of(&state)?;
-    let most = cluster.epoch.saturating_add(EPOCHS_AHEAD_MAX);
-    if wanted.epoch > most {
-        return Err(Error::usage(format!("--epoch: {} is too high", wanted.epoch)).hint(format!(
-            "the backup is from epoch {}; write a number one higher than the last restore printed, at most {most}",
+    let epoch_max = cluster.epoch.saturating_add(EPOCHS_AHEAD_MAX);
+    if options.epoch > epoch_max {
+        return Err(Error::usage(format!("--epoch: {} is too high", options.epoch)).hint(format!(
+            "the backup is from epoch {}; write a number one higher than the last restore printed, at most {epoch_max}",
             cluster.epoch
         )));
     }
+
     let trust = state.trust().cloned();
     let trust = trust.ok_or_else(|| refused("the backup contains no CA".to_owned()))?;
-    let kind: StoreKind = wanted
+    let kind: StoreKind = options
         .store
         .parse()
         .map_err(|error: warren_raft::UnknownStore| Error::usage(format!("--store: {error}")))?;
-    let node = chosen(&state, &wanted)?;
+
+    let node = choose_node(&state, &options)?;
     let known =
         state.node(node).ok_or_else(|| refused(format!("the backup has no node {node}")))?;
-    let kept = known
-        .facts
-        .runtime
-        .starts_with("process")
+    // Process tasks have a loopback subnet that the node picks itself, so it must get the same one again.
+    let runs_processes = known.facts.runtime.starts_with("process");
+    let runtime = runs_processes
         .then(|| StoredRuntime { runtime: "process".to_owned(), subnet: Some(known.subnet) });
-    let seal_keys = SealKeys::new(wanted.seal_key);
+
+    let seal_keys = SealKeys::new(options.seal_key);
     let authority = open_authority(&trust, &seal_keys).map_err(failed)?;
+
+    // Nothing has been written so far. The node first needs a key and a certificate.
     let dir = DataDir::claim(path).await?;
-    if node.to_string() == wanted.from && !wanted.node_key.is_empty() {
+    if node.to_string() == options.from && !options.node_key.is_empty() {
         // The other nodes recognise the manager by this key.
-        Identity::keep_key(&dir, &wanted.node_key)?;
+        Identity::keep_key(&dir, &options.node_key)?;
     }
     let identity = Identity::load_or_make(&dir)?;
     let request = CertificateRequest::parse(&identity.request()?).map_err(failed)?;
     let subject = Subject { node: node.to_string(), manager: true };
     let certificate =
         authority.sign(&request, &subject, SystemTime::now(), CERTIFICATE_LIFE).map_err(failed)?;
+
     let key = identity.fingerprint().to_string();
     let mut state = next_epoch(state, node, Some(key), "restore")?;
     // Each epoch starts a new number range, so it can't collide with an earlier epoch that some node may still
     // remember.
-    while epoch_of(&state) < wanted.epoch {
+    while epoch_of(&state) < options.epoch {
         state = next_epoch(state, node, None, "restore")?;
     }
     let epoch = epoch_of(&state);
-    let new_log = NewLog { state, node, address: String::new(), term: wanted.term + 1 };
+
+    let new_log = NewLog { state, node, address: String::new(), term: options.term + 1 };
     create_log(path, &kind, &new_log).map_err(failed)?;
     identity.keep_seal(&dir, &seal_keys)?;
     identity.certified(&dir, to_pem(&trust.authority), certificate)?;
-    if let Some(kept) = &kept {
-        dir.store_runtime(kept)?;
+    if let Some(runtime) = &runtime {
+        dir.store_runtime(runtime)?;
     }
     // Write this file last: its presence marks the node as a member.
     identity.keep_member(&dir, &member(node, &cluster))?;
@@ -148,23 +154,29 @@ fn cluster_of(state: &State) -> Result<Cluster> {
 
 /// What the restored manager stores about its cluster. The list of managers is empty, since they are in its state.
 fn member(node: NodeId, cluster: &Cluster) -> Member {
-    let (role, pool) = (Role::Manager, cluster.pool);
-    let (managers, token, had_log) = (Vec::new(), String::new(), true);
-    let election = cluster.timings.election;
-    Member { node, role, cluster: cluster.id.to_string(), pool, election, managers, had_log, token }
+    Member {
+        node,
+        role: Role::Manager,
+        cluster: cluster.id.to_string(),
+        pool: cluster.pool,
+        election: cluster.timings.election,
+        managers: Vec::new(),
+        had_log: true,
+        token: String::new(),
+    }
 }
 
 /// The node that the machine becomes: the named manager, or the one that provided the backup.
-fn chosen(state: &State, wanted: &Restore) -> Result<NodeId> {
+fn choose_node(state: &State, options: &Restore) -> Result<NodeId> {
     let managers: Vec<NodeId> =
         state.nodes().filter(|node| node.role == Role::Manager).map(|node| node.id).collect();
     let names = || managers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    match wanted.node {
+    match options.node {
         Some(node) if managers.contains(&node) => Ok(node),
         Some(node) => Err(Error::usage(format!("--as: {node} is not a manager in the backup"))
             .hint(format!("the managers are {}", names()))),
         None => {
-            let from = wanted.from.parse().ok().filter(|from| managers.contains(from));
+            let from = options.from.parse().ok().filter(|from| managers.contains(from));
             from.or_else(|| managers.first().copied())
                 .ok_or_else(|| Error::new(Kind::Failed, "the backup knows no manager"))
         }
@@ -176,7 +188,8 @@ fn next_epoch(mut state: State, node: NodeId, key: Option<String>, by: &str) -> 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let by = Actor::named(by.to_owned());
     let command = Command::BeginEpoch { expect: epoch_of(&state), manager: node, key, by };
-    let (index, at) = (LogIndex(next_epoch_start(state.applied().0)), state.time());
+    let index = LogIndex(next_epoch_start(state.applied().0));
+    let at = state.time();
     let applied = state.apply(Entry { index, at, wall: WallTime(millis(now)), command });
     applied.map_err(|refused| Error::new(Kind::Failed, refused))?;
     Ok(state)
@@ -206,18 +219,19 @@ pub async fn inspect_manager(path: &Path) -> Result<Survivor> {
         return Err(Error::new(Kind::Failed, format!("Warren runs on {shown} as process {pid}"))
             .hint(format!("stop it first: `warren down --keep-tasks --data-dir {shown}`")));
     }
-    let foreign = || {
+
+    let not_a_manager = || {
         Error::new(Kind::Failed, format!("{shown} does not belong to a manager")).hint(
             "only a manager has the log; without one, restore a backup with `warren cluster restore`",
         )
     };
-    let kind = store_of(path).ok_or_else(foreign)?;
+    let kind = store_of(path).ok_or_else(not_a_manager)?;
     let dir = DataDir::claim(path).await?;
     let identity = Identity::load_or_make(&dir)?;
     let member = identity.member(&dir)?.filter(|member| member.role == Role::Manager);
-    let member = member.ok_or_else(foreign)?;
-    let found = read_log(path, &kind, member.node).await;
-    let found = found.map_err(failed)?;
+    let member = member.ok_or_else(not_a_manager)?;
+
+    let found = read_log(path, &kind, member.node).await.map_err(failed)?;
     let cluster = cluster_of(&found.state)?;
     Ok(Survivor { dir, identity, member, kind, cluster, found })
 }
@@ -231,13 +245,16 @@ impl Survivor {
             let hostname = state.node(*id).map(|node| node.facts.hostname.to_string());
             hostname.map_or_else(|| id.to_string(), |hostname| format!("{hostname} ({id})"))
         };
-        let managers = state.nodes().filter(|known| known.role == Role::Manager);
-        let others: Vec<String> =
-            managers.map(|known| known.id).filter(|id| *id != node).map(|id| name(&id)).collect();
-        let given_up = state.nodes().filter(|known| known.role == Role::Manager);
-        let given_up = given_up.filter(|known| known.id != node);
-        let tasks = given_up.flat_map(|known| state.tasks_on(known.id));
-        let tasks = tasks.filter(|task| task.is_live()).count();
+
+        let mut others = Vec::new();
+        let mut tasks = 0;
+        for other in state.nodes() {
+            if other.role == Role::Manager && other.id != node {
+                others.push(name(&other.id));
+                tasks += state.tasks_on(other.id).filter(|task| task.is_live()).count();
+            }
+        }
+
         format!(
             "{} of cluster {} has the log up to entry {last}, with {} and {}, and {} of {}\n\
              lost: every change that had not reached this manager; removed: {}; tasks to be placed again: {tasks}\n\
@@ -261,6 +278,7 @@ impl Survivor {
         let Self { dir, identity, member: before, kind, cluster, found } = self;
         let node = before.node;
         let address = found.voters.get(&node).cloned().unwrap_or_default();
+
         let mut state = found.state;
         // Entries that don't change the state have indexes too.
         let checkpoint = Entry {
@@ -271,11 +289,12 @@ impl Survivor {
         };
         state.apply(checkpoint).map_err(|refused| Error::new(Kind::Failed, refused))?;
         let state = next_epoch(state, node, None, "recover")?;
+
         let new_log = NewLog { state, node, address, term: found.term + 1 };
-        let kept = replace_log(dir.path(), &kind, &new_log).map_err(failed)?;
+        let old_log = replace_log(dir.path(), &kind, &new_log).map_err(failed)?;
         identity.keep_member(&dir, &member(node, &cluster))?;
         crate::manager::duplicate::forget(&dir);
-        Ok(kept)
+        Ok(old_log)
     }
 }
 
