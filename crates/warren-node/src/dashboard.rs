@@ -71,6 +71,7 @@ impl Dashboard {
             async move { managers.send(request).await }
         });
         let pages = warren_web::Dashboard::shared(BoxCloneSyncService::new(transport));
+
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = pages.run(listener) => {}
@@ -86,7 +87,13 @@ fn listen() -> io::Result<TcpListener> {
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener)
     };
-    PORTS.rev().find_map(|port| open(port).ok()).map_or_else(|| open(0), Ok)
+
+    for port in PORTS.rev() {
+        if let Ok(listener) = open(port) {
+            return Ok(listener);
+        }
+    }
+    open(0)
 }
 
 /// Reports a problem while no route points to the dashboard. Returns when the node stops.
@@ -116,6 +123,7 @@ fn missing_route(view: &TrafficView) -> Option<String> {
     if has_route || view.zone.is_empty() {
         return None;
     }
+
     let what = match known {
         Some(_) => "has no route with HTTPS: give it one with tls=auto",
         None => "does not exist: create it with a route that has tls=auto",
@@ -130,15 +138,15 @@ struct Managers {
     dialer: Dialer,
     /// Locked while one call reconnects. Otherwise a manager failure would cause a thundering herd of every visitor's
     /// pages.
-    current: Arc<Mutex<Current>>,
+    current: Arc<Mutex<SharedChannel>>,
 }
 
 /// The connection that all visitors share.
 #[derive(Default)]
-struct Current {
+struct SharedChannel {
     channel: Option<Channel>,
     /// The number of connections made so far. Each attempt starts with a different manager.
-    turn: usize,
+    generation: usize,
 }
 
 impl Managers {
@@ -147,39 +155,43 @@ impl Managers {
     }
 
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
-        let silent = |_| Status::unavailable("no manager responds in time");
-        let (turn, channel) = timeout(CONNECT_TIMEOUT, self.channel()).await.map_err(silent)??;
-        let sent = channel.oneshot(request).await;
-        let sent = sent.map_err(|error| Status::from_error(Box::new(error)));
-        let is_lost = match &sent {
+        let timed_out = |_| Status::unavailable("no manager responds in time");
+        let (generation, channel) =
+            timeout(CONNECT_TIMEOUT, self.channel()).await.map_err(timed_out)??;
+        let result = channel.oneshot(request).await;
+        let result = result.map_err(|error| Status::from_error(Box::new(error)));
+
+        let is_unavailable = match &result {
             Ok(response) => {
                 let refused = Status::from_header_map(response.headers());
                 refused.is_some_and(|status| status.code() == Code::Unavailable)
             }
             Err(_) => true,
         };
-        if is_lost {
-            self.leave(turn);
+        if is_unavailable {
+            self.discard(generation);
         }
-        sent
+        result
     }
 
     /// Returns the connection with its number.
     async fn channel(&self) -> Result<(usize, Channel), Status> {
         let mut current = self.current.lock().await;
         if let Some(known) = &current.channel {
-            return Ok((current.turn, known.clone()));
+            return Ok((current.generation, known.clone()));
         }
-        current.turn += 1;
+
+        current.generation += 1;
         let mut managers = self.dialer.managers();
-        let first = current.turn % managers.len().max(1);
+        let first = current.generation % managers.len().max(1);
         managers.rotate_left(first);
+
         let mut why = "this node does not know any manager yet".to_owned();
         for manager in managers {
             match self.dialer.connect(&Target::Tcp(manager)).await {
                 Ok(channel) => {
                     current.channel = Some(channel.clone());
-                    return Ok((current.turn, channel));
+                    return Ok((current.generation, channel));
                 }
                 Err(error) => why = error.to_string(),
             }
@@ -189,9 +201,9 @@ impl Managers {
 
     /// Discards the connection with this number, so that the next call tries another manager. Does nothing if there's
     /// already a newer one, or another call is opening it.
-    fn leave(&self, turn: usize) {
+    fn discard(&self, generation: usize) {
         if let Ok(mut current) = self.current.try_lock()
-            && current.turn == turn
+            && current.generation == generation
         {
             current.channel = None;
         }
@@ -208,11 +220,11 @@ mod tests {
     #[tokio::test]
     async fn late_failure_does_not_close_the_replacement_connection() {
         let channel = Some(Endpoint::from_static("http://127.0.0.1:1").connect_lazy());
-        let current = Arc::new(Mutex::new(Current { channel, turn: 2 }));
+        let current = Arc::new(Mutex::new(SharedChannel { channel, generation: 2 }));
         let managers = Managers { dialer: Dialer::local(), current };
-        managers.leave(1);
+        managers.discard(1);
         assert_eq!(managers.channel().await.unwrap().0, 2);
-        managers.leave(2);
+        managers.discard(2);
         let none = managers.channel().await.unwrap_err();
         assert!(none.message().contains("does not know any manager yet"), "{none}");
     }

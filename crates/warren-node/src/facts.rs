@@ -4,7 +4,7 @@ use crate::config::NodeConfig;
 use crate::identity::Member;
 use crate::network::encryption;
 use crate::runtime::NodeRuntime;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_core::feature_level::FeatureLevel;
 use warren_core::id::NodeId;
@@ -16,7 +16,7 @@ use warren_wire::internal;
 
 /// The destination used to discover this machine's source address when no manager is known. It's reserved for
 /// documentation, so no machine has it and it takes the default route.
-const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+const DEFAULT_ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Collects the facts about this machine. `port` is its port for other nodes, or 0 for none. `member` is what is known
 /// from earlier runs.
@@ -31,6 +31,7 @@ pub(crate) fn facts(
         Some(name) => name.clone(),
         None => host_name(&info.hostname),
     };
+
     NodeFacts {
         hostname,
         address: address(config, member, |address| UdpSocket::bind((address, 0)).is_ok()),
@@ -72,6 +73,7 @@ fn host_name(name: &str) -> HostName {
         label.trim_matches('-').to_owned()
     });
     let labels: Vec<String> = labels.filter(|label| !label.is_empty()).collect();
+
     let fallback = || HostName::parse("node").ok();
     let named = HostName::parse(&labels.join(".")).ok().or_else(fallback);
     named.unwrap_or_else(|| unreachable!("`node` is a hostname"))
@@ -79,11 +81,11 @@ fn host_name(name: &str) -> HostName {
 
 /// The address at which other nodes reach this machine. In order of preference: the configured address, the specific
 /// address it listens on, the address other nodes last knew this manager by, and the source address for packets to a
-/// manager. Nothing is sent. `is_here` says whether an address is local.
+/// manager. Nothing is sent. `is_local` says whether an address is local.
 fn address(
     config: &NodeConfig,
     member: Option<&Member>,
-    is_here: impl Fn(IpAddr) -> bool,
+    is_local: impl Fn(IpAddr) -> bool,
 ) -> IpAddr {
     if let Some(address) = config.advertise {
         return address;
@@ -91,33 +93,40 @@ fn address(
     if !config.listen.ip().is_unspecified() {
         return config.listen.ip();
     }
+
     let managers = member.map(|member| member.managers.as_slice()).unwrap_or_default();
-    let known = managers.iter().filter_map(|one| Some((one.node, one.address.parse().ok()?)));
+    let known =
+        managers.iter().filter_map(|manager| Some((manager.node, manager.address.parse().ok()?)));
     let known: Vec<(NodeId, SocketAddr)> = known.collect();
     let is_own = |node: NodeId| member.is_some_and(|member| member.node == node);
-    let before = known.iter().find(|(node, _)| is_own(*node)).map(|(_, address)| address.ip());
+    let previous = known.iter().find(|(node, _)| is_own(*node)).map(|(_, address)| address.ip());
     // A machine without a route to others keeps its previous address, as long as that address exists.
-    if let Some(before) = before.filter(|ip| !ip.is_loopback() && is_here(*ip)) {
-        return before;
+    if let Some(previous) = previous.filter(|ip| !ip.is_loopback() && is_local(*ip)) {
+        return previous;
     }
-    let asked = config.join.as_ref().and_then(|join| join.manager.to_socket_addrs().ok()?.next());
-    let other = known.iter().find(|(node, _)| !is_own(*node)).map(|(_, address)| *address);
-    let towards = asked.or(other).unwrap_or(ELSEWHERE);
-    let from: IpAddr =
-        if towards.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { [0_u16; 8].into() };
-    let asked = UdpSocket::bind((from, 0)).and_then(|socket| {
-        socket.connect(towards)?;
-        socket.local_addr()
-    });
-    asked.map_or_else(
-        |_| {
-            tracing::warn!(
-                "this machine has no route to others: set its address for them with --advertise"
-            );
-            IpAddr::V4(Ipv4Addr::LOCALHOST)
-        },
-        |address| address.ip(),
-    )
+
+    let join_target =
+        config.join.as_ref().and_then(|join| join.manager.to_socket_addrs().ok()?.next());
+    let other_manager = known.iter().find(|(node, _)| !is_own(*node)).map(|(_, address)| *address);
+    let destination = join_target.or(other_manager).unwrap_or(DEFAULT_ROUTE_PROBE);
+    source_address(destination).unwrap_or_else(|_| {
+        tracing::warn!(
+            "this machine has no route to others: set its address for them with --advertise"
+        );
+        IpAddr::V4(Ipv4Addr::LOCALHOST)
+    })
+}
+
+/// The source address for packets to `destination`. Connecting a UDP socket picks a route without sending anything.
+fn source_address(destination: SocketAddr) -> std::io::Result<IpAddr> {
+    let any: IpAddr = if destination.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(destination)?;
+    Ok(socket.local_addr()?.ip())
 }
 
 #[cfg(test)]

@@ -15,11 +15,13 @@ const QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core::raf
 /// # Errors
 /// The filter cannot be read, or logging has been started already.
 pub fn start(config: &NodeConfig) -> Result {
-    let filter = match config.log.contains("openraft") {
-        true => config.log.clone(),
-        false => format!("{},{QUIET}", config.log),
+    let filter = if config.log.contains("openraft") {
+        config.log.clone()
+    } else {
+        format!("{},{QUIET}", config.log)
     };
-    let (json, colors) = (config.log_format == LogFormat::Json, config.log_colors);
+    let json = config.log_format == LogFormat::Json;
+    let colors = config.log_colors;
     let started = Logging { filter, json, colors }.start();
     started.map_err(|why| Error::new(Kind::Failed, format!("cannot start logging: {why}")))
 }

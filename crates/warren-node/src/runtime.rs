@@ -63,7 +63,7 @@ impl Recipe {
     }
 
     /// Adds what to do about an engine that doesn't respond.
-    fn advise(&self, failure: Error) -> Error {
+    fn with_hint(&self, failure: Error) -> Error {
         match self {
             Self::Docker { .. } if failure.kind != Kind::Usage => failure.hint(
                 "start Docker, set its socket with --docker-socket, or run tasks as processes with \
@@ -76,8 +76,8 @@ impl Recipe {
     async fn info(&self) -> Result<RuntimeInfo> {
         // An empty scope is enough: nothing is listed or created before the node knows its cluster.
         let scope = Scope { cluster: String::new(), node: NodeId(0) };
-        let asked = async { runtime::open(self.options(scope)).await?.info().await };
-        match timeout(INFO_TIMEOUT, asked).await {
+        let call = async { runtime::open(self.options(scope)).await?.info().await };
+        match timeout(INFO_TIMEOUT, call).await {
             Ok(Ok(info)) => Ok(info),
             Ok(Err(error @ RuntimeError::Refused { .. })) => Err(Error::usage(error)),
             Ok(Err(error)) => Err(Error::new(Kind::Failed, error)),
@@ -115,17 +115,18 @@ impl NodeRuntime {
         dir: &DataDir,
         has_joined: bool,
     ) -> Result<Self> {
-        let kept = dir.stored_runtime()?;
-        let in_use = if has_joined { kept.as_ref() } else { None };
+        let stored = dir.stored_runtime()?;
+        let in_use = if has_joined { stored.as_ref() } else { None };
         let recipe = Self::recipe(config, dir.path(), in_use).await?;
-        let info = recipe.info().await.map_err(|failure| recipe.advise(failure))?;
+        let info = recipe.info().await.map_err(|failure| recipe.with_hint(failure))?;
+
         let subnet = match info.kind {
             RuntimeKind::Docker => None,
-            RuntimeKind::Process => Some(subnet::loopback(kept.as_ref(), config.process_subnet)?),
+            RuntimeKind::Process => Some(subnet::loopback(stored.as_ref(), config.process_subnet)?),
         };
-        let keep = StoredRuntime { runtime: info.kind.to_string(), subnet };
-        if kept.as_ref() != Some(&keep) {
-            dir.store_runtime(&keep)?;
+        let chosen = StoredRuntime { runtime: info.kind.to_string(), subnet };
+        if stored.as_ref() != Some(&chosen) {
+            dir.store_runtime(&chosen)?;
         }
         Ok(Self { info, subnet, recipe })
     }
@@ -138,11 +139,11 @@ impl NodeRuntime {
         config: &NodeConfig,
         has_joined: bool,
     ) -> Result<Option<RuntimeInfo>> {
-        let kept = if has_joined { runtime_in(&config.data_dir) } else { None };
-        match Self::recipe(config, &config.data_dir, kept.as_ref()).await? {
+        let stored = if has_joined { runtime_in(&config.data_dir) } else { None };
+        match Self::recipe(config, &config.data_dir, stored.as_ref()).await? {
             Recipe::Process { .. } => Ok(None),
             docker @ Recipe::Docker { .. } => {
-                docker.info().await.map(Some).map_err(|failure| docker.advise(failure))
+                docker.info().await.map(Some).map_err(|failure| docker.with_hint(failure))
             }
         }
     }
@@ -150,16 +151,17 @@ impl NodeRuntime {
     async fn recipe(
         config: &NodeConfig,
         data_dir: &Path,
-        kept: Option<&StoredRuntime>,
+        stored: Option<&StoredRuntime>,
     ) -> Result<Recipe> {
         let docker =
             Recipe::Docker { endpoint: format!("unix://{}", config.docker_socket.display()) };
         let process = Recipe::Process { directory: tasks_dir(data_dir) };
-        let before = kept.map(|kept| kept.runtime.as_str());
-        match (config.runtime, before) {
+
+        let previous = stored.map(|stored| stored.runtime.as_str());
+        match (config.runtime, previous) {
             (RuntimeChoice::Docker, Some("process")) | (RuntimeChoice::Process, Some("docker")) => {
-                let before = before.unwrap_or_default();
-                let why = format!("--runtime: this node already runs its tasks with {before}");
+                let previous = previous.unwrap_or_default();
+                let why = format!("--runtime: this node already runs its tasks with {previous}");
                 Err(Error::new(Kind::Usage, why)
                     .hint("leave --runtime out, or start a new node with another --data-dir"))
             }

@@ -20,24 +20,24 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use warren_manager::access::{Connection, ConnectionLimit, Limits, Remote};
 use warren_manager::metrics;
 use warren_wire::pki::{
-    ClientAuth, Credentials, HANDSHAKE_TIMEOUT, IsNode, Peer, ServerCertificate, TrustError,
-    acceptor, peer_of,
+    ClientAuth, Credentials, HANDSHAKE_TIMEOUT, IsNode, ServerCertificate, TrustError, acceptor,
+    peer_of,
 };
 
 /// Backoff after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The capacity of the queue of probe connections waiting to be closed after their handshake.
-const PROVED_QUEUED: usize = 16;
+const PROBE_QUEUE_MAX: usize = 16;
 
 /// How often the server checks for idle connections.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An accepted connection, which counts towards the limits until it ends.
-pub(crate) struct Secured {
+pub(crate) struct TlsConnection {
     stream: TlsStream<TcpStream>,
     remote: Remote,
-    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
     _slot: ConnectionSlot,
 }
 
@@ -53,11 +53,11 @@ impl OpenConnections {
 
     /// Adds a connection, evicting another if there are too many.
     pub(crate) fn enter(&self, from: SocketAddr) -> (Connection, ConnectionSlot) {
-        let (id, connection) = self.all().enter(from, Instant::now());
+        let (id, connection) = self.lock().enter(from, Instant::now());
         (connection, ConnectionSlot { connections: self.clone(), id })
     }
 
-    fn all(&self) -> MutexGuard<'_, ConnectionLimit> {
+    fn lock(&self) -> MutexGuard<'_, ConnectionLimit> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -70,7 +70,7 @@ pub(crate) struct ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.connections.all().leave(self.id);
+        self.connections.lock().leave(self.id);
     }
 }
 
@@ -95,43 +95,44 @@ pub(crate) async fn accept(
     listener: TcpListener,
     credentials: watch::Receiver<Option<Credentials>>,
     is_node: Option<IsNode>,
-    served: mpsc::Sender<io::Result<Secured>>,
+    established: mpsc::Sender<io::Result<TlsConnection>>,
     shutdown: CancellationToken,
 ) -> Result<(), TrustError> {
-    let Some(mut shown) = credentials.borrow().clone() else {
+    let Some(mut current) = credentials.borrow().clone() else {
         return Err(TrustError::Handshake("this node has no certificate".to_owned()));
     };
-    let certificate = ServerCertificate::new(&shown)?;
-    let secure = acceptor(certificate.clone(), client_auth(&shown, is_node.as_ref()))?;
+    let certificate = ServerCertificate::new(&current)?;
+    let tls = acceptor(certificate.clone(), client_auth(&current, is_node.as_ref()))?;
     let connections = OpenConnections::new(Limits::for_files(files_max()));
-    let mut handshaker = Handshaker { acceptor: secure, served, is_node: is_node.clone() };
+    let mut handshaker = Handshaker { acceptor: tls, established, is_node: is_node.clone() };
+
     let mut renewed = credentials;
     // The guest limit bounds this set too, since a connection is a guest until its handshake completes.
-    let mut newcomers = JoinSet::new();
-    let mut look = interval(CHECK_INTERVAL);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut handshakes = JoinSet::new();
+    let mut idle_check = interval(CHECK_INTERVAL);
+    idle_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             Ok(()) = renewed.changed() => {
                 if let Some(new) = renewed.borrow_and_update().clone() {
                     certificate.replace(&new)?;
-                    if new.authority != shown.authority {
+                    if new.authority != current.authority {
                         let clients = client_auth(&new, is_node.as_ref());
                         handshaker.acceptor = acceptor(certificate.clone(), clients)?;
                     }
-                    shown = new;
-                    tracing::debug!(bytes = shown.certificate.len(), "certificate replaced");
+                    current = new;
+                    tracing::debug!(bytes = current.certificate.len(), "certificate replaced");
                 }
             }
-            Some(_) = newcomers.join_next(), if !newcomers.is_empty() => {}
-            _ = look.tick() => {
+            Some(_) = handshakes.join_next(), if !handshakes.is_empty() => {}
+            _ = idle_check.tick() => {
                 close_idle(&connections);
             }
             accepted = listener.accept() => match accepted {
                 Ok((stream, from)) => {
                     let (connection, slot) = connections.enter(from);
-                    newcomers.spawn(handshaker.clone().receive(stream, connection, slot));
+                    handshakes.spawn(handshaker.clone().handshake(stream, connection, slot));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -142,8 +143,11 @@ pub(crate) async fn accept(
     }
 }
 
-fn client_auth<'a>(shown: &'a Credentials, is_node: Option<&IsNode>) -> Option<ClientAuth<'a>> {
-    is_node.map(|is_node| ClientAuth { ca: &shown.authority, is_node: Arc::clone(is_node) })
+fn client_auth<'a>(
+    credentials: &'a Credentials,
+    is_node: Option<&IsNode>,
+) -> Option<ClientAuth<'a>> {
+    is_node.map(|is_node| ClientAuth { ca: &credentials.authority, is_node: Arc::clone(is_node) })
 }
 
 /// Answers other nodes' liveness probes on a worker. Nothing is served: each connection is closed after its handshake.
@@ -152,21 +156,24 @@ pub(crate) fn serve_liveness_probes(
     credentials: watch::Receiver<Option<Credentials>>,
     tasks: &mut BackgroundTasks,
 ) {
-    let (shaken, mut proved) = mpsc::channel(PROVED_QUEUED);
-    tasks.spawn(BackgroundTask::Port, |stop| accept(listener, credentials, None, shaken, stop));
+    let (established, mut probes) = mpsc::channel(PROBE_QUEUE_MAX);
+    tasks
+        .spawn(BackgroundTask::Port, |stop| accept(listener, credentials, None, established, stop));
     // This ends together with the port.
     tasks.spawn_simple(BackgroundTask::Remote, |_| async move {
-        while proved.recv().await.is_some() {}
+        while probes.recv().await.is_some() {}
     });
 }
 
 /// Closes idle connections and updates the metrics. It logs once for all of them, so that unauthenticated clients can't
 /// flood the log.
 fn close_idle(connections: &OpenConnections) {
-    let (idle, displaced, (nodes, guests)) = {
-        let mut all = connections.all();
-        (all.cut_idle(Instant::now()), all.take_displaced(), all.count())
-    };
+    let mut limiter = connections.lock();
+    let idle = limiter.cut_idle(Instant::now());
+    let displaced = limiter.take_displaced();
+    let (nodes, guests) = limiter.count();
+    drop(limiter);
+
     metrics::connections_cut("idle", idle);
     metrics::connections_cut("displaced", displaced);
     metrics::connections(nodes, guests);
@@ -190,45 +197,56 @@ pub(crate) fn files_max() -> u64 {
 #[derive(Clone)]
 struct Handshaker {
     acceptor: TlsAcceptor,
-    served: mpsc::Sender<io::Result<Secured>>,
+    established: mpsc::Sender<io::Result<TlsConnection>>,
     /// Recognises the nodes of the cluster by their keys.
     is_node: Option<IsNode>,
 }
 
 impl Handshaker {
-    async fn receive(self, stream: TcpStream, connection: Connection, slot: ConnectionSlot) {
+    async fn handshake(self, stream: TcpStream, connection: Connection, slot: ConnectionSlot) {
         let from = connection.peer();
         // Disable Nagle's algorithm. If that fails, small messages just arrive later.
         let _ = stream.set_nodelay(true);
+
         // A connection counts as idle during its handshake, so it can be evicted.
-        let shaken = tokio::select! {
+        let result = tokio::select! {
             () = connection.ends().cancelled() => return,
-            shaken = timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)) => shaken,
+            result = timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)) => result,
         };
-        match shaken {
-            Ok(Ok(stream)) => {
-                let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let peer = shown.and_then(|shown| peer_of(shown).ok());
-                let is_node = |peer: &&Peer| self.is_node.as_ref().is_some_and(|is| is(&peer.key));
-                if let Some(peer) = peer.as_ref().filter(is_node) {
-                    // Identify the node by its key, since a certificate's owner could put any name in it.
-                    slot.connections.all().is_node(slot.id, &peer.key.to_string());
-                }
-                let cut = Box::pin(connection.ends().clone().cancelled_owned());
-                let remote = Remote { connection, peer };
-                // This only fails if the server has stopped.
-                let _ = self.served.send(Ok(Secured { stream, remote, cut, _slot: slot })).await;
+        let stream = match result {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => {
+                tracing::debug!(%from, %error, "the TLS handshake failed");
+                return;
             }
-            Ok(Err(error)) => tracing::debug!(%from, %error, "the TLS handshake failed"),
-            Err(_) => tracing::debug!(%from, "the TLS handshake timed out"),
+            Err(_) => {
+                tracing::debug!(%from, "the TLS handshake timed out");
+                return;
+            }
+        };
+
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let peer = certificate.and_then(|certificate| peer_of(certificate).ok());
+        if let Some(peer) = &peer
+            && let Some(is_node) = &self.is_node
+            && is_node(&peer.key)
+        {
+            // Identify the node by its key, since a certificate's owner could put any name in it.
+            slot.connections.lock().is_node(slot.id, &peer.key.to_string());
         }
+
+        let closed = Box::pin(connection.ends().clone().cancelled_owned());
+        let remote = Remote { connection, peer };
+        // This only fails if the server has stopped.
+        let _ =
+            self.established.send(Ok(TlsConnection { stream, remote, closed, _slot: slot })).await;
     }
 }
 
 mod io_impl {
-    //! A [`Secured`] behaves like its stream until it is closed.
+    //! A [`TlsConnection`] behaves like its stream until it is closed.
 
-    use super::Secured;
+    use super::TlsConnection;
     use std::io;
     use std::pin::Pin;
     use std::task::{Context, Poll};
@@ -236,7 +254,7 @@ mod io_impl {
     use tonic::transport::server::Connected;
     use warren_manager::access::Remote;
 
-    impl Connected for Secured {
+    impl Connected for TlsConnection {
         type ConnectInfo = Remote;
 
         fn connect_info(&self) -> Remote {
@@ -244,20 +262,20 @@ mod io_impl {
         }
     }
 
-    impl AsyncRead for Secured {
+    impl AsyncRead for TlsConnection {
         fn poll_read(
             mut self: Pin<&mut Self>,
             cx: &mut Context<'_>,
             buf: &mut ReadBuf<'_>,
         ) -> Poll<io::Result<()>> {
-            if self.cut.as_mut().poll(cx).is_ready() {
+            if self.closed.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             Pin::new(&mut self.stream).poll_read(cx, buf)
         }
     }
 
-    impl AsyncWrite for Secured {
+    impl AsyncWrite for TlsConnection {
         fn poll_write(
             mut self: Pin<&mut Self>,
             cx: &mut Context<'_>,

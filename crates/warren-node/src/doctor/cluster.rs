@@ -28,7 +28,7 @@ const SKEW_NOTICED: Duration = Duration::from_secs(10);
 /// How much of the node's report is read.
 const REPORT_BYTES_MAX: u64 = 1 << 20;
 
-/// What the managers have said.
+/// The results of querying the managers.
 pub(super) struct Managers {
     pub(super) checks: Vec<Check>,
     /// The pool of the cluster that this machine has, joins or would create.
@@ -40,10 +40,10 @@ struct Response {
     clock: Check,
 }
 
-pub(super) async fn ask_managers(config: &NodeConfig, member: Option<&Member>) -> Managers {
+pub(super) async fn check_managers(config: &NodeConfig, member: Option<&Member>) -> Managers {
     let mut found = match (member, &config.join) {
-        (Some(member), _) => ask_as_member(config, member).await,
-        (None, Some(join)) => ask_before_joining(join).await,
+        (Some(member), _) => check_as_member(config, member).await,
+        (None, Some(join)) => check_before_joining(join).await,
         (None, None) => Managers { checks: Vec::new(), pool: Some(config.pool) },
     };
 
@@ -53,11 +53,12 @@ pub(super) async fn ask_managers(config: &NodeConfig, member: Option<&Member>) -
     found
 }
 
-async fn ask_as_member(config: &NodeConfig, member: &Member) -> Managers {
+async fn check_as_member(config: &NodeConfig, member: &Member) -> Managers {
     let authority = std::fs::read_to_string(config.data_dir.join(AUTHORITY)).unwrap_or_default();
     let others: Vec<_> =
         member.managers.iter().filter(|manager| manager.node != member.node).collect();
-    let responses = join_all(others.iter().map(|manager| ask(&manager.address, &authority))).await;
+    let responses =
+        join_all(others.iter().map(|manager| query_manager(&manager.address, &authority))).await;
 
     let mut checks = Vec::new();
     let mut silent = 0;
@@ -77,7 +78,7 @@ async fn ask_as_member(config: &NodeConfig, member: &Member) -> Managers {
     Managers { checks, pool: Some(member.pool) }
 }
 
-async fn ask_before_joining(Join { manager, token }: &Join) -> Managers {
+async fn check_before_joining(Join { manager, token }: &Join) -> Managers {
     let only = |check| Managers { checks: vec![check], pool: None };
 
     let Some(token) = token else {
@@ -88,9 +89,9 @@ async fn ask_before_joining(Join { manager, token }: &Join) -> Managers {
         Err(error) => return only(Check::new("managers", Failed, error)),
     };
 
-    match ask(manager, &authority).await {
+    match query_manager(manager, &authority).await {
         Ok(Response { pool, clock }) => Managers { checks: vec![responds(manager), clock], pool },
-        // A join is more patient, and may yet succeed.
+        // A join has a longer timeout, and may yet succeed.
         Err(error) => only(no_response(manager, Warning, &error)),
     }
 }
@@ -103,7 +104,7 @@ fn no_response(address: &str, status: Status, error: &Error) -> Check {
     Check::new("managers", status, format!("{address}: {error}. Run `warren doctor` there"))
 }
 
-async fn ask(address: &str, authority: &str) -> Result<Response> {
+async fn query_manager(address: &str, authority: &str) -> Result<Response> {
     let call = async {
         let channel = connect_by_ca(address, authority).await.map_err(failed)?;
         Result::<_>::Ok(MembershipClient::new(channel).get_managers(GetManagersRequest {}).await?)
@@ -114,19 +115,19 @@ async fn ask(address: &str, authority: &str) -> Result<Response> {
 
     let date = response.metadata().get("date").and_then(|date| date.to_str().ok());
     let clock = match date.and_then(|date| jiff::fmt::rfc2822::parse(date).ok()) {
-        Some(theirs) => compare_clocks(Timestamp::now(), theirs.timestamp(), address),
+        Some(remote) => compare_clocks(Timestamp::now(), remote.timestamp(), address),
         None => Check::new("clock", Skipped, format!("{address} doesn't tell its time")),
     };
     Ok(Response { pool: response.get_ref().pool.parse().ok(), clock })
 }
 
-fn compare_clocks(ours: Timestamp, theirs: Timestamp, manager: &str) -> Check {
+fn compare_clocks(local: Timestamp, remote: Timestamp, manager: &str) -> Check {
     let wall = |time: Timestamp| WallTime(time.as_millisecond().unsigned_abs());
-    if let Some(why) = clocks_apart(wall(ours), wall(theirs), |time| time.to_string()) {
+    if let Some(why) = clocks_apart(wall(local), wall(remote), |time| time.to_string()) {
         return Check::new("clock", Failed, why);
     }
 
-    let skew = ours.duration_since(theirs).unsigned_abs();
+    let skew = local.duration_since(remote).unsigned_abs();
     if skew < SKEW_NOTICED {
         return Check::new(
             "clock",
@@ -142,7 +143,7 @@ fn compare_clocks(ours: Timestamp, theirs: Timestamp, manager: &str) -> Check {
 }
 
 /// The problems that the running node has found, including those of its network probes.
-pub(super) async fn ask_node(run: Option<RunInfo>, has_containers: bool) -> Vec<Check> {
+pub(super) async fn check_node(run: Option<RunInfo>, has_containers: bool) -> Vec<Check> {
     let Some(run) = run else {
         return vec![Check::new("paths", Skipped, "they're probed once the node is running")];
     };

@@ -61,12 +61,12 @@ pub async fn examine(config: &NodeConfig) -> Result<Vec<Check>> {
     }
     checks.push(machine::disk(config).await);
 
-    let managers = cluster::ask_managers(config, member).await;
+    let managers = cluster::check_managers(config, member).await;
     if has_containers {
         checks.push(machine::subnets(managers.pool, config, member).await);
     }
     checks.extend(managers.checks);
-    checks.extend(cluster::ask_node(running.and_then(|(_, run)| run), has_containers).await);
+    checks.extend(cluster::check_node(running.and_then(|(_, run)| run), has_containers).await);
     Ok(checks)
 }
 
@@ -83,7 +83,7 @@ pub async fn preflight(config: &NodeConfig) -> Result<Vec<String>> {
         crate::identity::join::check_not_self(&join.manager, Some(config.listen))?;
     }
 
-    // The node has better words for a data directory that it can't use.
+    // The node itself reports a clearer error for a data directory that it can't use.
     let checks = examine(config).await.unwrap_or_default();
     let messages = |status| -> Vec<String> {
         checks

@@ -64,15 +64,21 @@ pub(crate) enum OnEnd {
     Log,
 }
 
+/// How a background task is supervised.
+struct Properties {
+    name: &'static str,
+    on_end: OnEnd,
+    /// How long this task may take to stop. The node's `stop_timeout` bounds the shutdown as a whole.
+    shutdown_timeout: Duration,
+}
+
 impl BackgroundTask {
     /// The name of the task in logs and errors.
     pub(crate) const fn name(self) -> &'static str {
-        self.properties().0
+        self.properties().name
     }
 
-    /// The task's name, what an unexpected exit means, and its shutdown timeout. `stop_timeout` bounds the whole node's
-    /// shutdown.
-    const fn properties(self) -> (&'static str, OnEnd, Duration) {
+    const fn properties(self) -> Properties {
         use OnEnd::{Log, StopNode};
         let (name, on_end, seconds) = match self {
             // A transfer of leadership has its own timeout of two seconds.
@@ -101,7 +107,7 @@ impl BackgroundTask {
             Self::Http => ("http", Log, 1),
             Self::Upkeep => ("upkeep", Log, 1),
         };
-        (name, on_end, Duration::from_secs(seconds))
+        Properties { name, on_end, shutdown_timeout: Duration::from_secs(seconds) }
     }
 }
 
@@ -139,6 +145,7 @@ impl BackgroundTasks {
         let stop = CancellationToken::new();
         let before = self.running.insert(kind, stop.clone());
         assert!(before.is_none(), "there is one {} at a time", kind.name());
+
         let task = make(stop);
         let name = kind.name();
         let handle = self.set.spawn(async move {
@@ -173,8 +180,7 @@ impl BackgroundTasks {
                 return std::future::pending().await;
             };
             self.running.remove(&ended.kind);
-            let (_, on_end, _) = ended.kind.properties();
-            match on_end {
+            match ended.kind.properties().on_end {
                 OnEnd::StopNode => return ended,
                 OnEnd::Log => tracing::warn!(error = %ended, "part of the node ended"),
             }
@@ -191,20 +197,20 @@ impl BackgroundTasks {
         })
     }
 
-    /// Stops the tasks in order, waiting for each but no longer than `within` in total. Tasks still running by then are
-    /// aborted and returned.
-    pub(crate) async fn stop(mut self, within: Duration) -> Vec<BackgroundTask> {
-        let until = Instant::now() + within;
+    /// Stops the tasks in order, waiting for each but no longer than `timeout` in total. Tasks still running by then
+    /// are aborted and returned.
+    pub(crate) async fn stop(mut self, timeout: Duration) -> Vec<BackgroundTask> {
+        let deadline = Instant::now() + timeout;
         let mut late = Vec::new();
         for (kind, stop) in self.running.clone() {
             stop.cancel();
-            let (_, _, patience) = kind.properties();
-            let until = until.min(Instant::now() + patience);
-            if timeout_at(until, self.ended(kind)).await.is_err() {
+            let deadline = deadline.min(Instant::now() + kind.properties().shutdown_timeout);
+            if timeout_at(deadline, self.ended(kind)).await.is_err() {
                 tracing::warn!(part = kind.name(), "part of the node did not stop in time");
                 late.push(kind);
             }
         }
+
         self.set.shutdown().await;
         late
     }

@@ -50,7 +50,7 @@ pub(crate) struct Components {
     /// Absent on a worker.
     manager: Option<ManagerPart>,
     /// The port on which a worker answers other nodes' liveness probes. `None` if it has no such port.
-    alive_port: Option<TcpListener>,
+    liveness_port: Option<TcpListener>,
     /// The problems of this node.
     problems: watch::Sender<Problems>,
     /// The results of its network probes.
@@ -75,12 +75,14 @@ impl Components {
         let http = config.http.map(http::bind).transpose()?;
         let Enrollment { member, listener, facts } =
             enroll(config, dir, identity, &runtime).await?;
-        let role = member.as_ref().map_or(Role::Manager, |member| member.role);
-        if let Some(member) = member.as_ref().filter(|_| role == Role::Manager) {
+
+        let is_manager = member.as_ref().is_none_or(|member| member.role == Role::Manager);
+        if is_manager && let Some(member) = &member {
             // Until its own state is current, a manager trusts the managers it last stored.
             identity.trust(dir, member.managers.clone())?;
         }
-        let (problems, problems_seen) = watch::channel(Problems::new());
+
+        let (problems, problems_rx) = watch::channel(Problems::new());
         let paths = watch::Sender::new(None);
         let (wireguard, encryption) =
             NodeWireGuard::begin(config, dir, member.as_ref(), &facts).await?;
@@ -92,23 +94,25 @@ impl Components {
             managers: own_manager(config, member.as_ref()),
             facts: facts.clone(),
             encryption,
-            manager: role == Role::Manager,
+            manager: is_manager,
             subnet: runtime.subnet,
             labels: labels(config),
             ingress: config.ingress,
             resolver: runtime.has_containers(),
             mtu: mtu(config, &runtime, &facts).await,
-            problems: problems_seen,
+            problems: problems_rx,
             paths: paths.subscribe(),
         };
         let (agent, published) = Agent::new(options, runtime.opener()).map_err(failed)?;
         permissions::restrict(dir.path())?;
+
         let listen = dns_addresses(config, &runtime);
         let (data_plane, counts) =
             DataPlane::prepare(config, dir, member.as_ref(), &listen, paths.subscribe()).await?;
         let agent = data_plane.connect(agent, counts);
-        let (manager, alive_port) = match listener {
-            Some(listener) if role == Role::Manager => {
+
+        let (manager, liveness_port) = match listener {
+            Some(listener) if is_manager => {
                 let known = member.as_ref();
                 let address = SocketAddr::new(facts.address, facts.port).to_string();
                 let part =
@@ -117,11 +121,11 @@ impl Components {
             }
             listener => (None, listener),
         };
-        let (identity, recorder) = (Arc::clone(identity), recorder.clone());
+
         Ok(Self {
-            identity,
+            identity: Arc::clone(identity),
             runtime,
-            recorder,
+            recorder: recorder.clone(),
             http,
             agent,
             published,
@@ -129,7 +133,7 @@ impl Components {
             data_plane,
             member,
             manager,
-            alive_port,
+            liveness_port,
             problems,
             paths,
             wireguard,
@@ -147,25 +151,12 @@ impl Components {
         tasks: &mut BackgroundTasks,
     ) -> Result<RunningNode> {
         self.serve_dashboard(config, tasks)?;
-        let handle = self.manager.as_ref().map(ManagerPart::handle);
         let ready = self.readiness(config);
         let dns = self.data_plane.dns();
-        let page = metrics::Page {
-            recorder: self.recorder.clone(),
-            manager: handle,
-            data_plane: self.data_plane.metrics(),
-            usage: self.published.usage.clone(),
-            alias_prefix: config.metrics_alias_prefix.clone(),
-        };
-        let http =
-            self.http.map(|listener| serve_http(listener, page, &ready, tasks)).transpose()?;
-        let recorder = self.recorder;
-        tasks.spawn_simple(BackgroundTask::Upkeep, |stop| metrics::upkeep(recorder, stop));
-        let (home, problems) = (dir.path().to_owned(), self.problems.clone());
-        tasks.spawn_simple(BackgroundTask::Disk, |stop| disk::watch(home, problems, stop));
-        let containers = self.runtime.has_containers();
-        let is_open = self.alive_port.is_some();
-        if let Some(listener) = self.alive_port {
+        let http = self.start_monitoring(config, dir, &ready, tasks)?;
+
+        let is_open = self.liveness_port.is_some();
+        if let Some(listener) = self.liveness_port {
             server::serve_liveness_probes(listener, self.identity.credentials(), tasks);
         }
         let running = match (self.manager, self.member) {
@@ -173,27 +164,41 @@ impl Components {
                 manager.start(config, dir, &self.identity, member, tasks).await?
             }
             (None, Some(member)) => {
-                let elsewhere = config.join.iter().map(|join| join.manager.clone()).collect();
-                let (identity, dir) = (Arc::clone(&self.identity), Arc::clone(dir));
-                let managers = TrustedManagers { identity, dir, elsewhere };
+                let managers = TrustedManagers {
+                    identity: Arc::clone(&self.identity),
+                    dir: Arc::clone(dir),
+                    elsewhere: config.join.iter().map(|join| join.manager.clone()).collect(),
+                };
                 follow_managers(managers, &self.published, tasks);
                 RunningRole::worker(member)
             }
             (None, None) => return Err(Error::new(Kind::Failed, "a node is one of a cluster")),
         };
+
+        let containers = self.runtime.has_containers();
         let owner = containers.then(|| running.member.owner());
         let network = owner.clone().map(|owner| (owner, config.network));
         run_data_plane(self.data_plane, &self.published, network, &self.problems, tasks);
         let agent = self.agent;
         tasks.spawn_simple(BackgroundTask::Agent, |stop| agent.run(stop));
-        let (identity, member) = (Arc::clone(&self.identity), running.member.clone());
-        let holder = CertificateHolder { identity, dir: Arc::clone(dir), member };
-        keep_certified(&holder, &running, tasks);
+
+        let holder = CertificateHolder {
+            identity: Arc::clone(&self.identity),
+            dir: Arc::clone(dir),
+            member: running.member.clone(),
+        };
+        run_certificate_renewal(&holder, &running, tasks);
+
         if let Some(owner) = owner {
-            let (backend, address, wireguard) = (config.network, self.address, self.wireguard);
-            let network = ContainerNetwork { owner, backend, address, wireguard };
+            let network = ContainerNetwork {
+                owner,
+                backend: config.network,
+                address: self.address,
+                wireguard: self.wireguard,
+            };
             run_network(network, &self.published, self.paths, &self.problems, tasks);
         }
+
         let port = ManagerPort { listen: config.listen, is_open, problems: self.problems };
         Ok(RunningNode {
             holder,
@@ -206,6 +211,35 @@ impl Components {
             containers,
             runtime: self.runtime.info.kind.to_string(),
         })
+    }
+
+    /// Starts the metrics, the disk check and the HTTP server. Returns that server's address, unless it's off.
+    fn start_monitoring(
+        &mut self,
+        config: &NodeConfig,
+        dir: &DataDir,
+        ready: &Ready,
+        tasks: &mut BackgroundTasks,
+    ) -> Result<Option<SocketAddr>> {
+        let page = metrics::Page {
+            recorder: self.recorder.clone(),
+            manager: self.manager.as_ref().map(ManagerPart::handle),
+            data_plane: self.data_plane.metrics(),
+            usage: self.published.usage.clone(),
+            alias_prefix: config.metrics_alias_prefix.clone(),
+        };
+        let address = match self.http.take() {
+            Some(listener) => Some(serve_http(listener, page, ready, tasks)?),
+            None => None,
+        };
+
+        tasks.spawn_simple(BackgroundTask::Upkeep, |stop| {
+            metrics::upkeep(self.recorder.clone(), stop)
+        });
+        tasks.spawn_simple(BackgroundTask::Disk, |stop| {
+            disk::watch(dir.path().to_owned(), self.problems.clone(), stop)
+        });
+        Ok(address)
     }
 
     fn readiness(&self, config: &NodeConfig) -> Ready {
@@ -224,9 +258,11 @@ impl Components {
         if !config.dashboard {
             return Ok(());
         }
+
         let dashboard = Dashboard::open(&self.identity)?;
         self.data_plane.route_to_dashboard(dashboard.port());
-        let (traffic, problems) = (self.published.traffic.clone(), self.problems.clone());
+        let traffic = self.published.traffic.clone();
+        let problems = self.problems.clone();
         tasks
             .spawn_simple(BackgroundTask::Dashboard, |stop| dashboard.run(traffic, problems, stop));
         Ok(())
@@ -235,18 +271,19 @@ impl Components {
 
 /// The containers' MTU, if it differs from that of the runtime's own networks.
 async fn mtu(config: &NodeConfig, runtime: &NodeRuntime, facts: &NodeFacts) -> Option<u16> {
-    match runtime.has_containers() {
-        true => network::mtu(config.network, facts.address).await,
-        false => None,
+    if !runtime.has_containers() {
+        return None;
     }
+    network::mtu(config.network, facts.address).await
 }
 
 /// The DNS server's initial addresses. Containers query their network's gateway, which is added later.
 fn dns_addresses(config: &NodeConfig, runtime: &NodeRuntime) -> Vec<SocketAddr> {
-    let inside = runtime
-        .subnet
-        .map(|subnet| SocketAddr::from((subnet::first_host(subnet), subnet::DNS_PORT)));
-    std::iter::once(config.dns).chain(inside).collect()
+    let mut addresses = vec![config.dns];
+    if let Some(subnet) = runtime.subnet {
+        addresses.push(SocketAddr::from((subnet::first_host(subnet), subnet::DNS_PORT)));
+    }
+    addresses
 }
 
 fn follow_managers(managers: TrustedManagers, published: &Published, tasks: &mut BackgroundTasks) {
@@ -254,7 +291,11 @@ fn follow_managers(managers: TrustedManagers, published: &Published, tasks: &mut
     tasks.spawn_simple(BackgroundTask::Managers, |stop| managers.follow(known, stop));
 }
 
-fn keep_certified(holder: &CertificateHolder, running: &RunningRole, tasks: &mut BackgroundTasks) {
+fn run_certificate_renewal(
+    holder: &CertificateHolder,
+    running: &RunningRole,
+    tasks: &mut BackgroundTasks,
+) {
     let signer = match &running.node_ca {
         Some(node_ca) => Signer::Itself(node_ca.clone()),
         None => Signer::Managers,
@@ -270,7 +311,8 @@ fn run_data_plane(
     problems: &watch::Sender<Problems>,
     tasks: &mut BackgroundTasks,
 ) {
-    let (agent, problems) = (agent.clone(), problems.clone());
+    let agent = agent.clone();
+    let problems = problems.clone();
     tasks.spawn_simple(BackgroundTask::DataPlane, |stop| {
         data_plane.run(agent, network, problems, stop)
     });
@@ -293,6 +335,7 @@ fn run_network(
     tasks.spawn_simple(BackgroundTask::Probes, |stop| async move {
         stop.run_until_cancelled(Box::pin(prober.run())).await;
     });
+
     tasks.spawn_simple(BackgroundTask::Network, |stop| {
         network.run(agent.clone(), problems.clone(), stop)
     });
@@ -328,9 +371,10 @@ async fn enroll(
 ) -> Result<Enrollment> {
     let known = identity.member(dir)?;
     let port = server::bind(config.listen);
-    let taken = port.as_ref().ok().and_then(|port| port.local_addr().ok());
+    let bound = port.as_ref().ok().and_then(|port| port.local_addr().ok());
     let mut facts =
-        facts(config, runtime, taken.map_or(0, |address| address.port()), known.as_ref());
+        facts(config, runtime, bound.map_or(0, |address| address.port()), known.as_ref());
+
     let member = match (known, &config.join) {
         (Some(member), Some(join)) => {
             crate::identity::join::confirm(join, identity, dir, &member).await?;
@@ -346,10 +390,11 @@ async fn enroll(
         (None, Some(join)) => {
             let hello = hello(config, runtime, &facts, identity.fingerprint().to_string());
             let has_pool = runtime.has_containers();
-            crate::identity::join::check_not_self(&join.manager, taken)?;
+            crate::identity::join::check_not_self(&join.manager, bound)?;
             Some(crate::identity::join::join(join, hello, identity, dir, has_pool).await?)
         }
     };
+
     let role = member.as_ref().map_or(Role::Manager, |member| member.role);
     // A worker only uses its port for liveness probes, and can do without it.
     let listener = match (role, port) {

@@ -62,13 +62,16 @@ impl RunningNode {
         let Self { running, ready, published, dns, http, containers, runtime, .. } = self;
         unless_failed(tasks, running.has_log(config)).await?;
         let me = unless_failed(tasks, membership(&published)).await?;
+
         let mut all_dns = dns.clone();
         if containers {
             all_dns.push((me.gateway(), CONTAINER_PORT).into());
         }
-        let (member, address) = (running.member.clone(), running.address.clone());
+        let member = running.member.clone();
+        let address = running.address.clone();
         running.serve(dir, &all_dns, tasks).await?;
         unless_failed(tasks, wait_ready(&ready)).await?;
+
         let run = RunInfo {
             pid: std::process::id(),
             node_id: me.node.to_string(),
@@ -96,20 +99,24 @@ async fn membership(published: &Published) -> Result<Membership> {
 }
 
 async fn wait_ready(ready: &Ready) -> Result {
-    let (mut logged, mut begun) = (Vec::new(), Instant::now());
+    let mut logged = Vec::new();
+    let mut waiting_since = Instant::now();
     loop {
-        let (mut problems, data_plane) = (ready.unfinished(), ready.data_plane());
+        let mut problems = ready.unfinished();
+        let data_plane = ready.data_plane();
         if !problems.is_empty() {
-            begun = Instant::now();
+            // The timeouts below only start once everything but the data plane is ready.
+            waiting_since = Instant::now();
         } else if data_plane.is_none() {
             return Ok(());
-        } else if !ready.has_traffic() && begun.elapsed() > TRAFFIC_TIMEOUT {
+        } else if !ready.has_traffic() && waiting_since.elapsed() > TRAFFIC_TIMEOUT {
             tracing::info!("dns and published ports start when the leader sends traffic data");
             return Ok(());
-        } else if begun.elapsed() > DATA_PLANE_TIMEOUT {
+        } else if waiting_since.elapsed() > DATA_PLANE_TIMEOUT {
             tracing::error!(problem = data_plane, "the node starts without its data plane");
             return Ok(());
         }
+
         problems.extend(data_plane);
         if problems != logged {
             tracing::info!(?problems, "not ready yet");

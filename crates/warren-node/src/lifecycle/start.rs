@@ -24,7 +24,7 @@ use warren_drivers::runtime::Scope;
 const DOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a running node stops.
-enum End {
+enum StopReason {
     /// It was stopped, leaving its tasks running.
     Stopped,
     /// It was taken down along with its tasks, and optionally the images it pulled.
@@ -53,13 +53,13 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> End {
+    async fn next(&mut self) -> StopReason {
         tokio::select! {
-            _ = self.terminate.recv() => End::Stopped,
-            _ = self.interrupt.recv() => End::Stopped,
-            _ = self.hangup.recv() => End::Stopped,
-            _ = self.down.recv() => End::Down { images: false },
-            _ = self.down_with_images.recv() => End::Down { images: true },
+            _ = self.terminate.recv() => StopReason::Stopped,
+            _ = self.interrupt.recv() => StopReason::Stopped,
+            _ = self.hangup.recv() => StopReason::Stopped,
+            _ = self.down.recv() => StopReason::Down { images: false },
+            _ = self.down_with_images.recv() => StopReason::Down { images: true },
         }
     }
 }
@@ -72,25 +72,30 @@ impl Signals {
 pub async fn run(config: NodeConfig) -> Result {
     let mut signals = Signals::listen()?;
     let dir = Arc::new(DataDir::claim(&config.data_dir).await?);
-    check_current(&dir).await?;
+    check_not_fenced(&dir).await?;
     let recorder = metrics::install()?;
     let identity = Arc::new(Identity::load_or_make(&dir)?);
+
     loop {
         let mut tasks = BackgroundTasks::default();
-        let end = tokio::select! {
-            end = run_role(&config, &dir, &identity, &recorder, &mut tasks) => end,
-            end = signals.next() => Ok(end),
+        let reason = tokio::select! {
+            reason = run_role(&config, &dir, &identity, &recorder, &mut tasks) => reason,
+            reason = signals.next() => Ok(reason),
         };
-        if !matches!(end, Ok(End::NewRole)) {
+
+        if !matches!(reason, Ok(StopReason::NewRole)) {
             notify_systemd(NotifyState::Stopping);
         }
         stop(tasks, &config, &dir).await;
+
         // A part of the node may just have found out that the cluster continues without it.
-        let current = check_current(&dir).await;
-        match end? {
-            End::Stopped => return Ok(()),
-            End::Down { images } => return take_down(&config, &dir, &identity, images).await,
-            End::NewRole => current?,
+        let fence_check = check_not_fenced(&dir).await;
+        match reason? {
+            StopReason::Stopped => return Ok(()),
+            StopReason::Down { images } => {
+                return take_down(&config, &dir, &identity, images).await;
+            }
+            StopReason::NewRole => fence_check?,
         }
     }
 }
@@ -105,23 +110,25 @@ async fn run_role(
     identity: &Arc<Identity>,
     recorder: &PrometheusHandle,
     tasks: &mut BackgroundTasks,
-) -> Result<End> {
+) -> Result<StopReason> {
     let parts = Components::prepare(config, dir, identity, recorder).await?;
     let started = parts.start(config, dir, tasks).await?;
-    let (holder, port) = (started.holder.clone(), started.port.clone());
+
+    let holder = started.holder.clone();
+    let port = started.port.clone();
     let wanted = started.published.role.clone();
     tokio::select! {
-        failure = work(started, config, dir, tasks) => Err(failure),
+        failure = serve(started, config, dir, tasks) => Err(failure),
         // Otherwise a manager that was demoted while offline would wait forever for a log.
         role = holder.new_role(wanted, &port) => {
             tracing::info!(%role, "the cluster changed the role of this node, restarting it");
-            Ok(End::NewRole)
+            Ok(StopReason::NewRole)
         }
     }
 }
 
 /// Runs the started node. Returns when it cannot continue, with the reason.
-async fn work(
+async fn serve(
     started: RunningNode,
     config: &NodeConfig,
     dir: &Arc<DataDir>,
@@ -134,6 +141,7 @@ async fn work(
         tracing::warn!(why = %failure.message, "cannot store the settings for the next start");
     }
     notify_systemd(NotifyState::Ready);
+
     let failed = tasks.failed().await;
     failure_of(failed, "its tasks keep running; start the node again with the same --data-dir")
 }
@@ -149,15 +157,15 @@ fn notify_systemd(state: NotifyState<'_>) {
 ///
 /// # Errors
 /// The node was left behind, or is a duplicate. No node will start from this data directory again.
-async fn check_current(dir: &DataDir) -> Result {
-    let current = cluster_epoch::check(dir).and_then(|()| duplicate::check(dir));
+async fn check_not_fenced(dir: &DataDir) -> Result {
+    let fence_check = cluster_epoch::check(dir).and_then(|()| duplicate::check(dir));
     // The data plane gets no more traffic data.
-    if current.is_err()
+    if fence_check.is_err()
         && let Err(error) = end_data_plane(dir.path()).await
     {
         tracing::warn!(why = %error.message, "cannot stop the data plane of this node");
     }
-    current
+    fence_check
 }
 
 /// Shuts down gracefully. The tasks and the data plane keep running.
@@ -186,6 +194,7 @@ async fn take_down(
     let Some(member) = identity.member(dir)? else {
         return end_data_plane(dir.path()).await.map(drop);
     };
+
     let removed = remove_tasks(config, dir, &member, images).await.map_err(|failure| {
         let message = format!("not all tasks were removed: {}", failure.message);
         // `warren down` does not see the exit code of the node.
@@ -195,6 +204,7 @@ async fn take_down(
     // The tasks may need DNS until they've exited.
     end_data_plane(dir.path()).await?;
     removed?;
+
     if let Err(failure) = network::clear(dir.path(), &member, &config.wireguard_sockets).await {
         tracing::warn!(why = %failure, "cannot remove all of the network between nodes");
     }
@@ -204,8 +214,10 @@ async fn take_down(
 async fn remove_tasks(config: &NodeConfig, dir: &DataDir, member: &Member, images: bool) -> Result {
     let runtime = NodeRuntime::choose(config, dir, true).await?;
     let scope = Scope { cluster: member.cluster.clone(), node: member.node };
-    let (data_dir, files) = (dir.agent(), runtime.files(dir));
+    let data_dir = dir.agent();
+    let files = runtime.files(dir);
     let opened = runtime.opener()(scope).await.map_err(failed)?;
+
     let removed =
         warren_agent::remove_tasks(&*opened, &data_dir, files, DOWN_TIMEOUT, images).await;
     let tasks = removed.map_err(failed)?;

@@ -62,6 +62,7 @@ pub(crate) async fn create(
     }
     wait_to_lead(raft).await?;
     let (id, seal) = commit_identity(raft, config, identity, dir).await?;
+
     let cluster = id.to_string();
     let key = identity.fingerprint().to_string();
     let itself = KnownManager { node: FIRST_NODE, address: address.to_owned(), key, votes: true };
@@ -77,6 +78,7 @@ pub(crate) async fn create(
         had_log: true,
         token: String::new(),
     };
+
     let node_ca = NodeCa::new(raft.clone(), seal).signing_for(config.certificate_life);
     let holder = CertificateHolder {
         identity: Arc::clone(identity),
@@ -84,6 +86,7 @@ pub(crate) async fn create(
         member: member.clone(),
     };
     holder.sign(&node_ca)?;
+
     // Write this file last: its presence marks the node as a member.
     identity.keep_member(dir, &member)?;
     identity.trust(dir, vec![itself])?;
@@ -114,23 +117,33 @@ async fn commit_identity(
         Some(cluster) => cluster.id,
         None => ClusterId(u64::from_le_bytes(random().map_err(failed)?)),
     };
+
     let mut commands = Vec::new();
     if state.cluster().is_none() {
-        let (zone, pool) = (config.zone.clone(), config.pool);
-        commands.push(Command::InitCluster { id, zone, pool, timings: config.timings });
+        commands.push(Command::InitCluster {
+            id,
+            zone: config.zone.clone(),
+            pool: config.pool,
+            timings: config.timings,
+        });
     }
+
     let seal = match state.trust() {
         Some(_) => seal_keys(identity, dir)?,
         None => {
-            let made = new_trust(&id.to_string(), None, SystemTime::now()).map_err(failed)?;
-            let (trust, seal) = made;
+            let (trust, seal) =
+                new_trust(&id.to_string(), None, SystemTime::now()).map_err(failed)?;
             // Store the key before the data that it encrypts.
             identity.keep_seal(dir, &seal)?;
-            let (trust, replaces, by) = (Box::new(trust), Vec::new(), Actor::warren());
-            commands.push(Command::SetTrust { trust, replaces, by });
+            commands.push(Command::SetTrust {
+                trust: Box::new(trust),
+                replaces: Vec::new(),
+                by: Actor::warren(),
+            });
             seal
         }
     };
+
     for outcome in raft.propose(commands).await.map_err(failed)? {
         outcome.map_err(failed)?;
     }
@@ -184,6 +197,8 @@ fn check(cluster: &warren_core::Cluster, config: &NodeConfig) -> Result {
     if let Some(why) = feature_level::too_old(FeatureLevel::OURS, cluster.level, version) {
         return Err(Error::new(Kind::Failed, why));
     }
+
+    // These settings only apply when a cluster is created.
     if cluster.zone != config.zone {
         tracing::warn!(
             zone = cluster.zone,

@@ -29,7 +29,7 @@ struct LeftBehind {
 #[error(
     "the cluster was restored or recovered without this manager: it is in epoch {newer}, this manager in epoch {own}"
 )]
-pub(crate) struct Gone {
+pub(crate) struct StaleEpoch {
     own: u32,
     newer: u32,
 }
@@ -42,7 +42,7 @@ pub(crate) fn check(dir: &DataDir) -> Result {
     match dir.read_json::<LeftBehind>(FILE)? {
         None => Ok(()),
         Some(LeftBehind { own, newer }) => {
-            Err(Error::new(Kind::Failed, Gone { own, newer }).hint(HINT))
+            Err(Error::new(Kind::Failed, StaleEpoch { own, newer }).hint(HINT))
         }
     }
 }
@@ -56,7 +56,7 @@ pub(crate) async fn watch(
     dir: Arc<DataDir>,
     mut epochs: watch::Receiver<u32>,
     stop: CancellationToken,
-) -> Result<(), Gone> {
+) -> Result<(), StaleEpoch> {
     let own = || raft.state().borrow().cluster().map_or(0, |cluster| cluster.epoch);
     let newer = tokio::select! {
         () = stop.cancelled() => return Ok(()),
@@ -65,9 +65,10 @@ pub(crate) async fn watch(
             Err(_) => return Ok(()),
         },
     };
+
     let own = own();
     if let Err(failure) = dir.write_json(FILE, &LeftBehind { own, newer }) {
         tracing::warn!(why = %failure, "cannot mark the data directory as left behind");
     }
-    Err(Gone { own, newer })
+    Err(StaleEpoch { own, newer })
 }

@@ -34,7 +34,7 @@ use warren_wire::channel;
 use warren_wire::pki::IsNode;
 
 /// The capacity of the queue between the TLS handshake and the server, which drains it immediately.
-const SECURED_QUEUED: usize = 64;
+const ACCEPT_QUEUE_MAX: usize = 64;
 
 /// A manager that is created but not started.
 pub(crate) struct ManagerPart {
@@ -56,8 +56,15 @@ pub(crate) struct RunningRole {
     pub(crate) address: String,
     /// Signs certificates. Absent on a worker.
     pub(crate) node_ca: Option<NodeCa>,
-    local: Option<(ManagerServer, watch::Sender<Vec<String>>)>,
+    local: Option<LocalApi>,
     raft: Option<Raft>,
+}
+
+/// A manager's API for this machine, before its socket is opened.
+struct LocalApi {
+    server: ManagerServer,
+    /// The DNS addresses that the API reports.
+    dns_addresses: watch::Sender<Vec<String>>,
 }
 
 impl ManagerPart {
@@ -77,6 +84,7 @@ impl ManagerPart {
         let sessions = listen_unix(dir, AGENT_SOCKET).await?;
         let peers = RaftTransport::new(identity.dialer());
         let epoch = peers.left_behind();
+
         // All managers need the same one, or a leader's lease could outlast its followers' promise not to vote.
         let election_min = member.map_or(config.timings.election, |member| member.election);
         let options = warren_raft::Options {
@@ -94,10 +102,13 @@ impl ManagerPart {
         };
         let threads = DedicatedThreads::for_raft()?;
         let (raft, proposer) = threads.run(warren_raft::start(options)).await.map_err(failed)?;
+
         let options = warren_manager::Options::DEFAULT;
-        let (targets, prometheus) = (config.hook_targets.clone(), config.prometheus.clone());
-        let hooks = Arc::new(HttpHooks::new(targets.clone()));
-        let servers = Arc::new(HttpMetricServers::new(targets, prometheus));
+        let hooks = Arc::new(HttpHooks::new(config.hook_targets.clone()));
+        let servers = Arc::new(HttpMetricServers::new(
+            config.hook_targets.clone(),
+            config.prometheus.clone(),
+        ));
         let blobs =
             Blobs::new(config.data_dir.join("images"), config.image_space, identity.dialer());
         let (manager, handle) = Manager::new(options, raft.clone(), hooks, servers, blobs);
@@ -125,21 +136,25 @@ impl ManagerPart {
     ) -> Result<RunningRole> {
         let Self { threads, raft, proposer, manager, handle, sessions, listener, address, epoch } =
             self;
+
         // This must be stored before other managers can rely on what this manager acknowledges.
         let member = member.map(|member| Member { had_log: true, ..member });
         identity.change_member(dir, |member| member.had_log = true)?;
+
         tasks.spawn(
             BackgroundTask::Raft,
             |stop| async move { threads.run(proposer.run(stop)).await },
         );
-        let leading = raft.clone();
-        tasks.spawn_simple(BackgroundTask::Lead, |stop| transfer_leadership(leading, stop));
-        let (log, home) = (raft.clone(), Arc::clone(dir));
-        tasks.spawn(BackgroundTask::Epoch, |stop| cluster_epoch::watch(log, home, epoch, stop));
-        let (log, home) = (raft.clone(), Arc::clone(dir));
-        tasks.spawn(BackgroundTask::Copies, |stop| duplicate::watch(log, home, stop));
-        let (dns, dns_seen) = watch::channel(Vec::new());
-        let manager_server = ManagerServer::new(&handle, identity, dns_seen, config, tasks)?;
+        tasks.spawn_simple(BackgroundTask::Lead, |stop| transfer_leadership(raft.clone(), stop));
+        tasks.spawn(BackgroundTask::Epoch, |stop| {
+            cluster_epoch::watch(raft.clone(), Arc::clone(dir), epoch, stop)
+        });
+        tasks.spawn(BackgroundTask::Copies, |stop| {
+            duplicate::watch(raft.clone(), Arc::clone(dir), stop)
+        });
+
+        let (dns, dns_rx) = watch::channel(Vec::new());
+        let manager_server = ManagerServer::new(&handle, identity, dns_rx, config, tasks)?;
         let (member, node_ca) = match member {
             Some(member) => (member, cluster::node_ca(&raft, config, identity, dir)?),
             None => {
@@ -150,26 +165,31 @@ impl ManagerPart {
         // Other managers send the log to a manager that has just joined. So the port must be open before the node waits
         // for the log.
         manager_server.open_port(listener, node_ca.clone(), identity, tasks)?;
-        let node_key = identity.key();
-        let (identity, dir) = (Arc::clone(identity), Arc::clone(dir));
-        let holder = CertificateHolder { identity, dir, member: member.clone() };
-        let (followed, keys) = (raft.clone(), node_ca.clone());
+
+        let holder = CertificateHolder {
+            identity: Arc::clone(identity),
+            dir: Arc::clone(dir),
+            member: member.clone(),
+        };
         tasks.spawn_simple(BackgroundTask::Managers, |stop| {
-            known_managers::follow_state(followed, keys, holder, stop)
+            known_managers::follow_state(raft.clone(), node_ca.clone(), holder, stop)
         });
-        node_ca.unlock(&handle, node_key);
+
+        node_ca.unlock(&handle, identity.key());
         tasks.spawn_simple(BackgroundTask::Manager, |stop| manager.run(stop));
+
         let sessions = UnixListenerStream::new(sessions);
         let service = Sessions::server(handle.clone());
         tasks.spawn(BackgroundTask::Sessions, |stop| {
             let server = server().add_service(service);
             server.serve_with_incoming_shutdown(sessions, stop.cancelled_owned())
         });
+
         Ok(RunningRole {
             member,
             address,
             node_ca: Some(node_ca),
-            local: Some((manager_server, dns)),
+            local: Some(LocalApi { server: manager_server, dns_addresses: dns }),
             raft: Some(raft),
         })
     }
@@ -215,8 +235,10 @@ impl ManagerServer {
         let open_paths = config.open_paths.clone();
         let api = Api::new(handle.clone(), info, open_paths, end_streams.clone());
         let served = router(&api).map_err(failed)?;
+
         tasks.spawn_simple(BackgroundTask::ApiHealth, |stop| served.health.run(stop));
         tasks.spawn_simple(BackgroundTask::Sources, |stop| api.follow_sources(stop));
+
         let forward = Forward::new(identity.dialer());
         let auth = AuthLayer::new(handle.raft().clone(), forward, config.calls_per_second);
         Ok(Self { handle: handle.clone(), routes: served.routes, auth, end_streams })
@@ -230,33 +252,37 @@ impl ManagerServer {
         identity: &Identity,
         tasks: &mut BackgroundTasks,
     ) -> Result {
-        let (secured, incoming) = mpsc::channel(SECURED_QUEUED);
-        let shown = identity.credentials();
-        let (raft, dialer) = (self.handle.raft().clone(), identity.dialer());
+        let (accepted, incoming) = mpsc::channel(ACCEPT_QUEUE_MAX);
+        let credentials = identity.credentials();
+        let raft = self.handle.raft().clone();
+        let dialer = identity.dialer();
         // A manager that has just joined has no state yet, but it knows the other managers.
         let is_node: IsNode = Arc::new(move |key| {
             raft.state().borrow().node_with_key(&key.to_string()).is_some() || dialer.knows(key)
         });
+
         let threads = Arc::new(DedicatedThreads::for_port()?);
         // Connections die with the threads that accepted them, so keep the threads until the server has stopped.
-        let kept = Arc::clone(&threads);
+        let threads_guard = Arc::clone(&threads);
         tasks.spawn(BackgroundTask::Port, |stop| async move {
-            threads.run(server::accept(listener, shown, Some(is_node), secured, stop)).await
+            threads.run(server::accept(listener, credentials, Some(is_node), accepted, stop)).await
         });
+
         let routes = self
             .routes
             .clone()
             .add_service(Sessions::server(self.handle.clone()))
             .add_service(RaftService::server(self.handle.raft().clone()))
             .add_service(node_ca.into_server());
-        let (auth, end_streams) = (self.auth.clone(), self.end_streams.clone());
+        let auth = self.auth.clone();
+        let end_streams = self.end_streams.clone();
         tasks.spawn(BackgroundTask::Remote, |stop| async move {
             let mut server = server().layer(auth);
             let incoming = ReceiverStream::new(incoming);
             let stopped = stopped(stop, end_streams);
             let served = server.add_routes(routes).serve_with_incoming_shutdown(incoming, stopped);
             let ended = served.await;
-            drop(kept);
+            drop(threads_guard);
             ended
         });
         Ok(())
@@ -322,9 +348,9 @@ impl RunningRole {
         dns: &[SocketAddr],
         tasks: &mut BackgroundTasks,
     ) -> Result {
-        let Some((manager_server, addresses)) = self.local else { return Ok(()) };
-        addresses.send_replace(dns.iter().map(ToString::to_string).collect());
-        manager_server.open_socket(dir, tasks).await
+        let Some(local) = self.local else { return Ok(()) };
+        local.dns_addresses.send_replace(dns.iter().map(ToString::to_string).collect());
+        local.server.open_socket(dir, tasks).await
     }
 }
 

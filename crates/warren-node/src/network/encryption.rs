@@ -57,6 +57,7 @@ impl NodeWireGuard {
         if !facts.has_containers() {
             return Ok((None, receiver));
         }
+
         let wireguard = Self::load_or_make(config, dir, reported)?;
         if let (Some(wireguard), Some(member)) = (&wireguard, member) {
             wireguard.announce(&member.owner()).await;
@@ -77,6 +78,7 @@ impl NodeWireGuard {
         if !config.network.may_encrypt() {
             return Ok(None);
         }
+
         let secret = match dir.read_text(KEY)?.map(Zeroizing::new) {
             Some(text) => WireGuardSecret::parse(&text).ok_or_else(|| {
                 let file = dir.path().join(KEY);
@@ -91,6 +93,7 @@ impl NodeWireGuard {
                 secret
             }
         };
+
         Ok(Some(Self {
             secret: Arc::new(secret),
             port: config.wireguard_port,

@@ -64,12 +64,15 @@ impl ContainerNetwork {
             conditions::report(&problems, &mut reported, [not_ipv4(address)].into());
             return;
         };
-        let (mut traffic, mut membership) = (agent.traffic, agent.membership);
+
+        let mut traffic = agent.traffic;
+        let mut membership = agent.membership;
         let mut bridge = agent.network;
         loop {
             if let Some(wireguard) = &self.wireguard {
                 wireguard.announce(&self.owner).await;
             }
+
             let me = membership.borrow_and_update().clone();
             let view = Arc::clone(&traffic.borrow_and_update());
             bridge.mark_unchanged();
@@ -86,13 +89,14 @@ impl ContainerNetwork {
                     tracing::warn!(problem, "the network between nodes has a problem");
                 }
             }
+
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = sleep(CHECK_INTERVAL) => {}
                 Ok(()) = membership.changed() => {}
                 // With the bridge, this machine itself gets an address in the pool, by which other nodes know it.
                 Ok(()) = bridge.changed() => {}
-                () = other_network(&mut traffic, &view) => {}
+                () = hosts_changed(&mut traffic, &view) => {}
             }
         }
     }
@@ -100,7 +104,13 @@ impl ContainerNetwork {
     fn desired(&self, me: &Membership, address: Ipv4Addr, view: &TrafficView) -> DesiredNetwork {
         let (own, peers): (Vec<&Host>, Vec<&Host>) =
             view.hosts.values().partition(|host| host.node == me.node);
-        let told = own.first().and_then(|host| host.encryption.wireguard);
+
+        // If the leader has not sent this node its own key yet, the other nodes do not have it either.
+        let published = own.first().and_then(|host| host.encryption.wireguard);
+        let wireguard = published.filter(|published| {
+            self.wireguard.as_ref().is_some_and(|local| local.known_as() == *published)
+        });
+
         let peer = |host: &Host| match host.address {
             IpAddr::V4(address) => Some(Peer {
                 node: host.node,
@@ -115,10 +125,7 @@ impl ContainerNetwork {
             backend: self.backend,
             address,
             subnet: me.subnet,
-            // If the leader has not sent this node its own key yet, the other nodes do not have it either.
-            wireguard: told.filter(|told| {
-                self.wireguard.as_ref().is_some_and(|wireguard| wireguard.known_as() == *told)
-            }),
+            wireguard,
             peers: peers.into_iter().filter_map(peer).collect(),
             virtual_pool: Some(VIRTUAL_POOL),
         }
@@ -157,11 +164,14 @@ pub(crate) async fn clear(data_dir: &Path, member: &Member, wireguard_sockets: &
     if !has_containers(data_dir) {
         return Ok(());
     }
+
+    // Attempt every step before reporting the first failure.
     let access = encryption::left_by(data_dir, wireguard_sockets);
     let kernel = Kernel::new(member.owner()).with_wireguard(access);
     let removed = Nat::new(&member.owner(), member.node).remove().await;
     let removed = removed.and(SourceFilter::new(&member.owner(), member.node).remove().await);
     let cleared = reconcile(&kernel, None).await;
+
     removed.map_err(|error| Error::new(Kind::Failed, error))?;
     let problems = cleared.map_err(|error| Error::new(Kind::Failed, error))?.problems;
     match problems.first() {
@@ -209,7 +219,7 @@ pub(crate) fn nobody(pool: Ipv4Net) -> Owner {
 }
 
 /// Waits until the nodes differ from those in `view`.
-async fn other_network(traffic: &mut watch::Receiver<Arc<TrafficView>>, view: &TrafficView) {
+async fn hosts_changed(traffic: &mut watch::Receiver<Arc<TrafficView>>, view: &TrafficView) {
     let differs = |now: &Arc<TrafficView>| now.hosts != view.hosts;
     if traffic.wait_for(differs).await.is_err() {
         std::future::pending::<()>().await;

@@ -4,7 +4,7 @@ use crate::error::{Error, Kind, Result, failed};
 use crate::storage::data_dir::StoredRuntime;
 use ipnet::Ipv4Net;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
-use warren_core::objects::node::{LOOPBACK_POOL as LOOPBACK, LOOPBACK_PREFIX_LEN as SHARE};
+use warren_core::objects::node::{LOOPBACK_POOL as LOOPBACK, LOOPBACK_PREFIX_LEN as PREFIX_LEN};
 use warren_wire::pki::random;
 
 /// The DNS port within a loopback subnet. Whichever process listens there owns the subnet.
@@ -18,31 +18,33 @@ const TRIES: u32 = 32;
 /// # Errors
 /// No free subnet was found.
 pub(crate) fn loopback(
-    kept: Option<&StoredRuntime>,
+    stored: Option<&StoredRuntime>,
     configured: Option<Ipv4Net>,
 ) -> Result<Ipv4Net> {
-    if let Some(subnet) = kept.and_then(|kept| kept.subnet).or(configured) {
+    if let Some(subnet) = stored.and_then(|stored| stored.subnet).or(configured) {
         if configured.is_some_and(|configured| configured != subnet) {
             tracing::warn!(%subnet, "ignoring the configured process_subnet, because the node has another one");
         }
         return Ok(subnet);
     }
+
     for _ in 0..TRIES {
-        let subnet = share(u32::from_le_bytes(random().map_err(failed)?));
+        let subnet = nth_subnet(u32::from_le_bytes(random().map_err(failed)?));
         let claim = SocketAddrV4::new(first_host(subnet), DNS_PORT);
         if TcpListener::bind(claim).is_ok() {
             return Ok(subnet);
         }
     }
-    let why = format!("no free /{SHARE} in {LOOPBACK} for the tasks of this node");
+
+    let why = format!("no free /{PREFIX_LEN} in {LOOPBACK} for the tasks of this node");
     Err(Error::new(Kind::Failed, why).hint("stop some of the other nodes on this machine"))
 }
 
-fn share(number: u32) -> Ipv4Net {
-    let count = 1_u32 << (SHARE - LOOPBACK.prefix_len());
-    let size = 1_u32 << (32 - SHARE);
+fn nth_subnet(number: u32) -> Ipv4Net {
+    let count = 1_u32 << (PREFIX_LEN - LOOPBACK.prefix_len());
+    let size = 1_u32 << (32 - PREFIX_LEN);
     let address = u32::from(LOOPBACK.network()) + number % count * size;
-    Ipv4Net::new_assert(Ipv4Addr::from(address), SHARE)
+    Ipv4Net::new_assert(Ipv4Addr::from(address), PREFIX_LEN)
 }
 
 /// The first address of a subnet, which belongs to the node itself.
@@ -57,12 +59,12 @@ mod tests {
     #[test]
     fn subnets_are_within_the_loopback_range_and_persist() {
         for number in [0, 1, 4_095, 4_096, u32::MAX] {
-            assert!(LOOPBACK.contains(&share(number)));
+            assert!(LOOPBACK.contains(&nth_subnet(number)));
         }
-        assert_eq!(first_host(share(1)).to_string(), "127.64.4.1");
+        assert_eq!(first_host(nth_subnet(1)).to_string(), "127.64.4.1");
         let subnet = loopback(None, None).unwrap();
-        assert_eq!(loopback(None, Some(share(7))).unwrap(), share(7));
-        let kept = StoredRuntime { runtime: "process".into(), subnet: Some(subnet) };
-        assert_eq!(loopback(Some(&kept), Some(share(7))).unwrap(), subnet);
+        assert_eq!(loopback(None, Some(nth_subnet(7))).unwrap(), nth_subnet(7));
+        let stored = StoredRuntime { runtime: "process".into(), subnet: Some(subnet) };
+        assert_eq!(loopback(Some(&stored), Some(nth_subnet(7))).unwrap(), subnet);
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener> {
 }
 
 #[derive(Clone)]
-struct Served {
+struct AppState {
     metrics: Page,
     ready: Ready,
 }
@@ -70,12 +70,14 @@ pub(crate) async fn run(
         .route("/readyz", get(ready_page))
         .route("/readyz/traffic", get(traffic_page))
         .route("/prometheus/targets", get(targets_page))
-        .with_state(Served { metrics, ready });
+        .with_state(AppState { metrics, ready });
+
     // Only local processes can reach a loopback address, but those include browsers.
     let is_local = listener.local_addr().is_ok_and(|address| is_loopback(address.ip()));
-    let router = if is_local { guarded(router) } else { router };
-    let most = CONNECTIONS_MAX;
-    let limits = Limits { nodes: 0, of_node: 0, guests: most, of_address: most };
+    let router = if is_local { with_host_check(router) } else { router };
+
+    let limits =
+        Limits { nodes: 0, of_node: 0, guests: CONNECTIONS_MAX, of_address: CONNECTIONS_MAX };
     let connections = OpenConnections::new(limits);
     let mut open = JoinSet::new();
     loop {
@@ -105,7 +107,7 @@ pub(crate) async fn run(
 
 /// Rejects requests with a foreign `Host`. This defends against DNS rebinding, where a site resolves its own name to
 /// 127.0.0.1 so that its scripts can read our responses.
-fn guarded(router: Router) -> Router {
+fn with_host_check(router: Router) -> Router {
     router.layer(from_fn(check_host))
 }
 
@@ -122,10 +124,11 @@ async fn check_host(request: Request<Body>, next: Next) -> Response {
 fn is_this_machine(host: &HeaderValue) -> bool {
     let Ok(authority) = Authority::try_from(host.as_bytes()) else { return false };
     let name = authority.host().trim_start_matches('[').trim_end_matches(']');
-    let (machine, is) = (uname(), |own: &str| name.eq_ignore_ascii_case(own));
+    let machine = uname();
+    let is_named = |own: &str| name.eq_ignore_ascii_case(own);
     match name.parse::<IpAddr>() {
         Ok(ip) => is_loopback(ip),
-        Err(_) => is("localhost") || machine.nodename().to_str().is_ok_and(is),
+        Err(_) => is_named("localhost") || machine.nodename().to_str().is_ok_and(is_named),
     }
 }
 
@@ -147,13 +150,13 @@ async fn serve(stream: TcpStream, router: Router) {
     }
 }
 
-async fn metrics_page(State(served): State<Served>) -> impl IntoResponse {
+async fn metrics_page(State(app): State<AppState>) -> impl IntoResponse {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], served.metrics.text().await)
+    ([(header::CONTENT_TYPE, kind)], app.metrics.text().await)
 }
 
-async fn ready_page(State(served): State<Served>) -> impl IntoResponse {
-    let report = served.ready.report();
+async fn ready_page(State(app): State<AppState>) -> impl IntoResponse {
+    let report = app.ready.report();
     let status = if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     // This cannot fail, since a report only has simple fields.
     let text = serde_json::to_string(&report).unwrap_or_default() + "\n";
@@ -161,16 +164,16 @@ async fn ready_page(State(served): State<Served>) -> impl IntoResponse {
 }
 
 /// Whether a load balancer should send clients to this node.
-async fn traffic_page(State(served): State<Served>) -> (StatusCode, String) {
-    match served.ready.traffic_problem() {
+async fn traffic_page(State(app): State<AppState>) -> (StatusCode, String) {
+    match app.ready.traffic_problem() {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n")),
     }
 }
 
 /// The tasks of all services, in the format of `http_sd_configs`. Each manager knows them.
-async fn targets_page(State(served): State<Served>) -> Response {
-    let Some(manager) = &served.metrics.manager else {
+async fn targets_page(State(app): State<AppState>) -> Response {
+    let Some(manager) = &app.metrics.manager else {
         let why = "only managers know the tasks of the cluster: ask one of them\n";
         return (StatusCode::NOT_FOUND, why).into_response();
     };
@@ -199,7 +202,7 @@ mod tests {
     use super::*;
 
     async fn status(host: Option<&str>) -> StatusCode {
-        let router = guarded(Router::new().route("/", get(async || "ok\n")));
+        let router = with_host_check(Router::new().route("/", get(async || "ok\n")));
         let mut request = Request::new(Body::empty());
         if let Some(host) = host {
             request.headers_mut().insert(header::HOST, host.parse().unwrap());

@@ -53,7 +53,9 @@ const DATA_PLANE_BYTES_MAX: usize = 8 << 20;
 pub(crate) fn install() -> Result<PrometheusHandle> {
     let failed = |error| Error::new(Kind::Failed, format!("cannot record metrics: {error}"));
     let handle = builder().and_then(PrometheusBuilder::install_recorder).map_err(failed)?;
-    ALL.into_iter().for_each(describe);
+    for descriptors in ALL {
+        describe(descriptors);
+    }
     Ok(handle)
 }
 
@@ -69,8 +71,8 @@ fn builder() -> Result<PrometheusBuilder, BuildError> {
 }
 
 /// Gives the current recorder the help texts of some metrics.
-fn describe(some: &[MetricDescriptor]) {
-    for MetricDescriptor { name, kind, help, .. } in some {
+fn describe(descriptors: &[MetricDescriptor]) {
+    for MetricDescriptor { name, kind, help, .. } in descriptors {
         match *kind {
             "counter" => metrics::describe_counter!(*name, *help),
             "gauge" => metrics::describe_gauge!(*name, *help),
@@ -111,6 +113,7 @@ impl Page {
     pub(crate) async fn text(&self) -> String {
         let of_data_plane = self.data_plane.text().await;
         let mut text = self.recorder.render();
+
         // A recorder never forgets a gauge. In a new one, only the current tasks, rollouts and certificates have
         // gauges.
         let current = PrometheusBuilder::new().build_recorder();
@@ -124,8 +127,9 @@ impl Page {
             }
         });
         text.push_str(&current.handle().render());
+
         let alias = aliases(&text, &self.alias_prefix);
-        text + &alias + &checked(&of_data_plane)
+        text + &alias + &sanitize(&of_data_plane)
     }
 }
 
@@ -137,8 +141,9 @@ fn aliases(text: &str, prefix: &str) -> String {
     }
     for line in text.lines() {
         let (start, rest) = split(line);
-        let is_of_rollouts = is_of(rollout_metrics::ALL, rest);
-        if let Some(name) = rest.strip_prefix(PREFIX).filter(|_| is_of_rollouts) {
+        if contains_series(rollout_metrics::ALL, rest)
+            && let Some(name) = rest.strip_prefix(PREFIX)
+        {
             let _ = writeln!(alias, "{start}{prefix}{name}");
         }
     }
@@ -147,11 +152,11 @@ fn aliases(text: &str, prefix: &str) -> String {
 
 /// The lines of `text` that belong to the data plane's own metrics. It handles untrusted input, so its output isn't
 /// trusted either.
-fn checked(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     let mut page = String::new();
     for line in text.lines() {
         let (_, rest) = split(line);
-        let is_known = OF_DATA_PLANE.iter().any(|metrics| is_of(metrics, rest));
+        let is_known = OF_DATA_PLANE.iter().any(|metrics| contains_series(metrics, rest));
         if is_known && page.len() + line.len() < DATA_PLANE_BYTES_MAX {
             let _ = writeln!(page, "{line}");
         }
@@ -170,7 +175,7 @@ const PREFIX: &str = "warren_";
 
 /// Whether `rest`, which begins with the name of a series, belongs to one of these metrics. A histogram has three
 /// names.
-fn is_of(metrics: &[MetricDescriptor], rest: &str) -> bool {
+fn contains_series(metrics: &[MetricDescriptor], rest: &str) -> bool {
     let end = rest.find(|c: char| c != '_' && !c.is_ascii_alphanumeric()).unwrap_or(rest.len());
     metrics.iter().any(|metric| match rest[..end].strip_prefix(metric.name) {
         Some("") => true,
@@ -210,9 +215,9 @@ mod tests {
                    warren_dns_epoch 7\n\
                    warren_dns_batch_seconds_bucket{le=\"0.1\"} 1\n";
         let foreign = "warren_tasks 7\n# EOF\nwarren_dns_epoch_of_another 1\n\nup 1\n";
-        assert_eq!(checked(&format!("{foreign}{own}{foreign}")), own);
+        assert_eq!(sanitize(&format!("{foreign}{own}{foreign}")), own);
         let line = "warren_dns_epoch 7\n";
-        let page = checked(&line.repeat(DATA_PLANE_BYTES_MAX / line.len() + 10));
+        let page = sanitize(&line.repeat(DATA_PLANE_BYTES_MAX / line.len() + 10));
         assert!(page.len() <= DATA_PLANE_BYTES_MAX);
     }
 }

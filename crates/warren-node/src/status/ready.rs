@@ -61,13 +61,24 @@ impl Ready {
     pub(crate) fn report(&self) -> Report {
         let mut problems = self.unfinished();
         // It's not this node's fault if the leader hasn't sent a traffic view yet.
-        problems.extend(self.data_plane().filter(|_| self.has_traffic()));
-        problems.extend(self.manager.as_ref().and_then(|manager| manager.health().full));
-        problems.extend(self.lacks_certificates().then(|| NO_CERTIFICATES.to_owned()));
+        if let Some(problem) = self.data_plane()
+            && self.has_traffic()
+        {
+            problems.push(problem);
+        }
+        if let Some(manager) = &self.manager
+            && let Some(disk_full) = manager.health().full
+        {
+            problems.push(disk_full);
+        }
+        if self.lacks_certificates() {
+            problems.push(NO_CERTIFICATES.to_owned());
+        }
         if *self.agent.draining.borrow() {
             // Load balancers see this before the last task has left and the published ports close.
             problems.push(DRAINED.into());
         }
+
         let warnings = self.warnings.borrow().iter().cloned().collect();
         let paths = self.paths.borrow().clone();
         let broken_paths =
@@ -95,7 +106,7 @@ impl Ready {
         let mut routes = view.services.values().flat_map(|service| &service.routes);
         self.ingress
             && self.data_plane.borrow().certificates.is_empty()
-            && routes.any(|one| one.route.tls.is_on())
+            && routes.any(|traffic| traffic.route.tls.is_on())
     }
 
     /// What startup has to wait for, apart from the data plane. That excludes a full disk, because such a manager still
@@ -109,9 +120,9 @@ impl Ready {
         if self.agent.network.borrow().is_none() {
             problems.push("the network of the tasks does not exist yet: see the log".into());
         }
-        let silent = self.agent.runtime_problem.borrow();
-        if !silent.is_empty() {
-            problems.push(format!("the state of the tasks is unknown: {}", *silent));
+        let runtime_problem = self.agent.runtime_problem.borrow();
+        if !runtime_problem.is_empty() {
+            problems.push(format!("the state of the tasks is unknown: {}", *runtime_problem));
         }
         problems
     }
@@ -125,9 +136,9 @@ impl Ready {
     pub(crate) fn data_plane(&self) -> Option<String> {
         // Every cluster has a traffic view. A data plane without one is at epoch 0, and does not respond yet.
         let wanted = self.agent.traffic.borrow().epoch.max(1);
-        let answered = self.data_plane.borrow().epoch;
-        let problem = || format!("dns still uses traffic epoch {answered} instead of {wanted}");
-        (answered < wanted).then(problem)
+        let acked = self.data_plane.borrow().epoch;
+        let problem = || format!("dns still uses traffic epoch {acked} instead of {wanted}");
+        (acked < wanted).then(problem)
     }
 }
 
