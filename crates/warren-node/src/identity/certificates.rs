@@ -54,7 +54,7 @@ pub(crate) struct CertificateHolder {
 
 impl CertificateHolder {
     /// Renews the certificate when it is due, until `shutdown`.
-    pub(crate) async fn keep_fresh(self, signer: Signer, shutdown: CancellationToken) {
+    pub(crate) async fn run_renewal(self, signer: Signer, shutdown: CancellationToken) {
         let mut credentials = self.identity.credentials();
         loop {
             credentials.mark_unchanged();
@@ -118,7 +118,7 @@ impl CertificateHolder {
         let authority = node_ca.authority_pem();
         let authority = authority
             .ok_or_else(|| Error::new(Kind::Failed, "the cluster has no authority yet"))?;
-        self.identity.certified(&self.dir, authority, certificate)
+        self.identity.install_certificate(&self.dir, authority, certificate)
     }
 
     /// Gets a new certificate from one of the managers and stores it. Returns the node's current role.
@@ -144,9 +144,9 @@ impl CertificateHolder {
 
     fn store_renewal(&self, response: internal::RenewResponse) -> Result<Role> {
         if let Some(seal) = SealKeys::parse(&response.seal_key) {
-            self.identity.keep_seal(&self.dir, &seal)?;
+            self.identity.store_seal_keys(&self.dir, &seal)?;
         }
-        self.identity.renewed(&self.dir, response.certificate)?;
+        self.identity.install_renewed(&self.dir, response.certificate)?;
         Ok(if response.role == "manager" { Role::Manager } else { Role::Worker })
     }
 
@@ -161,7 +161,7 @@ impl CertificateHolder {
     }
 
     /// Waits until the cluster assigns this node a different role, and the node has the certificate and port for it.
-    pub(crate) async fn new_role(
+    pub(crate) async fn wait_for_new_role(
         &self,
         mut wanted_role: watch::Receiver<Option<Role>>,
         port: &ManagerPort,

@@ -63,11 +63,11 @@ pub(crate) async fn join(
     let member = member_of(&joined, &token.secret)?;
 
     if let Some(seal) = SealKeys::parse(&joined.seal_key) {
-        identity.keep_seal(dir, &seal)?;
+        identity.store_seal_keys(dir, &seal)?;
     }
-    identity.certified(dir, authority, joined.certificate)?;
+    identity.install_certificate(dir, authority, joined.certificate)?;
     // Write this file last: its presence marks the node as joined.
-    identity.keep_member(dir, &member)?;
+    identity.store_member(dir, &member)?;
     tracing::info!(node = %member.node, role = %member.role, cluster = member.cluster, "joined the cluster");
     Ok(member)
 }

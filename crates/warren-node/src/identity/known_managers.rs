@@ -106,12 +106,13 @@ async fn trust_newer(identity: &Identity, dir: &DataDir) -> Result {
 async fn query_known(
     identity: &Identity,
     dir: &DataDir,
-    elsewhere: &[String],
+    extra_addresses: &[String],
 ) -> Result<(Vec<KnownManager>, Discovery)> {
     let known = identity.member(dir)?.map(|member| member.managers).unwrap_or_default();
     let credentials = identity.credentials();
     let ca = credentials.borrow().as_ref().and_then(|credentials| credentials.authority_der().ok());
-    let discovery = ask_managers(&known, &ca.unwrap_or_default(), &credentials, elsewhere).await;
+    let discovery =
+        ask_managers(&known, &ca.unwrap_or_default(), &credentials, extra_addresses).await;
     Ok((known, discovery))
 }
 
@@ -126,7 +127,7 @@ async fn follow_keys(node_ca: &NodeCa, holder: &CertificateHolder) {
     let CertificateHolder { identity, dir, .. } = holder;
     match node_ca.follow() {
         Ok(None) => {}
-        Ok(Some(keys)) => log_failure(identity.keep_seal(dir, keys)),
+        Ok(Some(keys)) => log_failure(identity.store_seal_keys(dir, keys)),
         Err(error) => {
             tracing::warn!(%error, "this manager does not have the cluster's seal key, asking for it");
             if let Err(failure) = holder.request_certificate().await {
@@ -149,7 +150,7 @@ pub(crate) struct TrustedManagers {
     pub(crate) identity: Arc<Identity>,
     pub(crate) dir: Arc<DataDir>,
     /// Other possible addresses of managers, from the settings.
-    pub(crate) elsewhere: Vec<String>,
+    pub(crate) extra_addresses: Vec<String>,
 }
 
 impl TrustedManagers {
@@ -188,7 +189,7 @@ impl TrustedManagers {
     /// Asks the remembered managers once. If the worker can trust none of them, returns the reason.
     async fn discover_once(&self) -> Result<Option<String>> {
         let (known, Discovery { conclusion, ca, failures, .. }) =
-            query_known(&self.identity, &self.dir, &self.elsewhere).await?;
+            query_known(&self.identity, &self.dir, &self.extra_addresses).await?;
 
         match conclusion {
             Conclusion::Unchanged => {

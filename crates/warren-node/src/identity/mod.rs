@@ -72,7 +72,7 @@ impl Identity {
     ///
     /// # Errors
     /// A file cannot be read or written, or is damaged.
-    pub(crate) fn load_or_make(dir: &DataDir) -> Result<Self> {
+    pub(crate) fn load_or_create(dir: &DataDir) -> Result<Self> {
         let key = match dir.read_text(KEY)? {
             Some(pem) => NodeKey::from_pem(&pem).map_err(|error| damaged(dir, KEY, &error))?,
             None => {
@@ -109,7 +109,7 @@ impl Identity {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn keep_key(dir: &DataDir, key: &str) -> Result {
+    pub(crate) fn store_key(dir: &DataDir, key: &str) -> Result {
         dir.write_secret(KEY, key.as_bytes())
     }
 
@@ -163,7 +163,7 @@ impl Identity {
         let Some(before) = self.member(dir)? else { return Ok(()) };
         let mut member = before.clone();
         change(&mut member);
-        if member == before { Ok(()) } else { self.keep_member(dir, &member) }
+        if member == before { Ok(()) } else { self.store_member(dir, &member) }
     }
 
     /// Trusts this certificate (PEM) as that of the cluster's CA from now on.
@@ -175,7 +175,7 @@ impl Identity {
         match current {
             Some(current) if current.authority != ca => {
                 tracing::info!("the cluster has a new CA");
-                self.certified(dir, ca.to_owned(), current.certificate)
+                self.install_certificate(dir, ca.to_owned(), current.certificate)
             }
             Some(_) | None => Ok(()),
         }
@@ -185,7 +185,7 @@ impl Identity {
     ///
     /// # Errors
     /// A file cannot be written.
-    pub(crate) fn certified(
+    pub(crate) fn install_certificate(
         &self,
         dir: &DataDir,
         authority: String,
@@ -201,11 +201,11 @@ impl Identity {
     ///
     /// # Errors
     /// The node has no certificate yet, or a file cannot be written.
-    pub(crate) fn renewed(&self, dir: &DataDir, certificate: String) -> Result {
+    pub(crate) fn install_renewed(&self, dir: &DataDir, certificate: String) -> Result {
         let current = self.credentials.borrow().clone();
         let ca = current.map(|current| current.authority);
         let ca = ca.ok_or_else(|| Error::new(Kind::Failed, "this node has not joined yet"))?;
-        self.certified(dir, ca, certificate)
+        self.install_certificate(dir, ca, certificate)
     }
 
     /// The seal keys of the cluster, which only managers have.
@@ -222,7 +222,7 @@ impl Identity {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn keep_seal(&self, dir: &DataDir, keys: &SealKeys) -> Result {
+    pub(crate) fn store_seal_keys(&self, dir: &DataDir, keys: &SealKeys) -> Result {
         dir.write_secret(SEAL, keys.to_text().as_bytes())
     }
 
@@ -238,7 +238,7 @@ impl Identity {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn keep_member(&self, dir: &DataDir, member: &Member) -> Result {
+    pub(crate) fn store_member(&self, dir: &DataDir, member: &Member) -> Result {
         dir.write_json(MEMBER, member)
     }
 }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum BackgroundTask {
     /// Transfers leadership while everything else still runs, so that writes continue on another manager immediately.
-    Lead,
+    LeaderTransfer,
     /// The shared dashboard.
     Dashboard,
     /// The public API on the unix socket.
@@ -46,7 +46,7 @@ pub(crate) enum BackgroundTask {
     /// Detects that the cluster has moved to a new epoch without this manager.
     Epoch,
     /// Checks whether this manager also runs elsewhere, or on an old copy of its data directory.
-    Copies,
+    Duplicates,
     /// Raft and the replicated state.
     Raft,
     /// Metrics and health over HTTP. It stops late, so that operators can watch the rest shut down.
@@ -82,7 +82,7 @@ impl BackgroundTask {
         use OnEnd::{Log, StopNode};
         let (name, on_end, seconds) = match self {
             // A transfer of leadership has its own timeout of two seconds.
-            Self::Lead => ("lead", Log, 3),
+            Self::LeaderTransfer => ("lead", Log, 3),
             Self::Dashboard => ("dashboard", Log, 1),
             // A client with an open stream must not delay the node.
             Self::Api => ("api", StopNode, 2),
@@ -101,7 +101,7 @@ impl BackgroundTask {
             Self::DataPlane => ("data plane", StopNode, 6),
             Self::Manager => ("manager", StopNode, 6),
             Self::Epoch => ("epoch", StopNode, 1),
-            Self::Copies => ("copies", StopNode, 1),
+            Self::Duplicates => ("copies", StopNode, 1),
             // Pending writes are flushed, which takes a while on a slow disk.
             Self::Raft => ("raft", StopNode, 10),
             Self::Http => ("http", Log, 1),
@@ -239,7 +239,7 @@ mod tests {
     async fn tasks_stop_one_after_the_other() {
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = BackgroundTasks::default();
-        let kinds = [BackgroundTask::Lead, BackgroundTask::Agent, BackgroundTask::Raft];
+        let kinds = [BackgroundTask::LeaderTransfer, BackgroundTask::Agent, BackgroundTask::Raft];
         for kind in kinds.into_iter().rev() {
             let order = Arc::clone(&order);
             tasks.spawn_simple(kind, |stop| async move {

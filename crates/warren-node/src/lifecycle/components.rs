@@ -140,7 +140,7 @@ impl Components {
         })
     }
 
-    /// Starts the components in dependency order. [`RunningNode::be_ready`] waits for the rest.
+    /// Starts the components in dependency order. [`RunningNode::finish_startup`] waits for the rest.
     ///
     /// # Errors
     /// A part of the node failed, or the cluster could not be created.
@@ -167,7 +167,7 @@ impl Components {
                 let managers = TrustedManagers {
                     identity: Arc::clone(&self.identity),
                     dir: Arc::clone(dir),
-                    elsewhere: config.join.iter().map(|join| join.manager.clone()).collect(),
+                    extra_addresses: config.join.iter().map(|join| join.manager.clone()).collect(),
                 };
                 follow_managers(managers, &self.published, tasks);
                 RunningRole::worker(member)
@@ -301,7 +301,7 @@ fn run_certificate_renewal(
         None => Signer::Managers,
     };
     let holder = holder.clone();
-    tasks.spawn_simple(BackgroundTask::Certificates, |stop| holder.keep_fresh(signer, stop));
+    tasks.spawn_simple(BackgroundTask::Certificates, |stop| holder.run_renewal(signer, stop));
 }
 
 fn run_data_plane(
@@ -407,7 +407,7 @@ async fn enroll(
     };
     if role == Role::Worker {
         facts.port = 0;
-        dir.forget_log();
+        dir.delete_manager_state();
     }
     Ok(Enrollment { member, listener, facts })
 }

@@ -53,14 +53,14 @@ impl RunningNode {
     ///
     /// # Errors
     /// A part of the node failed.
-    pub(crate) async fn be_ready(
+    pub(crate) async fn finish_startup(
         self,
         config: &NodeConfig,
         dir: &Arc<DataDir>,
         tasks: &mut BackgroundTasks,
     ) -> Result {
         let Self { running, ready, published, dns, http, containers, runtime, .. } = self;
-        unless_failed(tasks, running.has_log(config)).await?;
+        unless_failed(tasks, running.wait_for_log(config)).await?;
         let me = unless_failed(tasks, membership(&published)).await?;
 
         let mut all_dns = dns.clone();

@@ -74,7 +74,7 @@ pub async fn run(config: NodeConfig) -> Result {
     let dir = Arc::new(DataDir::claim(&config.data_dir).await?);
     check_not_fenced(&dir).await?;
     let recorder = metrics::install()?;
-    let identity = Arc::new(Identity::load_or_make(&dir)?);
+    let identity = Arc::new(Identity::load_or_create(&dir)?);
 
     loop {
         let mut tasks = BackgroundTasks::default();
@@ -120,7 +120,7 @@ async fn run_role(
     tokio::select! {
         failure = serve(started, config, dir, tasks) => Err(failure),
         // Otherwise a manager that was demoted while offline would wait forever for a log.
-        role = holder.new_role(wanted, &port) => {
+        role = holder.wait_for_new_role(wanted, &port) => {
             tracing::info!(%role, "the cluster changed the role of this node, restarting it");
             Ok(StopReason::NewRole)
         }
@@ -134,7 +134,7 @@ async fn serve(
     dir: &Arc<DataDir>,
     tasks: &mut BackgroundTasks,
 ) -> Error {
-    if let Err(failure) = started.be_ready(config, dir, tasks).await {
+    if let Err(failure) = started.finish_startup(config, dir, tasks).await {
         return failure;
     }
     if let Err(failure) = dir.write_secret(SAVED, config.saved.as_bytes()) {

@@ -19,7 +19,7 @@ pub(crate) async fn unless_failed<T>(
 /// The node's error after a background task exited, with `hint` unless there's a better one.
 pub(crate) fn failure_of(failed: Ended, hint: &str) -> Error {
     let hint = match failed.kind {
-        BackgroundTask::Copies => duplicate::HINT,
+        BackgroundTask::Duplicates => duplicate::HINT,
         BackgroundTask::Epoch => cluster_epoch::HINT,
         _ => hint,
     };

@@ -88,7 +88,7 @@ pub(crate) async fn create(
     holder.sign(&node_ca)?;
 
     // Write this file last: its presence marks the node as a member.
-    identity.keep_member(dir, &member)?;
+    identity.store_member(dir, &member)?;
     identity.trust(dir, vec![itself])?;
     Ok((member, node_ca))
 }
@@ -134,7 +134,7 @@ async fn commit_identity(
             let (trust, seal) =
                 new_trust(&id.to_string(), None, SystemTime::now()).map_err(failed)?;
             // Store the key before the data that it encrypts.
-            identity.keep_seal(dir, &seal)?;
+            identity.store_seal_keys(dir, &seal)?;
             commands.push(Command::SetTrust {
                 trust: Box::new(trust),
                 replaces: Vec::new(),

@@ -145,11 +145,13 @@ impl ManagerPart {
             BackgroundTask::Raft,
             |stop| async move { threads.run(proposer.run(stop)).await },
         );
-        tasks.spawn_simple(BackgroundTask::Lead, |stop| transfer_leadership(raft.clone(), stop));
+        tasks.spawn_simple(BackgroundTask::LeaderTransfer, |stop| {
+            transfer_leadership(raft.clone(), stop)
+        });
         tasks.spawn(BackgroundTask::Epoch, |stop| {
             cluster_epoch::watch(raft.clone(), Arc::clone(dir), epoch, stop)
         });
-        tasks.spawn(BackgroundTask::Copies, |stop| {
+        tasks.spawn(BackgroundTask::Duplicates, |stop| {
             duplicate::watch(raft.clone(), Arc::clone(dir), stop)
         });
 
@@ -331,7 +333,7 @@ impl RunningRole {
     ///
     /// # Errors
     /// The log was closed.
-    pub(crate) async fn has_log(&self, config: &NodeConfig) -> Result {
+    pub(crate) async fn wait_for_log(&self, config: &NodeConfig) -> Result {
         match &self.raft {
             Some(raft) => cluster::resume(raft, config).await,
             None => Ok(()),

@@ -20,7 +20,7 @@ const KEY: &str = "pki/wireguard.key";
 pub(crate) const SOCKETS: &str = "/var/run/wireguard";
 
 /// What is needed to delete the WireGuard device of a node that is not running. `None` if it has no key.
-pub(crate) fn left_by(data_dir: &Path, sockets: &Path) -> Option<WireGuardAccess> {
+pub(crate) fn stored_access(data_dir: &Path, sockets: &Path) -> Option<WireGuardAccess> {
     let text = std::fs::read_to_string(data_dir.join(KEY)).ok().map(Zeroizing::new)?;
     let secret = Arc::new(WireGuardSecret::parse(&text)?);
     Some(WireGuardAccess { secret, sockets: sockets.to_owned() })
@@ -41,12 +41,12 @@ pub(crate) fn wanted(config: &NodeConfig, containers: bool) -> Encryption {
 }
 
 impl NodeWireGuard {
-    /// Like [`Self::load_or_make`], but only for a machine with containers. A cluster member also checks for WireGuard
+    /// Like [`Self::load_or_create`], but only on a node with containers. A cluster member also checks for WireGuard
     /// support right away; otherwise other nodes would assume until its second session that it has none. The receiver
     /// carries what this node reports.
     ///
     /// # Errors
-    /// As [`Self::load_or_make`].
+    /// As [`Self::load_or_create`].
     pub(crate) async fn begin(
         config: &NodeConfig,
         dir: &DataDir,
@@ -58,7 +58,7 @@ impl NodeWireGuard {
             return Ok((None, receiver));
         }
 
-        let wireguard = Self::load_or_make(config, dir, reported)?;
+        let wireguard = Self::load_or_create(config, dir, reported)?;
         if let (Some(wireguard), Some(member)) = (&wireguard, member) {
             wireguard.announce(&member.owner()).await;
         }
@@ -70,7 +70,7 @@ impl NodeWireGuard {
     ///
     /// # Errors
     /// The file cannot be read or written, or is damaged.
-    fn load_or_make(
+    fn load_or_create(
         config: &NodeConfig,
         dir: &DataDir,
         reported: watch::Sender<Encryption>,
@@ -103,7 +103,7 @@ impl NodeWireGuard {
     }
 
     /// The public key and the port that other nodes use for this node.
-    pub(crate) fn known_as(&self) -> WireGuard {
+    pub(crate) fn public_identity(&self) -> WireGuard {
         WireGuard { key: self.secret.public(), port: self.port }
     }
 
@@ -120,9 +120,12 @@ impl NodeWireGuard {
         }
         match Kernel::new(owner.clone()).with_wireguard(Some(self.access())).has_wireguard().await {
             Ok(true) => {
-                let known_as = self.known_as();
-                tracing::info!(port = known_as.port, "encryption with WireGuard is available");
-                self.reported.send_modify(|reported| reported.wireguard = Some(known_as));
+                let public_identity = self.public_identity();
+                tracing::info!(
+                    port = public_identity.port,
+                    "encryption with WireGuard is available"
+                );
+                self.reported.send_modify(|reported| reported.wireguard = Some(public_identity));
             }
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, "cannot find out whether WireGuard is available"),
@@ -142,18 +145,24 @@ mod tests {
         let (reported, _) = watch::channel(Encryption::default());
         let make = |network| {
             let config = NodeConfig { network, ..NodeConfig::example() };
-            NodeWireGuard::load_or_make(&config, &dir, reported.clone())
+            NodeWireGuard::load_or_create(&config, &dir, reported.clone())
         };
         assert!(make(Backend::Vxlan).unwrap().is_none());
         let file = base.path().join(KEY);
         assert!(!file.exists(), "no key without encryption");
         let first = make(Backend::WireGuard).unwrap().unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(make(Backend::Auto).unwrap().unwrap().known_as(), first.known_as());
+        assert_eq!(
+            make(Backend::Auto).unwrap().unwrap().public_identity(),
+            first.public_identity()
+        );
         let secret = std::fs::read_to_string(&file).unwrap();
         assert!(!format!("{first:?}").contains(&secret[..8]), "{first:?}");
         std::fs::remove_file(&file).unwrap();
-        assert_ne!(make(Backend::Auto).unwrap().unwrap().known_as().key, first.known_as().key);
+        assert_ne!(
+            make(Backend::Auto).unwrap().unwrap().public_identity().key,
+            first.public_identity().key
+        );
         std::fs::write(&file, "rubbish").unwrap();
         let refused = make(Backend::Auto).unwrap_err().to_string();
         assert!(refused.contains("wireguard.key"), "{refused}");

@@ -108,7 +108,7 @@ impl ContainerNetwork {
         // If the leader has not sent this node its own key yet, the other nodes do not have it either.
         let published = own.first().and_then(|host| host.encryption.wireguard);
         let wireguard = published.filter(|published| {
-            self.wireguard.as_ref().is_some_and(|local| local.known_as() == *published)
+            self.wireguard.as_ref().is_some_and(|local| local.public_identity() == *published)
         });
 
         let peer = |host: &Host| match host.address {
@@ -166,7 +166,7 @@ pub(crate) async fn clear(data_dir: &Path, member: &Member, wireguard_sockets: &
     }
 
     // Attempt every step before reporting the first failure.
-    let access = encryption::left_by(data_dir, wireguard_sockets);
+    let access = encryption::stored_access(data_dir, wireguard_sockets);
     let kernel = Kernel::new(member.owner()).with_wireguard(access);
     let removed = Nat::new(&member.owner(), member.node).remove().await;
     let removed = removed.and(SourceFilter::new(&member.owner(), member.node).remove().await);

@@ -187,7 +187,7 @@ impl DataDir {
     /// Deletes the log and the seal key of a former manager. The cluster no longer counts it as a manager, and a worker
     /// must not be able to decrypt the cluster's secrets. If it becomes a manager again, the other managers send it
     /// both.
-    pub(crate) fn forget_log(&self) {
+    pub(crate) fn delete_manager_state(&self) {
         let log = self.path.join("raft");
         let mark = self.path.join("raft.mark");
         let seal = self.path.join("pki/seal.key");

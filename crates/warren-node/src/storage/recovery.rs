@@ -114,9 +114,9 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     let dir = DataDir::claim(path).await?;
     if node.to_string() == options.from && !options.node_key.is_empty() {
         // The other nodes recognise the manager by this key.
-        Identity::keep_key(&dir, &options.node_key)?;
+        Identity::store_key(&dir, &options.node_key)?;
     }
-    let identity = Identity::load_or_make(&dir)?;
+    let identity = Identity::load_or_create(&dir)?;
     let request = CertificateRequest::parse(&identity.request()?).map_err(failed)?;
     let subject = Subject { node: node.to_string(), manager: true };
     let certificate =
@@ -133,13 +133,13 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
 
     let new_log = NewLog { state, node, address: String::new(), term: options.term + 1 };
     create_log(path, &kind, &new_log).map_err(failed)?;
-    identity.keep_seal(&dir, &seal_keys)?;
-    identity.certified(&dir, to_pem(&trust.authority), certificate)?;
+    identity.store_seal_keys(&dir, &seal_keys)?;
+    identity.install_certificate(&dir, to_pem(&trust.authority), certificate)?;
     if let Some(runtime) = &runtime {
         dir.store_runtime(runtime)?;
     }
     // Write this file last: its presence marks the node as a member.
-    identity.keep_member(&dir, &member(node, &cluster))?;
+    identity.store_member(&dir, &member(node, &cluster))?;
     Ok(Restored { cluster: cluster.id.to_string(), epoch, node })
 }
 
@@ -227,7 +227,7 @@ pub async fn inspect_manager(path: &Path) -> Result<Survivor> {
     };
     let kind = store_of(path).ok_or_else(not_a_manager)?;
     let dir = DataDir::claim(path).await?;
-    let identity = Identity::load_or_make(&dir)?;
+    let identity = Identity::load_or_create(&dir)?;
     let member = identity.member(&dir)?.filter(|member| member.role == Role::Manager);
     let member = member.ok_or_else(not_a_manager)?;
 
@@ -292,7 +292,7 @@ impl Survivor {
 
         let new_log = NewLog { state, node, address, term: found.term + 1 };
         let old_log = replace_log(dir.path(), &kind, &new_log).map_err(failed)?;
-        identity.keep_member(&dir, &member(node, &cluster))?;
+        identity.store_member(&dir, &member(node, &cluster))?;
         crate::manager::duplicate::forget(&dir);
         Ok(old_log)
     }
