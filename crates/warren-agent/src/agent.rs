@@ -64,6 +64,7 @@ impl Agent {
         let boot = random().map(u64::from_le_bytes);
         let boot = boot.map_err(|error| failed(std::io::Error::other(error)))?;
         std::fs::create_dir_all(&options.data_dir).map_err(failed)?;
+
         let publish = Publisher::default();
         let published = publish.subscribe();
         Ok((Self { options, boot, open, acked: None, counts: None, publish }, published))
@@ -98,8 +99,8 @@ impl Agent {
         let cached = Arc::clone(&cache.stored);
         let stop = CancellationToken::new();
         let mut children = JoinSet::new();
-        let (keep, news) = watch::channel(Arc::clone(&cached));
-        children.spawn(cache.run(news, stop.clone()));
+        let (to_cache, cache_updates) = watch::channel(Arc::clone(&cached));
+        children.spawn(cache.run(cache_updates, stop.clone()));
 
         let (subjects, measured) = watch::channel(None);
         let meter = usage::measure(measured, self.publish.usage.clone());
@@ -108,28 +109,45 @@ impl Agent {
 
         let (connection_events, connection) = mpsc::channel(MESSAGES_QUEUED);
         let link = self.publish.leader.clone();
-        let linked = link.subscribe();
-        let relays = linked.clone();
+        let leader_channel = link.subscribe();
+        let relays = leader_channel.clone();
         let gate =
             ScopeGate { traffic: self.publish.traffic.subscribe(), acked: self.acked.clone() };
         let session =
-            LeaderSession::new(self.options, self.boot, &cached, self.publish, keep, relays);
-        let (hello, managers) = (session.hello(), session.options().managers.clone());
+            LeaderSession::new(self.options, self.boot, &cached, self.publish, to_cache, relays);
+
+        let hello = session.hello();
+        let managers = session.options().managers.clone();
         let dialer = session.options().dialer.clone();
         let encryption = session.options().encryption.clone();
-        let task_files = TaskFiles { gate, ..task_files(session.options(), linked) };
+        let task_files = TaskFiles { gate, ..task_files(session.options(), leader_channel) };
         let leader_connection =
             Connection { hello, encryption, managers, dialer, events: connection_events, link };
         children.spawn(leader_connection.run(stop.clone()));
 
-        let (progress_sender, news) = mpsc::channel(PROGRESS_QUEUED);
+        let (progress_sender, progress) = mpsc::channel(PROGRESS_QUEUED);
         let (probed_sender, probed) = mpsc::channel(PROBED_QUEUED);
         let worker = Worker::new(self.open, &cached, task_files, progress_sender, probed_sender);
-        let (acked, counts) = (self.acked, self.counts);
-        let inbox = Inbox { shutdown, connection, news, probed, acked, counts };
-        let (begun, last_turn) = (Instant::now(), Tick::default());
+        let inbox = Inbox {
+            shutdown,
+            connection,
+            progress,
+            probed,
+            acked: self.acked,
+            counts: self.counts,
+        };
+
         // The event loop's own child tasks are aborted when it returns.
-        EventLoop { begun, last_turn, session, worker, inbox, subjects }.run().await;
+        let event_loop = EventLoop {
+            started_at: Instant::now(),
+            last_turn: Tick::default(),
+            session,
+            worker,
+            inbox,
+            subjects,
+        };
+        event_loop.run().await;
+
         stop.cancel();
         let ended = async { while children.join_next().await.is_some() {} };
         if timeout(LAST_WRITE_TIMEOUT, ended).await.is_err() {
@@ -148,7 +166,7 @@ pub(crate) fn task_files(options: &Options, link: watch::Receiver<Option<Channel
         store,
         link,
         containers,
-        managers: Managers { dialer: options.dialer.clone(), near: options.managers.clone() },
+        managers: Managers { dialer: options.dialer.clone(), preferred: options.managers.clone() },
         gate: ScopeGate { traffic: watch::channel(Arc::default()).1, acked: None },
         started: crate::started::Started(options.data_dir.join("runs")),
     }
@@ -158,7 +176,7 @@ pub(crate) fn task_files(options: &Options, link: watch::Receiver<Option<Channel
 struct Inbox {
     shutdown: CancellationToken,
     connection: mpsc::Receiver<ConnectionEvent>,
-    news: mpsc::Receiver<Progress>,
+    progress: mpsc::Receiver<Progress>,
     probed: mpsc::Receiver<ProbeResult>,
     acked: Option<watch::Receiver<Acked>>,
     counts: Option<mpsc::Receiver<internal::RequestCounts>>,
@@ -166,14 +184,14 @@ struct Inbox {
 
 /// The event loop and its state: the session with the leader, and the worker that runs tasks.
 struct EventLoop {
-    begun: Instant,
+    started_at: Instant,
     /// When [`turn`](Self::turn) last ran.
     last_turn: Tick,
     session: LeaderSession,
     worker: Worker,
     inbox: Inbox,
     /// The containers whose usage is measured.
-    subjects: watch::Sender<usage::Subjects>,
+    subjects: watch::Sender<Option<usage::Subjects>>,
 }
 
 impl EventLoop {
@@ -190,7 +208,7 @@ impl EventLoop {
     }
 
     fn now(&self) -> Tick {
-        Tick::from_ms(0).after(self.begun.elapsed())
+        Tick::from_ms(0).after(self.started_at.elapsed())
     }
 
     /// Waits for the next event. Cancel safe.
@@ -201,24 +219,26 @@ impl EventLoop {
             wake_at.is_none_or(|at| at > self.last_turn),
             "a turn must finish or postpone everything that was due, or the loop would spin"
         );
-        let begun = self.begun;
+
+        let started_at = self.started_at;
         let time = async {
             match wake_at {
-                Some(at) => sleep_until(begun + Duration::from_millis(at.as_ms())).await,
+                Some(at) => sleep_until(started_at + Duration::from_millis(at.as_ms())).await,
                 None => std::future::pending().await,
             }
         };
+
         let outbound = self.session.outbound();
         let inbox = &mut self.inbox;
         tokio::select! {
             biased;
             () = inbox.shutdown.cancelled() => AgentEvent::Shutdown,
             Some(event) = inbox.probed.recv() => AgentEvent::ProbeResult(event),
-            Some(news) = inbox.news.recv() => AgentEvent::Progress(news),
+            Some(progress) = inbox.progress.recv() => AgentEvent::Progress(progress),
             work = self.worker.next() => AgentEvent::Work(work),
             Some(event) = inbox.connection.recv() => AgentEvent::Connection(event),
             () = changed(&mut inbox.acked) => AgentEvent::Acked,
-            counts = counted(&mut inbox.counts, outbound) => AgentEvent::Counts(counts),
+            counts = next_counts(&mut inbox.counts, outbound) => AgentEvent::Counts(counts),
             () = time => AgentEvent::Time,
         }
     }
@@ -229,7 +249,7 @@ impl EventLoop {
             // The next turn picks up the acknowledgment.
             AgentEvent::Shutdown | AgentEvent::Time | AgentEvent::Acked => {}
             AgentEvent::Connection(event) => self.session.handle(event, &self.worker, now),
-            AgentEvent::Progress(news) => self.worker.handle_progress(news),
+            AgentEvent::Progress(progress) => self.worker.handle_progress(progress),
             AgentEvent::ProbeResult(probed) => self.worker.handle_probed(probed),
             AgentEvent::Work(work) => self.worker.handle_work(work, now),
             AgentEvent::Counts(counts) => self.session.send_counts(counts),
@@ -240,24 +260,28 @@ impl EventLoop {
     fn turn(&mut self) {
         let now = self.now();
         self.last_turn = now;
+
         // A data plane that outlived the previous agent may already use a view that this one has only just received.
         let acked = match &self.inbox.acked {
             Some(acked) => acked.borrow().clone(),
             None => Acked { epoch: u64::MAX, ..Acked::default() },
         };
         self.session.acknowledged(acked, now);
+
         let state = self.worker.turn(self.session.desired(), now);
         self.session.publish_worker_state(state, &self.worker, now);
         self.session.measure_tasks(&self.worker);
+
         let containers = Arc::clone(self.worker.containers());
-        self.subjects.send_replace(self.worker.runtime().cloned().map(|it| (it, containers)));
+        let runtime = self.worker.runtime().cloned();
+        self.subjects.send_replace(runtime.map(|runtime| usage::Subjects { runtime, containers }));
         metrics::warren_agent_session_connected().set(f64::from(self.session.is_connected()));
     }
 }
 
 /// Waits for room in the queue to the leader and then for request counts, since reports for a thousand services may
 /// arrive at once. Without a sender, it waits forever.
-async fn counted(
+async fn next_counts(
     counts: &mut Option<mpsc::Receiver<internal::RequestCounts>>,
     outbound: Option<mpsc::Sender<internal::AgentMessage>>,
 ) -> internal::RequestCounts {

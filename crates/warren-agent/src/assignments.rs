@@ -69,24 +69,26 @@ impl AssignmentSet {
         if next.digest[..] != snapshot.digest[..] {
             return Err(Refusal::Digest { revision: snapshot.revision });
         }
-        let runs = |task: &TaskId| match next.assignments.get(task) {
+
+        let will_run = |task: &TaskId| match next.assignments.get(task) {
             Some(assignment) => assignment.want == Want::Run,
             None => restored,
         };
-        let ran = |task: &TaskId| match self.assignments.get(task) {
+        let was_running = |task: &TaskId| match self.assignments.get(task) {
             Some(assignment) => assignment.want == Want::Run,
             // If the assignments were lost, assume that the task was meant to run.
             None => self.revision == 0,
         };
-        let stops = running.iter().filter(|task| ran(task) && !runs(task)).count();
-        let old = snapshot.revision < self.revision && !restored;
+        let stops = running.iter().filter(|task| was_running(task) && !will_run(task)).count();
+
+        let is_stale = snapshot.revision < self.revision && !restored;
         let allowed = match snapshot.stop_allowance {
-            _ if old => 0,
+            _ if is_stale => 0,
             Some(allowance) => allowance as usize,
             None => stop_limit(running.len()),
         };
         if stops > allowed {
-            let why = match (restored, old) {
+            let why = match (restored, is_stale) {
                 (true, _) => ", and the cluster was restored since they were started",
                 (false, true) => ", and it is older than the assignments of this node",
                 (false, false) => "",
@@ -98,6 +100,7 @@ impl AssignmentSet {
                 running.len(),
             )));
         }
+
         *self = next;
         Ok(())
     }
@@ -107,16 +110,19 @@ impl AssignmentSet {
         if delta.applies_to != self.revision {
             return Err(Refusal::Diverged { wanted: delta.applies_to, held: self.revision });
         }
+
         let set = delta.set.into_iter().map(assignment::parse);
         let set: Vec<Assignment> = set.collect::<Result<_, _>>().map_err(Refusal::Unreadable)?;
         let removed = delta.remove.iter().map(|id| text("remove", id));
         let removed: Vec<TaskId> =
             removed.collect::<Result<_, _>>().map_err(Refusal::Unreadable)?;
+
         let mut assignments = Assignments::clone(&self.assignments);
         assignments.extend(set.into_iter().map(|assignment| (assignment.task, assignment)));
         for task in removed {
             assignments.remove(&task);
         }
+
         let next = Self::new(delta.results_in, Arc::new(assignments));
         if next.digest[..] != delta.digest[..] {
             return Err(Refusal::Digest { revision: delta.results_in });

@@ -17,19 +17,25 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 pub(crate) struct Managers {
     pub(crate) dialer: Dialer,
     /// The ones to try first.
-    pub(crate) near: Vec<Target>,
+    pub(crate) preferred: Vec<Target>,
 }
 
 /// The image of one task.
-pub(crate) struct TaskImage(pub(crate) Managers, pub(crate) TaskId);
+pub(crate) struct TaskImage {
+    pub(crate) managers: Managers,
+    pub(crate) task: TaskId,
+}
 
 impl BlobSource for TaskImage {
     fn open(&self, digest: &str) -> BlobStream {
-        let Managers { dialer, near } = self.0.clone();
-        let request = FetchBlobRequest { task_id: self.1.to_string(), digest: digest.to_owned() };
+        let Managers { dialer, preferred } = self.managers.clone();
+        let request =
+            FetchBlobRequest { task_id: self.task.to_string(), digest: digest.to_owned() };
+
         let opened = async move {
-            let mut why = "no manager is known".to_owned();
-            for target in near.into_iter().chain(dialer.managers().into_iter().map(Target::Tcp)) {
+            let mut last_error = "no manager is known".to_owned();
+            let known = dialer.managers().into_iter().map(Target::Tcp);
+            for target in preferred.into_iter().chain(known) {
                 let Ok(channel) = dialer.connect(&target).await else { continue };
                 let mut manager = SessionsClient::new(channel);
                 match timeout(OPEN_TIMEOUT, manager.fetch_blob(request.clone())).await {
@@ -37,11 +43,11 @@ impl BlobSource for TaskImage {
                         let parts = parts.into_inner().map_ok(|part| part.data);
                         return Ok(parts.map_err(|status| status.message().to_owned()));
                     }
-                    Ok(Err(status)) => status.message().clone_into(&mut why),
-                    Err(_) => why = format!("{target} didn't respond"),
+                    Ok(Err(status)) => status.message().clone_into(&mut last_error),
+                    Err(_) => last_error = format!("{target} didn't respond"),
                 }
             }
-            Err(why)
+            Err(last_error)
         };
         stream::once(opened).try_flatten().boxed()
     }

@@ -95,19 +95,19 @@ impl Cache {
     /// Writes every published change until `shutdown`, then flushes the last one.
     pub(crate) async fn run(
         mut self,
-        mut news: watch::Receiver<Arc<Cached>>,
+        mut updates: watch::Receiver<Arc<Cached>>,
         shutdown: CancellationToken,
     ) {
         loop {
-            let last = tokio::select! {
+            let is_last = tokio::select! {
                 () = shutdown.cancelled() => true,
-                changed = news.changed() => changed.is_err(),
+                changed = updates.changed() => changed.is_err(),
             };
-            let next = news.borrow_and_update().clone();
+            let next = updates.borrow_and_update().clone();
             if self.stored != next {
                 self.store(next).await;
             }
-            if last {
+            if is_last {
                 return;
             }
         }
@@ -127,7 +127,8 @@ impl Cache {
     }
 
     async fn store(&mut self, next: Arc<Cached>) {
-        let (path, cached) = (self.path.clone(), Arc::clone(&next));
+        let path = self.path.clone();
+        let cached = Arc::clone(&next);
         let written = spawn_blocking(move || write(&path, &cached)).await;
         self.stored = match written.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(()) => next,
@@ -152,12 +153,14 @@ async fn read(path: &Path) -> io::Result<Cached> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Cached::default()),
         file => file?,
     };
+
     let damaged = |why: &str| io::Error::new(ErrorKind::InvalidData, why);
     let (checksum, content) =
         file.split_first_chunk::<32>().ok_or_else(|| damaged("the file is cut short"))?;
     if sha256(content) != *checksum {
         return Err(damaged("its checksum does not match"));
     }
+
     let (format, content) = codec::decode_prefix::<u32>(content).map_err(io::Error::other)?;
     if format != FORMAT {
         return Err(damaged("another version of Warren wrote it"));
@@ -169,10 +172,13 @@ fn write(path: &Path, cached: &Cached) -> io::Result<()> {
     let mut content = codec::encode(&FORMAT).map_err(io::Error::other)?;
     codec::append(&mut content, cached).map_err(io::Error::other)?;
     let file = [&sha256(&content)[..], &content].concat();
-    private::replace(path, &file, 0o600).inspect_err(|_| {
+
+    let written = private::replace(path, &file, 0o600);
+    if written.is_err() {
         // A stale cache would resurrect tasks that have since been stopped.
         let _ = std::fs::remove_file(path);
-    })
+    }
+    written
 }
 
 #[cfg(test)]

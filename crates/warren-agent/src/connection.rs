@@ -62,8 +62,19 @@ pub(crate) struct Connection {
 }
 
 /// An open session: the manager's first message, and the streams in both directions.
-type Attached =
-    (internal::Welcome, mpsc::Sender<AgentMessage>, Streaming<internal::ManagerMessage>);
+struct Attached {
+    channel: Channel,
+    welcome: internal::Welcome,
+    outbound: mpsc::Sender<AgentMessage>,
+    inbound: Streaming<internal::ManagerMessage>,
+}
+
+/// A manager to try.
+struct Candidate {
+    target: Target,
+    /// Whether this attempt completes a round, so that the next one has to wait for the backoff.
+    ends_round: bool,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum ConnectionError {
@@ -91,38 +102,45 @@ fn cause(error: &dyn std::error::Error) -> String {
 impl Connection {
     /// Tries the managers in turn until `shutdown`.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        let mut wait = RETRY;
-        let mut turn = 0;
+        let mut backoff = RETRY;
+        let mut cursor = 0;
         let mut leader = None;
+
         loop {
-            let began = Instant::now();
-            let named = leader.take().map(|leader| (leader, true));
-            let Some((target, ends_round)) = named.or_else(|| self.next(&mut turn)) else {
+            let started_at = Instant::now();
+            let candidate = match leader.take() {
+                Some(target) => Some(Candidate { target, ends_round: true }),
+                None => self.next_candidate(&mut cursor),
+            };
+            let Some(Candidate { target, ends_round }) = candidate else {
                 tokio::select! {
                     () = shutdown.cancelled() => return,
                     () = self.dialer.wait_for_managers() => continue,
                 }
             };
+
             let attempt = self.attempt(target.clone());
             let error = tokio::select! {
                 () = shutdown.cancelled() => return,
                 error = attempt => error,
             };
+
             leader = match error {
                 // Reconnect to the same leader with the new values.
                 ConnectionError::HelloChanged => Some(target),
-                ref error => leader_named(error),
+                ref error => redirect_target(error),
             };
             if self.events.send(ConnectionEvent::Disconnected(error.to_string())).await.is_err() {
                 return;
             }
+
             // If only one of several managers is left, it must hear from this node before it considers it lost.
-            if began.elapsed() >= SETTLED {
-                wait = RETRY;
+            if started_at.elapsed() >= SETTLED {
+                backoff = RETRY;
             } else if ends_round {
-                wait = (wait * 2).min(RETRY_MAX);
+                backoff = (backoff * 2).min(RETRY_MAX);
             }
-            let pause = if ends_round { wait } else { RETRY };
+            let pause = if ends_round { backoff } else { RETRY };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(jittered(pause)) => {}
@@ -133,7 +151,7 @@ impl Connection {
     /// Runs one session with the manager at `target` until it fails.
     async fn attempt(&mut self, target: Target) -> ConnectionError {
         match self.attach(target).await {
-            Ok((channel, (welcome, outbound, inbound))) => {
+            Ok(Attached { channel, welcome, outbound, inbound }) => {
                 self.link.send_replace(Some(channel));
                 metrics::warren_agent_sessions_total("ok").increment(1);
                 let ended = self.receive(welcome, outbound, inbound).await;
@@ -147,27 +165,29 @@ impl Connection {
         }
     }
 
-    /// The next manager to try, and whether it completes a round. `None` while no manager is known.
-    fn next(&self, turn: &mut usize) -> Option<(Target, bool)> {
+    /// The next manager to try, in round-robin order. `None` while no manager is known.
+    fn next_candidate(&self, cursor: &mut usize) -> Option<Candidate> {
         let known = self.dialer.managers().into_iter().map(Target::Tcp);
         let targets: Vec<Target> = self.managers.iter().cloned().chain(known).collect();
-        let index = *turn % targets.len().max(1);
-        *turn = index + 1;
-        let ends_round = *turn >= targets.len();
-        targets.into_iter().nth(index).map(|target| (target, ends_round))
+        let index = *cursor % targets.len().max(1);
+        *cursor = index + 1;
+        let ends_round = *cursor >= targets.len();
+        targets.into_iter().nth(index).map(|target| Candidate { target, ends_round })
     }
 
-    async fn attach(&mut self, target: Target) -> Result<(Channel, Attached), ConnectionError> {
+    async fn attach(&mut self, target: Target) -> Result<Attached, ConnectionError> {
         let connected = self.dialer.connect(&target).await;
         let channel = connected.map_err(|error| ConnectionError::Connect { error })?;
         let mut client = SessionsClient::new(channel.clone())
             .max_decoding_message_size(SESSION_BYTES_MAX)
             .max_encoding_message_size(AGENT_BYTES_MAX);
+
         let (outbound, queue) = mpsc::channel(OUTBOUND);
         let encryption = convert::node::render_encryption(*self.encryption.borrow_and_update());
         let hello = internal::Hello { encryption, ..self.hello.borrow_and_update().clone() };
         let hello = AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
         outbound.send(hello).await.map_err(|_| ConnectionError::Ended)?;
+
         let attached = timeout(WELCOME_TIMEOUT, async {
             let response = client.attach(ReceiverStream::new(queue)).await;
             let mut inbound = response.map_err(ConnectionError::Refused)?.into_inner();
@@ -180,7 +200,7 @@ impl Connection {
         });
         let (welcome, inbound) =
             attached.await.map_err(|_| ConnectionError::Silent(WELCOME_TIMEOUT))??;
-        Ok((channel, (welcome, outbound, inbound)))
+        Ok(Attached { channel, welcome, outbound, inbound })
     }
 
     async fn receive(
@@ -194,17 +214,19 @@ impl Connection {
         if self.events.send(connected).await.is_err() {
             return ConnectionError::AgentGone;
         }
+
         loop {
-            let heard = tokio::select! {
-                heard = timeout(lease, inbound.message()) => heard,
+            let received = tokio::select! {
+                received = timeout(lease, inbound.message()) => received,
                 () = changed(&mut self.encryption) => return ConnectionError::HelloChanged,
             };
-            let message = match heard {
+            let message = match received {
                 Err(_) => return ConnectionError::Silent(lease),
                 Ok(Err(status)) => return ConnectionError::Refused(status),
                 Ok(Ok(None)) => return ConnectionError::Ended,
                 Ok(Ok(Some(message))) => message.message,
             };
+
             // An unrecognized message comes from a newer manager.
             let Some(message) = message else { continue };
             if let Message::HeartbeatAck(ack) = &message {
@@ -231,7 +253,7 @@ fn lease(ms: u64) -> Duration {
 }
 
 /// The leader, if the manager's refusal redirects to it.
-fn leader_named(error: &ConnectionError) -> Option<Target> {
+fn redirect_target(error: &ConnectionError) -> Option<Target> {
     let ConnectionError::Refused(status) = error else { return None };
     if status.code() != Code::FailedPrecondition {
         return None;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_core::id::TaskId;
 use warren_core::time::Tick;
-use warren_wire::internal::AgentMessage;
+use warren_wire::internal::{AgentMessage, agent_message};
 
 /// Heartbeats per lease, so that two may be lost.
 const BEATS_PER_LEASE: u32 = 3;
@@ -27,6 +27,13 @@ pub(super) struct OpenSession {
     pub(super) certificates_due: bool,
     /// The drained tasks that were reported in this session.
     pub(super) drained: BTreeSet<TaskId>,
+}
+
+impl OpenSession {
+    /// Queues a message for the leader. Returns `false` if the queue is full or the session has ended.
+    pub(super) fn try_send(&self, message: agent_message::Message) -> bool {
+        self.outbound.try_send(AgentMessage { message: Some(message) }).is_ok()
+    }
 }
 
 /// The heartbeat interval for this lease.

@@ -34,6 +34,7 @@ pub(crate) fn remember(
             images.drain(..surplus);
         }
     }
+
     recent.retain(|name, _| assigned.contains(name) || exists(name));
     while recent.len() > SERVICES_KEPT {
         let idle = recent.keys().find(|name| !assigned.contains(name)).cloned();

@@ -8,7 +8,14 @@ use warren_core::units::{Bytes, MilliCpu};
 /// Reads the machine's load. CPU usage is averaged since the previous reading.
 #[derive(Debug, Default)]
 pub(crate) struct LoadMeter {
-    last: Option<(Instant, u64)>,
+    last: Option<CpuReading>,
+}
+
+/// The cumulative time that the CPUs had been busy at some instant.
+#[derive(Debug)]
+struct CpuReading {
+    at: Instant,
+    busy_ms: u64,
 }
 
 /// One clock tick of `/proc/stat` in milliseconds. Linux reports 100 ticks a second on every architecture.
@@ -20,13 +27,19 @@ impl LoadMeter {
         let text = |path| fs::read_to_string(path).unwrap_or_default();
         let busy_ms = busy_ticks(&text("/proc/stat")) * TICK_MS;
         let now = Instant::now();
-        let cpu =
-            self.last.replace((now, busy_ms)).filter(|_| busy_ms > 0).map(|(then, before)| {
-                let passed = now.duration_since(then).as_millis().max(1);
-                let used = u128::from(busy_ms.saturating_sub(before)) * 1000 / passed;
-                MilliCpu(u32::try_from(used).unwrap_or(u32::MAX))
-            });
-        Usage { cpu, memory: Some(used_memory(&text("/proc/meminfo"))).filter(|used| used.0 > 0) }
+        let previous = self.last.replace(CpuReading { at: now, busy_ms });
+
+        // An unreadable file yields zero, which is reported as unknown.
+        let cpu = match previous {
+            Some(previous) if busy_ms > 0 => {
+                let elapsed_ms = now.duration_since(previous.at).as_millis().max(1);
+                let used = u128::from(busy_ms.saturating_sub(previous.busy_ms)) * 1000 / elapsed_ms;
+                Some(MilliCpu(u32::try_from(used).unwrap_or(u32::MAX)))
+            }
+            Some(_) | None => None,
+        };
+        let memory = used_memory(&text("/proc/meminfo"));
+        Usage { cpu, memory: (memory.0 > 0).then_some(memory) }
     }
 }
 
@@ -43,8 +56,10 @@ fn used_memory(meminfo: &str) -> Bytes {
         let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_ascii_whitespace().nth(1)?.parse::<u64>().ok()
     };
-    let used = kib("MemTotal").zip(kib("MemAvailable"));
-    Bytes(used.map_or(0, |(total, free)| total.saturating_sub(free) * 1024))
+    match (kib("MemTotal"), kib("MemAvailable")) {
+        (Some(total), Some(available)) => Bytes(total.saturating_sub(available) * 1024),
+        _ => Bytes(0),
+    }
 }
 
 #[cfg(test)]

@@ -55,7 +55,8 @@ pub(crate) fn step(step: &RuntimeStep, took: std::time::Duration, ok: bool) {
 }
 
 pub(crate) fn tasks<'a>(statuses: impl Iterator<Item = &'a TaskStatus>) {
-    let (mut running, mut ready) = (0_u32, 0_u32);
+    let mut running = 0_u32;
+    let mut ready = 0_u32;
     for status in statuses {
         running += u32::from(status.phase == TaskPhase::Running);
         ready += u32::from(status.ready);

@@ -57,9 +57,15 @@ pub(crate) struct ProbeResult {
 /// The running probes of a node.
 pub(crate) struct Prober {
     loops: JoinSet<()>,
-    active: BTreeMap<(TaskId, Check), (ProbeTarget, AbortHandle)>,
+    active: BTreeMap<(TaskId, Check), ActiveProbe>,
     permits: Arc<Semaphore>,
     probed: mpsc::Sender<ProbeResult>,
+}
+
+/// A running [`ProbeLoop`].
+struct ActiveProbe {
+    target: ProbeTarget,
+    handle: AbortHandle,
 }
 
 impl Prober {
@@ -71,7 +77,7 @@ impl Prober {
 
     /// Stops all exec probes until they're requested again.
     pub(crate) fn pause_commands(&mut self) {
-        self.active.retain(|_, (target, handle)| {
+        self.active.retain(|_, ActiveProbe { target, handle }| {
             let command = matches!(target.check.probe, Probe::Exec { .. });
             if command {
                 handle.abort();
@@ -87,18 +93,20 @@ impl Prober {
         runtime: &Arc<dyn ContainerRuntime>,
     ) {
         while self.loops.try_join_next().is_some() {}
-        self.active.retain(|key, (target, handle)| {
+
+        self.active.retain(|key, ActiveProbe { target, handle }| {
             let stays = targets.get(key).is_some_and(|wanted| wanted == target);
             if !stays {
                 handle.abort();
             }
             stays
         });
+
         for ((task, check), target) in targets {
             if self.active.contains_key(&(task, check)) {
                 continue;
             }
-            let watch = Watch {
+            let probe_loop = ProbeLoop {
                 task,
                 kind: check,
                 target: target.clone(),
@@ -106,14 +114,14 @@ impl Prober {
                 permits: Arc::clone(&self.permits),
                 probed: self.probed.clone(),
             };
-            let handle = self.loops.spawn(watch.run());
-            self.active.insert((task, check), (target, handle));
+            let handle = self.loops.spawn(probe_loop.run());
+            self.active.insert((task, check), ActiveProbe { target, handle });
         }
     }
 }
 
 /// Runs one probe of one run of a task.
-struct Watch {
+struct ProbeLoop {
     task: TaskId,
     kind: Check,
     target: ProbeTarget,
@@ -122,7 +130,7 @@ struct Watch {
     probed: mpsc::Sender<ProbeResult>,
 }
 
-impl Watch {
+impl ProbeLoop {
     async fn run(self) {
         let check = &self.target.check;
         let age = unix_nanos(SystemTime::now()).saturating_sub(self.target.run);
@@ -132,14 +140,15 @@ impl Watch {
         let tick = || Tick::from_ms(0).after(age).after(begin.elapsed());
         let started = Tick::from_ms(0);
         let spread = check.interval / SPREAD / 16 * u32::try_from(self.task.0 % 16).unwrap_or(0);
+
         let mut fold = HealthFold::default();
         let mut last_detail = String::new();
         loop {
             let Ok(permit) = self.permits.acquire().await else { return };
             let mut running = pin!(stall::measure(self.probe_once()));
-            let soon = timeout(SLOW, &mut running).await;
+            let fast_result = timeout(SLOW, &mut running).await;
             drop(permit);
-            let (outcome, stalled) = match soon {
+            let (outcome, stalled) = match fast_result {
                 Ok(measured) => measured,
                 Err(_) => running.await,
             };
@@ -155,13 +164,14 @@ impl Watch {
                 ProbeOutcome::Pass => String::new(),
                 ProbeOutcome::Fail(reason) => reason,
             };
-            let waits_longer = fold.status() == HealthStatus::Unknown && detail != last_detail;
-            if status.is_some() || waits_longer {
+            let has_new_reason = fold.status() == HealthStatus::Unknown && detail != last_detail;
+            if status.is_some() || has_new_reason {
                 last_detail.clone_from(&detail);
                 if !self.report(status, detail).await {
                     return;
                 }
             }
+
             let wait = fold.next_at(check, started, now).since(now);
             let healthy = fold.status() == HealthStatus::Healthy;
             tokio::time::sleep(if healthy { wait + spread } else { wait }).await;

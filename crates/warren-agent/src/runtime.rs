@@ -44,6 +44,16 @@ pub(crate) async fn logged_in(
     Ok(runtime.with_login(login(credentials)).await?.unwrap_or_else(|| Arc::clone(runtime)))
 }
 
+/// Applies a timeout to a runtime call. The error names the call.
+pub(crate) async fn with_timeout<T>(
+    what: &'static str,
+    limit: Duration,
+    work: impl Future<Output = Result<T, RuntimeError>>,
+) -> Result<T, RuntimeError> {
+    let timed_out = |_| RuntimeError::Timeout { what: what.to_owned(), after: limit };
+    tokio::time::timeout(limit, work).await.map_err(timed_out)?
+}
+
 /// Converts a container to core's type.
 pub(crate) fn container(listed: &Container) -> converge::Container {
     converge::Container {

@@ -27,6 +27,7 @@ impl ScopeGate {
         if !task.is_scoped || task.template.container.network_mode.is_some() {
             return Ok(Vec::new());
         }
+
         let Self { mut traffic, acked } = self.clone();
         let scope = |view: &TrafficView| {
             let scope = view.services.get(&task.name)?.scope.clone();
@@ -42,7 +43,11 @@ impl ScopeGate {
                            br_netfilter: see `warren node inspect`";
             return Err(Failure { kind: FailureKind::Passing, message: message.to_owned() });
         };
-        let aliases = scope.network.aliases.iter().filter(|_| task.run.is_none());
+
+        if task.run.is_some() {
+            return Ok(Vec::new());
+        }
+        let aliases = scope.network.aliases.iter();
         Ok(aliases.filter_map(|alias| format!("{alias}:{}", task.address).parse().ok()).collect())
     }
 }

@@ -17,10 +17,8 @@ pub(crate) struct Started(pub(crate) PathBuf);
 impl Started {
     /// Fails if the task was recorded before.
     pub(crate) async fn check(&self, task: TaskId) -> Result<(), Failure> {
-        if !tokio::fs::try_exists(self.0.join(task.to_string()))
-            .await
-            .map_err(|error| failure(&error))?
-        {
+        let exists = tokio::fs::try_exists(self.0.join(task.to_string())).await;
+        if !exists.map_err(|error| failure(&error))? {
             return Ok(());
         }
         let message = "its container is gone, and a run is never started twice".to_owned();
@@ -42,10 +40,14 @@ impl Started {
 
     /// Forgets the tasks before `oldest`, the oldest run that is still assigned. It blocks.
     pub(crate) fn forget_before(&self, oldest: TaskId) -> io::Result<()> {
-        let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
-        let task = |entry: &std::fs::DirEntry| entry.file_name().to_str()?.parse::<TaskId>().ok();
-        let mut old = entries.filter(|entry| task(entry).is_some_and(|task| task < oldest));
-        old.try_for_each(|entry| std::fs::remove_file(entry.path()))
+        let Ok(entries) = std::fs::read_dir(&self.0) else { return Ok(()) };
+        for entry in entries.flatten() {
+            let task = entry.file_name().to_str().and_then(|name| name.parse::<TaskId>().ok());
+            if task.is_some_and(|task| task < oldest) {
+                std::fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
     }
 }
 

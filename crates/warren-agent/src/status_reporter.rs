@@ -19,14 +19,21 @@ pub(crate) const RESEND: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct StatusReporter {
     statuses: BTreeMap<TaskId, TaskStatus>,
-    /// The last status sent in this session, with its message's sequence number.
-    sent: BTreeMap<TaskId, (TaskStatus, u64)>,
+    /// The last status sent in this session.
+    sent: BTreeMap<TaskId, SentStatus>,
     acked: u64,
     seq: u64,
     /// When to send the coalesced changes.
     due: Option<Tick>,
     /// When to resend unacknowledged statuses.
     resend: Option<Tick>,
+}
+
+#[derive(Debug)]
+struct SentStatus {
+    status: TaskStatus,
+    /// The sequence number of the message that carried it.
+    seq: u64,
 }
 
 impl StatusReporter {
@@ -36,9 +43,11 @@ impl StatusReporter {
             let ready = |all: &BTreeMap<TaskId, TaskStatus>, task| {
                 all.get(task).is_some_and(|status: &TaskStatus| status.ready)
             };
-            let edge = statuses.keys().any(|t| ready(&statuses, t) != ready(&self.statuses, t));
-            let due = if edge { now } else { now.after(COALESCE) };
+            let readiness_changed =
+                statuses.keys().any(|task| ready(&statuses, task) != ready(&self.statuses, task));
+            let due = if readiness_changed { now } else { now.after(COALESCE) };
             self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+
             self.statuses = statuses;
             self.sent.retain(|task, _| self.statuses.contains_key(task));
         }
@@ -67,41 +76,47 @@ impl StatusReporter {
     /// The number of tasks whose latest status the leader has not acknowledged.
     pub(crate) fn unacknowledged(&self) -> usize {
         let known = |task: &TaskId, status: &TaskStatus| {
-            self.sent.get(task).is_some_and(|(sent, seq)| sent == status && *seq <= self.acked)
+            self.sent.get(task).is_some_and(|sent| sent.status == *status && sent.seq <= self.acked)
         };
         self.statuses.iter().filter(|(task, status)| !known(task, status)).count()
     }
 
     /// When to call [`flush`](Self::flush) again.
     pub(crate) fn wake_at(&self) -> Option<Tick> {
-        self.due.into_iter().chain(self.resend).min()
+        [self.due, self.resend].into_iter().flatten().min()
     }
 
     /// Sends the messages that are due at `now`. `send` returns whether it accepted the message.
     pub(crate) fn flush(&mut self, now: Tick, mut send: impl FnMut(internal::Status) -> bool) {
         if self.resend.is_some_and(|resend| resend <= now) {
-            self.sent.retain(|_, (_, seq)| *seq <= self.acked);
+            self.sent.retain(|_, sent| sent.seq <= self.acked);
             self.due = Some(now);
             self.resend = None;
         }
+
         if self.due.is_none_or(|due| due > now) {
             return;
         }
         self.due = None;
-        let known = |task: &TaskId, status: &TaskStatus| {
-            self.sent.get(task).is_some_and(|(sent, _)| sent == status)
+
+        let is_sent = |task: &TaskId, status: &TaskStatus| {
+            self.sent.get(task).is_some_and(|sent| sent.status == *status)
         };
-        let news = self.statuses.iter().filter(|(task, status)| !known(task, status));
-        let news: Vec<_> = news.map(|(task, status)| (*task, status.clone())).collect();
-        for part in news.chunks(STATUSES_MAX) {
+        let unsent = self.statuses.iter().filter(|(task, status)| !is_sent(task, status));
+        let unsent: Vec<_> = unsent.map(|(task, status)| (*task, status.clone())).collect();
+
+        for batch in unsent.chunks(STATUSES_MAX) {
             let seq = self.seq + 1;
-            let tasks = part.iter().map(|(task, status)| render(*task, status)).collect();
+            let tasks = batch.iter().map(|(task, status)| render(*task, status)).collect();
             if !send(internal::Status { seq, tasks }) {
                 self.due = Some(now.after(COALESCE));
                 return;
             }
+
             self.seq = seq;
-            self.sent.extend(part.iter().map(|(task, status)| (*task, (status.clone(), seq))));
+            for (task, status) in batch {
+                self.sent.insert(*task, SentStatus { status: status.clone(), seq });
+            }
             self.resend.get_or_insert_with(|| now.after(RESEND));
         }
     }

@@ -44,28 +44,30 @@ impl TaskFiles {
         if template.files.is_empty() || self.store.find(assignment.task).is_some() {
             return Ok(());
         }
+
         let mut files = Vec::with_capacity(template.files.len());
         for file in &template.files {
             let content = self.fetch(assignment.task, file).await?;
-            let (target, mode) = (file.target.clone(), file.mode);
             files.push(TaskFile {
-                target,
+                target: file.target.clone(),
                 content,
-                mode,
+                mode: file.mode,
                 uid: file.uid,
                 gid: file.gid,
                 is_archive: file.archive,
             });
         }
+
         let secret = template.files.iter().any(|file| file.kind == FileKind::Secret);
-        let (store, task, owner) =
-            (Arc::clone(&self.store), assignment.task, self.owner(assignment));
+        let store = Arc::clone(&self.store);
+        let task = assignment.task;
+        let owner = self.owner(assignment);
         let written =
             tokio::task::spawn_blocking(move || store.write(task, secret, owner, &files)).await;
         match written {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(failure(&error)),
-            Err(_) => Err(passing("cannot write its files: the agent is stopping".to_owned())),
+            Err(_) => Err(transient("cannot write its files: the agent is stopping".to_owned())),
         }
     }
 
@@ -73,8 +75,11 @@ impl TaskFiles {
     pub(crate) fn files(&self, assignment: &Assignment) -> Option<FileSet> {
         let dir = self.store.find(assignment.task)?;
         let files = &assignment.template.files;
-        let targets = files.iter().map(|file| file.target.clone());
-        (!files.is_empty()).then(|| FileSet { dir, targets: targets.collect() })
+        if files.is_empty() {
+            return None;
+        }
+        let targets = files.iter().map(|file| file.target.clone()).collect();
+        Some(FileSet { dir, targets })
     }
 
     /// The variables that take their values from a task's files. Call this after [`Self::provide`].
@@ -86,10 +91,12 @@ impl TaskFiles {
         for file in &assignment.template.files {
             let Some(name) = &file.env else { continue };
             let what = format!("{} {}", file.kind, file.name);
-            let files = self.files(assignment).ok_or_else(|| passing(format!("{what} is gone")))?;
+            let files =
+                self.files(assignment).ok_or_else(|| transient(format!("{what} is gone")))?;
             let content = tokio::fs::read(files.source(&file.target)).await;
             let content =
-                content.map_err(|error| passing(format!("can't read {what}: {error}")))?;
+                content.map_err(|error| transient(format!("can't read {what}: {error}")))?;
+
             if name == ALL_VARIABLES {
                 let all = serde_json::from_slice::<std::collections::BTreeMap<_, _>>(&content);
                 let message = format!("{what} isn't a JSON object of strings, as `env: *` needs");
@@ -99,6 +106,7 @@ impl TaskFiles {
                 variables.extend(all);
                 continue;
             }
+
             let Some(text) = String::from_utf8(content).ok().filter(|text| !text.contains('\0'))
             else {
                 let message =
@@ -112,16 +120,19 @@ impl TaskFiles {
 
     /// The default owner of a task's files.
     fn owner(&self, assignment: &Assignment) -> Option<(u32, u32)> {
-        let user = assignment.template.user.as_deref();
-        (!self.containers).then(|| process::owner(user, assignment.address)).flatten()
+        if self.containers {
+            return None;
+        }
+        process::owner(assignment.template.user.as_deref(), assignment.address)
     }
 
     async fn fetch(&self, task: TaskId, file: &FileRef) -> Result<Zeroizing<Vec<u8>>, Failure> {
         let what = format!("{} {}", file.kind, file.name);
-        let waits = |why: &str| passing(format!("waiting for {what}: {why}"));
+        let waiting = |why: &str| transient(format!("waiting for {what}: {why}"));
         let Some(channel) = self.link.borrow().clone() else {
-            return Err(waits("no manager responds"));
+            return Err(waiting("no manager responds"));
         };
+
         let request = internal::FetchFileRequest {
             task_id: task.to_string(),
             kind: v1::FileKind::from(file.kind).into(),
@@ -131,8 +142,10 @@ impl TaskFiles {
         let mut client = SessionsClient::new(channel);
         match timeout(FETCH_TIMEOUT, client.fetch_file(request)).await {
             Ok(Ok(response)) => Ok(Zeroizing::new(response.into_inner().content)),
-            Ok(Err(status)) => Err(waits(status.message())),
-            Err(_) => Err(waits(&format!("the manager did not respond within {FETCH_TIMEOUT:?}"))),
+            Ok(Err(status)) => Err(waiting(status.message())),
+            Err(_) => {
+                Err(waiting(&format!("the manager did not respond within {FETCH_TIMEOUT:?}")))
+            }
         }
     }
 
@@ -155,7 +168,7 @@ impl TaskFiles {
     }
 }
 
-fn passing(message: String) -> Failure {
+fn transient(message: String) -> Failure {
     Failure { kind: FailureKind::Passing, message }
 }
 
@@ -171,6 +184,6 @@ fn failure(error: &FileError) -> Failure {
                 message: format!("can't unpack an archive: {source}"),
             }
         }
-        FileError::Write { source, .. } => passing(format!("{error}: {source}")),
+        FileError::Write { source, .. } => transient(format!("{error}: {source}")),
     }
 }

@@ -2,12 +2,13 @@
 
 use crate::blobs::TaskImage;
 use crate::metrics;
-use crate::runtime::{failure, logged_in};
+use crate::runtime::{failure, logged_in, with_timeout};
 use crate::task_files::TaskFiles;
+use futures::TryFutureExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{ContainerKey, Failure, FailureKind, Fingerprint, RuntimeStep};
@@ -38,7 +39,7 @@ pub(crate) struct TaskRunner {
     pub(crate) resolver: bool,
     pub(crate) runtime: Arc<dyn ContainerRuntime>,
     pub(crate) task_files: TaskFiles,
-    pub(crate) news: mpsc::Sender<Progress>,
+    pub(crate) progress: mpsc::Sender<Progress>,
     /// Cancels fetching an image or files, the only step that can take long and is safe to interrupt.
     pub(crate) cancel: CancellationToken,
 }
@@ -76,12 +77,14 @@ impl TaskRunner {
         let mut results = StepResults::default();
         let mut result = Ok(());
         for step in &self.steps {
-            if self.news.send(Progress::Begun(self.task, step.clone())).await.is_err() {
+            if self.progress.send(Progress::Begun(self.task, step.clone())).await.is_err() {
                 break;
             }
-            let began = Instant::now();
+
+            let started_at = Instant::now();
             let outcome = self.step(step, &mut results).await;
-            metrics::step(step, began.elapsed(), outcome.is_ok());
+            metrics::step(step, started_at.elapsed(), outcome.is_ok());
+
             if let Err(failure) = outcome {
                 tracing::warn!(
                     task = %self.task,
@@ -94,6 +97,7 @@ impl TaskRunner {
             }
             tracing::debug!(task = %self.task, step = step.name(), "step done");
         }
+
         Done { task: self.task, image: results.image, scans: results.scans, result }
     }
 
@@ -101,12 +105,10 @@ impl TaskRunner {
         let runtime = &self.runtime;
         match step {
             RuntimeStep::Fetch => {
-                let fetch = within("fetching the image", FETCH_TIMEOUT, self.fetch());
+                let fetch = call_with_timeout("fetching the image", FETCH_TIMEOUT, self.fetch());
                 let fetched = tokio::select! {
                     fetched = fetch => fetched,
-                    () = self.cancel.cancelled() => {
-                        return Err(Failure { kind: FailureKind::Moot, message: String::new() });
-                    }
+                    () = self.cancel.cancelled() => return Err(moot()),
                 };
                 results.image = Some(fetched?);
                 self.provide_files().await
@@ -128,7 +130,7 @@ impl TaskRunner {
             }
             RuntimeStep::StartCreated => match &results.created {
                 Some(container) => call("starting the container", runtime.start(container)).await,
-                None => Err(Failure { kind: FailureKind::Moot, message: String::new() }),
+                None => Err(moot()),
             },
             RuntimeStep::Start(key) => {
                 // Secrets are on a tmpfs, which doesn't survive a reboot.
@@ -143,7 +145,7 @@ impl TaskRunner {
             RuntimeStep::Stop(key, stop) => {
                 let limit = stop.timeout + STOP_SLACK;
                 let work = runtime.stop(key, stop.signal, stop.timeout);
-                within("stopping the container", limit, work).await
+                call_with_timeout("stopping the container", limit, work).await
             }
             RuntimeStep::Kill(key) => call("killing the container", runtime.kill(key)).await,
             RuntimeStep::Remove(key) => call("removing the container", runtime.remove(key)).await,
@@ -195,19 +197,23 @@ impl TaskRunner {
             Some(pinned) => pinned.clone(),
             None => runtime.resolve(&template.image, template.pull).await?,
         };
+
         let is_pushed = template.image.is_pushed();
         if template.pull != PullPolicy::Never || is_pushed {
-            let (progress, news) = watch::channel(PullProgress::default());
-            let source = Arc::new(TaskImage(self.task_files.managers.clone(), self.task));
-            let pull = match is_pushed {
-                true => runtime.pull_from(source, &pinned, &template.image, &progress),
-                false => runtime.pull(&pinned, &template.image, &progress),
+            let (progress, updates) = watch::channel(PullProgress::default());
+            let source =
+                Arc::new(TaskImage { managers: self.task_files.managers.clone(), task: self.task });
+            let pull = if is_pushed {
+                runtime.pull_from(source, &pinned, &template.image, &progress)
+            } else {
+                runtime.pull(&pinned, &template.image, &progress)
             };
             tokio::select! {
                 pulled = pull => pulled?,
-                () = self.report_progress(news) => {}
+                () = self.report_progress(updates) => {}
             }
         }
+
         self.runtime.pin(&pinned, &template.image).await?;
         Ok(pinned)
     }
@@ -216,19 +222,17 @@ impl TaskRunner {
     async fn provide_files(&self) -> Result<(), Failure> {
         let Some(assignment) = &self.assignment else { return Ok(()) };
         tokio::select! {
-            brought = self.task_files.provide(assignment) => brought,
-            () = self.cancel.cancelled() => {
-                Err(Failure { kind: FailureKind::Moot, message: String::new() })
-            }
+            provided = self.task_files.provide(assignment) => provided,
+            () = self.cancel.cancelled() => Err(moot()),
         }
     }
 
     /// Never completes, because the sender outlives it.
-    async fn report_progress(&self, mut news: watch::Receiver<PullProgress>) {
-        while news.changed().await.is_ok() {
-            let progress = *news.borrow_and_update();
+    async fn report_progress(&self, mut updates: watch::Receiver<PullProgress>) {
+        while updates.changed().await.is_ok() {
+            let progress = *updates.borrow_and_update();
             let note = Progress::Note(self.task, progress_text(progress));
-            if self.news.send(note).await.is_err() {
+            if self.progress.send(note).await.is_err() {
                 break;
             }
         }
@@ -237,13 +241,15 @@ impl TaskRunner {
 
     async fn create(&self, image: Option<PinnedImage>) -> Result<ContainerKey, Failure> {
         let (Some(assignment), Some(image)) = (&self.assignment, image) else {
-            return Err(Failure { kind: FailureKind::Moot, message: String::new() });
+            return Err(moot());
         };
+
         let gateway = self.membership.gateway();
         let dns = Dns { servers: vec![gateway], search: vec![self.membership.zone.clone()] };
         let mut template = assignment.template.clone();
         template.container.extra_hosts.extend(self.task_files.gate.pass(assignment).await?);
         template.env.extend(self.task_files.variables(assignment).await?);
+
         let spec = ContainerSpec {
             labels: labels(assignment, &self.membership),
             template,
@@ -256,6 +262,11 @@ impl TaskRunner {
         };
         call("creating the container", self.runtime.create(&spec)).await
     }
+}
+
+/// The failure of a step that was canceled, or has nothing to work on.
+fn moot() -> Failure {
+    Failure { kind: FailureKind::Moot, message: String::new() }
 }
 
 fn labels(assignment: &Assignment, membership: &Membership) -> Labels {
@@ -283,14 +294,13 @@ async fn call<T>(
     what: &'static str,
     work: impl Future<Output = Result<T, RuntimeError>>,
 ) -> Result<T, Failure> {
-    within(what, CALL_TIMEOUT, work).await
+    call_with_timeout(what, CALL_TIMEOUT, work).await
 }
 
-async fn within<T>(
+fn call_with_timeout<T>(
     what: &'static str,
     limit: Duration,
     work: impl Future<Output = Result<T, RuntimeError>>,
-) -> Result<T, Failure> {
-    let late = |_| RuntimeError::Timeout { what: what.to_owned(), after: limit };
-    timeout(limit, work).await.map_err(late).and_then(|done| done).map_err(|e| failure(&e))
+) -> impl Future<Output = Result<T, Failure>> {
+    with_timeout(what, limit, work).map_err(|error| failure(&error))
 }

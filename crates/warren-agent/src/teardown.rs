@@ -18,7 +18,7 @@ const STOPS_MAX: usize = 32;
 /// How much of the deadline is reserved for killing and removing tasks that don't stop on their own.
 const RESERVE: Duration = Duration::from_secs(5);
 /// The minimum time for killing and removing containers, however short the deadline is.
-const LAST_RESORT: Duration = Duration::from_secs(10);
+const REMOVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// Removes all of a node's tasks. Its agent must have exited, and another one would adopt them. `data_dir` and `files`
 /// are those of its [`Options`](crate::Options).
@@ -41,26 +41,32 @@ pub async fn remove_tasks(
     let mut cache = Cache::open(data_dir).await;
     let cached = Arc::clone(&cache.stored);
     let containers = runtime.list().await?;
-    let patience = until.checked_sub(RESERVE).unwrap_or(until);
+
+    let stop_deadline = until.checked_sub(RESERVE).unwrap_or(until);
     let stops = containers.iter().map(|container| stop(runtime, container, &cached.assignments));
     let stopped = futures::stream::iter(stops).buffer_unordered(STOPS_MAX).collect::<Vec<()>>();
-    if timeout_at(patience, stopped).await.is_err() {
+    if timeout_at(stop_deadline, stopped).await.is_err() {
         tracing::warn!("killing tasks that did not stop in time");
     }
+
     let removals = containers.iter().map(|container| runtime.remove(&container.id));
     let removed = futures::stream::iter(removals).buffer_unordered(STOPS_MAX);
-    let until = until.max(Instant::now() + LAST_RESORT);
+    let until = until.max(Instant::now() + REMOVE_TIMEOUT_MIN);
     let removed = timeout_at(until, removed.collect::<Vec<_>>()).await;
-    let late = |_| RuntimeError::Timeout {
+    let timed_out = |_| RuntimeError::Timeout {
         what: "removing containers".to_owned(),
-        after: deadline.max(LAST_RESORT),
+        after: deadline.max(REMOVE_TIMEOUT_MIN),
     };
-    removed.map_err(late)?.into_iter().collect::<Result<Vec<()>, _>>()?;
+    for result in removed.map_err(timed_out)? {
+        result?;
+    }
     cache.forget_removed().await;
+
     let files = FileStore::new(files, private::OWN);
     if let Ok(Err(error)) = spawn_blocking(move || files.close()).await {
         tracing::warn!(%error, "cannot delete files of tasks");
     }
+
     runtime.remove_networks().await?;
     if images {
         runtime.cleanup(&[]).await?;

@@ -18,9 +18,12 @@ const TICK: Duration = Duration::from_secs(2);
 /// The maximum number of concurrent samples. Docker takes up to a second for one.
 const CONCURRENT_MAX: usize = 32;
 
-/// The runtime and its containers. `None` while the runtime is unresponsive.
-pub(crate) type Subjects =
-    Option<(Arc<dyn ContainerRuntime>, Arc<BTreeMap<TaskId, TaskContainer>>)>;
+/// The containers to measure, and their runtime.
+#[derive(Clone)]
+pub(crate) struct Subjects {
+    pub(crate) runtime: Arc<dyn ContainerRuntime>,
+    pub(crate) containers: Arc<BTreeMap<TaskId, TaskContainer>>,
+}
 
 /// The latest sample of each running task.
 pub type Samples = Arc<BTreeMap<TaskId, Sample>>;
@@ -37,18 +40,24 @@ pub struct Sample {
     cpu_time: Duration,
 }
 
-/// Publishes samples until it's dropped.
-pub(crate) async fn measure(subjects: watch::Receiver<Subjects>, out: watch::Sender<Samples>) {
+/// Publishes samples until it's dropped. `subjects` is `None` while the runtime is unresponsive.
+pub(crate) async fn measure(
+    subjects: watch::Receiver<Option<Subjects>>,
+    out: watch::Sender<Samples>,
+) {
     loop {
         sleep(TICK).await;
-        let (subjects, last) = (subjects.borrow().clone(), Arc::clone(&out.borrow()));
+        let subjects = subjects.borrow().clone();
+        let last = Arc::clone(&out.borrow());
+
         let mut samples = Vec::new();
-        if let Some((runtime, containers)) = &subjects {
+        if let Some(Subjects { runtime, containers }) = &subjects {
             for (task, current) in containers.iter().filter(|(_, current)| current.run.is_some()) {
                 let last = last.get(task).filter(|last| last.run == current.run);
                 samples.push(sample(&**runtime, *task, current, last));
             }
         }
+
         let samples: Vec<_> =
             stream::iter(samples).buffer_unordered(CONCURRENT_MAX).collect().await;
         out.send_replace(Arc::new(samples.into_iter().flatten().collect()));
@@ -65,15 +74,18 @@ async fn sample(
     if let Some(fresh) = last.filter(is_fresh) {
         return Some((task, fresh.clone()));
     }
+
     let stats = timeout(READ_EVERY, runtime.stats(&current.container)).await.ok()?.ok()?;
     let at = Instant::now();
     let cpu = last.and_then(|last| {
-        let used = stats.cpu.checked_sub(last.cpu_time)?.as_micros();
-        u32::try_from(used.checked_div((at - last.at).as_millis())?).ok().map(MilliCpu)
+        let used_us = stats.cpu.checked_sub(last.cpu_time)?.as_micros();
+        let elapsed_ms = (at - last.at).as_millis();
+        let millicores = used_us.checked_div(elapsed_ms)?;
+        u32::try_from(millicores).ok().map(MilliCpu)
     });
+
     let usage = Usage { cpu, memory: Some(stats.memory) };
-    Some((
-        task,
-        Sample { usage, name: current.title.clone(), run: current.run, at, cpu_time: stats.cpu },
-    ))
+    let sample =
+        Sample { usage, name: current.title.clone(), run: current.run, at, cpu_time: stats.cpu };
+    Some((task, sample))
 }

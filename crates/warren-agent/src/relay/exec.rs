@@ -32,29 +32,23 @@ const DEFAULT_SIZE: TtySize = TtySize { rows: 24, columns: 80 };
 pub(super) async fn begin(
     start: v1::ExecStart,
     runtime: &dyn ContainerRuntime,
-    mut containers: TaskContainers,
+    containers: TaskContainers,
 ) -> Result<ExecSession, Status> {
     let task: TaskId =
         start.task_id.parse().map_err(|error| Status::invalid_argument(format!("{error}")))?;
     let tty = start.tty.then(|| start.size.as_ref().map_or(DEFAULT_SIZE, size));
     if start.attach {
-        let attach = async {
-            let created = containers.wait_for(|containers| containers.contains_key(&task)).await;
-            let container = created.ok()?.get(&task)?.container.clone();
-            Some(runtime.start_attached(&container, tty, start.interactive).await)
-        };
-        let session = timeout(ATTACH_TIMEOUT, attach).await.ok().flatten();
-        let late =
-            || Status::deadline_exceeded(format!("{task} didn't start within {ATTACH_TIMEOUT:?}"));
-        return session.ok_or_else(late)?.map_err(failed);
+        return attach(task, tty, start.interactive, runtime, containers).await;
     }
+
     if start.command.is_empty() {
         return Err(Status::invalid_argument("there is no command to run: name an executable"));
     }
-    let placed = containers.borrow().get(&task).cloned();
-    let placed = placed.filter(|placed| placed.run.is_some()).ok_or_else(|| {
+    let current = containers.borrow().get(&task).cloned();
+    let current = current.filter(|current| current.run.is_some()).ok_or_else(|| {
         Status::failed_precondition(format!("{task} does not run on this node now"))
     })?;
+
     let spec = ExecSpec {
         command: start.command,
         env: start.env,
@@ -62,12 +56,33 @@ pub(super) async fn begin(
         tty,
         stdin: start.interactive,
     };
-    let begun = timeout(BEGIN_TIMEOUT, runtime.exec(&placed.container, spec)).await;
-    let begun = begun.map_err(|_| {
+    let started = timeout(BEGIN_TIMEOUT, runtime.exec(&current.container, spec)).await;
+    let started = started.map_err(|_| {
         let why = format!("the runtime did not start the command within {BEGIN_TIMEOUT:?}");
         Status::deadline_exceeded(why)
     })?;
-    begun.map_err(failed)
+    started.map_err(failed)
+}
+
+/// Waits until the container of a run has been created, then starts it with the caller attached.
+async fn attach(
+    task: TaskId,
+    tty: Option<TtySize>,
+    interactive: bool,
+    runtime: &dyn ContainerRuntime,
+    mut containers: TaskContainers,
+) -> Result<ExecSession, Status> {
+    let attach = async {
+        let created = containers.wait_for(|containers| containers.contains_key(&task)).await;
+        let container = created.ok()?.get(&task)?.container.clone();
+        Some(runtime.start_attached(&container, tty, interactive).await)
+    };
+
+    let Ok(Some(session)) = timeout(ATTACH_TIMEOUT, attach).await else {
+        let why = format!("{task} didn't start within {ATTACH_TIMEOUT:?}");
+        return Err(Status::deadline_exceeded(why));
+    };
+    session.map_err(failed)
 }
 
 /// Relays input and output with backpressure until the command exits.
@@ -81,23 +96,25 @@ pub(super) async fn run(
     // the whole.
     let ExecSession { mut stdin, mut output, control } = session;
     let send = |message| replies.send(Reply::Exec(v1::ExecResponse { message: Some(message) }));
-    let end = async {
+
+    let copy_output = async {
         while let Some(chunk) = output.next().await {
             let chunk = chunk.map_err(failed)?;
             for piece in chunk.bytes.chunks(PIECE_BYTES_MAX) {
-                send(match chunk.stream {
+                let message = match chunk.stream {
                     OutputStream::Stdout => exec_response::Message::Stdout(piece.to_vec()),
                     OutputStream::Stderr => exec_response::Message::Stderr(piece.to_vec()),
-                })
-                .await?;
+                };
+                send(message).await?;
             }
         }
         // A command may close its output long before it exits.
         control.wait().await.map_err(failed)
     };
+
     // Unread input must not block the output, and vice versa.
     let code = tokio::select! {
-        code = end => code?,
+        code = copy_output => code?,
         never = copy_input(input, leader, &mut stdin, &*control) => match never {},
     };
     send(exec_response::Message::ExitCode(code)).await
@@ -114,7 +131,7 @@ async fn copy_input(
         let mut input = input.into_inner();
         // If the caller disconnects, its input just stops. Only `StdinEnd` sends EOF to the command.
         while let Ok(Some(v1::ExecRequest { message: Some(message) })) = input.message().await {
-            if !take(message, stdin, control).await {
+            if !handle_input(message, stdin, control).await {
                 break;
             }
         }
@@ -123,19 +140,19 @@ async fn copy_input(
 }
 
 /// Handles one input message. Returns whether the command may want more.
-async fn take(
+async fn handle_input(
     message: Message,
     stdin: &mut Option<Pin<Box<dyn AsyncWrite + Send>>>,
     control: &dyn ExecControl,
 ) -> bool {
     match message {
         Message::Stdin(bytes) => {
-            let Some(open) = stdin else { return true };
-            return open.write_all(&bytes).await.is_ok() && open.flush().await.is_ok();
+            let Some(pipe) = stdin else { return true };
+            return pipe.write_all(&bytes).await.is_ok() && pipe.flush().await.is_ok();
         }
         Message::StdinEnd(_) => {
-            if let Some(mut open) = stdin.take()
-                && let Err(error) = open.shutdown().await
+            if let Some(mut pipe) = stdin.take()
+                && let Err(error) = pipe.shutdown().await
             {
                 tracing::debug!(%error, "cannot close the input of a command");
             }

@@ -26,31 +26,39 @@ type Lines = mpsc::Receiver<v1::LogsResponse>;
 
 /// Streams the lines of all requested tasks. If one task can't be read, a line says why and the others continue.
 pub(super) async fn run(
-    ask: internal::RelayLogs,
+    request: internal::RelayLogs,
     runtime: &Arc<dyn ContainerRuntime>,
     containers: &TaskContainers,
     replies: &Replies,
 ) -> Result<(), Status> {
-    if ask.task_ids.len() > TASKS_MAX {
+    if request.task_ids.len() > TASKS_MAX {
         let why = format!("a request can read the logs of at most {TASKS_MAX} tasks");
         return Err(Status::invalid_argument(why));
     }
-    let since =
-        (ask.since_unix_ms > 0).then(|| UNIX_EPOCH + Duration::from_millis(ask.since_unix_ms));
+
+    let since = (request.since_unix_ms > 0)
+        .then(|| UNIX_EPOCH + Duration::from_millis(request.since_unix_ms));
     let mut readers = Vec::new();
-    for id in &ask.task_ids {
+    for id in &request.task_ids {
         let invalid = |_| Status::invalid_argument(format!("{id:?} is not the id of a task"));
         let task = id.parse().map_err(invalid)?;
-        let rest = LogOptions { follow: false, tail: ask.tail, since };
-        let (runtime, containers) = (Arc::clone(runtime), containers.clone());
-        readers.push(Reader { task, runtime, containers, rest, failed: false });
+        let unread = LogOptions { follow: false, tail: request.tail, since };
+        readers.push(Reader {
+            task,
+            runtime: Arc::clone(runtime),
+            containers: containers.clone(),
+            unread,
+            failed: false,
+        });
     }
+
     let (lines, read) = start(&mut readers, false);
-    try_join(by_time(lines, replies), read).await?;
-    if ask.follow {
+    try_join(merge_by_time(lines, replies), read).await?;
+
+    if request.follow {
         replies.send(Reply::Live(internal::RelayLive {})).await?;
         let (lines, read) = start(&mut readers, true);
-        try_join(as_they_come(lines, replies), read).await?;
+        try_join(merge_by_arrival(lines, replies), read).await?;
     }
     Ok(())
 }
@@ -60,21 +68,23 @@ fn start(
     readers: &mut [Reader],
     follow: bool,
 ) -> (Vec<Lines>, impl Future<Output = Result<(), Status>>) {
+    let capacity = (LINES_QUEUED / readers.len().max(1)).max(1);
     let mut lines = Vec::new();
-    let queued = (LINES_QUEUED / readers.len().max(1)).max(1);
-    let read = readers.iter_mut().map(|reader| {
-        let (sender, queue) = mpsc::channel(queued);
+    let mut reads = Vec::new();
+    for reader in readers {
+        let (sender, queue) = mpsc::channel(capacity);
         lines.push(queue);
-        reader.run(follow, sender)
-    });
-    let read = join_all(read);
+        reads.push(reader.run(follow, sender));
+    }
+
+    let read = join_all(reads);
     (lines, async {
         read.await;
         Ok(())
     })
 }
 
-async fn as_they_come(lines: Vec<Lines>, replies: &Replies) -> Result<(), Status> {
+async fn merge_by_arrival(lines: Vec<Lines>, replies: &Replies) -> Result<(), Status> {
     let mut all = select_all(lines.into_iter().map(ReceiverStream::new));
     while let Some(line) = all.next().await {
         replies.send(Reply::Log(line)).await?;
@@ -82,17 +92,25 @@ async fn as_they_come(lines: Vec<Lines>, replies: &Replies) -> Result<(), Status
     Ok(())
 }
 
-async fn by_time(lines: Vec<Lines>, replies: &Replies) -> Result<(), Status> {
+/// A task's earliest unsent line, and the queue of those after it.
+struct Head {
+    line: v1::LogsResponse,
+    queue: Lines,
+}
+
+/// Sends the lines in timestamp order, with a k-way merge of the queues.
+async fn merge_by_time(lines: Vec<Lines>, replies: &Replies) -> Result<(), Status> {
     let mut heads = Vec::new();
     for mut queue in lines {
         if let Some(line) = queue.recv().await {
-            heads.push((line, queue));
+            heads.push(Head { line, queue });
         }
     }
-    while let Some(first) = (0..heads.len()).min_by_key(|i| heads[*i].0.at_unix_ns) {
-        let line = match heads[first].1.recv().await {
-            Some(next) => std::mem::replace(&mut heads[first].0, next),
-            None => heads.swap_remove(first).0,
+
+    while let Some(first) = (0..heads.len()).min_by_key(|i| heads[*i].line.at_unix_ns) {
+        let line = match heads[first].queue.recv().await {
+            Some(next) => std::mem::replace(&mut heads[first].line, next),
+            None => heads.swap_remove(first).line,
         };
         replies.send(Reply::Log(line)).await?;
     }
@@ -105,7 +123,7 @@ struct Reader {
     runtime: Arc<dyn ContainerRuntime>,
     containers: TaskContainers,
     /// The part of the log that was not read yet.
-    rest: LogOptions,
+    unread: LogOptions,
     failed: bool,
 }
 
@@ -113,9 +131,9 @@ impl Reader {
     /// Reads the existing lines and, with `follow`, all later ones, across restarts of the task.
     async fn run(&mut self, follow: bool, lines: mpsc::Sender<v1::LogsResponse>) {
         while !self.failed {
-            let placed = self.containers.borrow_and_update().get(&self.task).cloned();
-            let (title, read) = match &placed {
-                Some(placed) => (placed.title.clone(), self.read(placed, follow, &lines).await),
+            let current = self.containers.borrow_and_update().get(&self.task).cloned();
+            let (title, read) = match &current {
+                Some(current) => (current.title.clone(), self.read(current, follow, &lines).await),
                 None => (String::new(), Err("it has no container on this node".to_owned())),
             };
             if let Err(problem) = read {
@@ -126,8 +144,9 @@ impl Reader {
                 let _ = lines.send(line).await;
                 return;
             }
-            let is_spent = placed.as_ref().is_some_and(|placed| placed.is_spent);
-            let ended = placed.and_then(|placed| placed.run);
+
+            let is_spent = current.as_ref().is_some_and(|current| current.is_spent);
+            let ended = current.and_then(|current| current.run);
             if !follow || is_spent || lines.is_closed() || !self.next_run(ended).await {
                 return;
             }
@@ -138,8 +157,8 @@ impl Reader {
     async fn next_run(&mut self, ended: Option<u64>) -> bool {
         let task = self.task;
         let another = self.containers.wait_for(|containers| {
-            containers.get(&task).is_none_or(|placed| {
-                placed.is_spent || (placed.run.is_some() && placed.run != ended)
+            containers.get(&task).is_none_or(|current| {
+                current.is_spent || (current.run.is_some() && current.run != ended)
             })
         });
         another.await.is_ok_and(|containers| containers.contains_key(&task))
@@ -147,22 +166,26 @@ impl Reader {
 
     async fn read(
         &mut self,
-        placed: &TaskContainer,
+        current: &TaskContainer,
         follow: bool,
         lines: &mpsc::Sender<v1::LogsResponse>,
     ) -> Result<(), String> {
-        let options = LogOptions { follow, ..self.rest.clone() };
-        let stream = self.runtime.logs(&placed.container, options).await;
+        let options = LogOptions { follow, ..self.unread.clone() };
+        let stream = self.runtime.logs(&current.container, options).await;
         let mut stream = stream.map_err(|error| error.to_string())?;
+
         while let Some(line) = stream.next().await {
             let LogLine { at, stream, bytes } = line.map_err(|error| error.to_string())?;
-            (self.rest.tail, self.rest.since) = (None, Some(at + Duration::from_nanos(1)));
+            // The next read resumes after this line.
+            self.unread.tail = None;
+            self.unread.since = Some(at + Duration::from_nanos(1));
+
             let line = v1::LogsResponse {
                 at_unix_ns: unix_nanos(at),
                 stderr: stream == OutputStream::Stderr,
                 // Runtimes split lines far earlier.
                 line: bytes[..bytes.len().min(PIECE_BYTES_MAX)].to_vec(),
-                ..self.line(placed.title.clone())
+                ..self.line(current.title.clone())
             };
             if lines.send(line).await.is_err() {
                 break;

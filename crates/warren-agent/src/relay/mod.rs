@@ -71,9 +71,14 @@ struct Accepted {
 
 impl Relays {
     pub(crate) fn new(containers: TaskContainers, link: watch::Receiver<Option<Channel>>) -> Self {
-        let [lookups, logs, execs] =
-            [LOOKUPS_MAX, LOGS_MAX, EXECS_MAX].map(|most| Arc::new(Semaphore::new(most)));
-        Self { handlers: JoinSet::new(), lookups, logs, execs, containers, link }
+        Self {
+            handlers: JoinSet::new(),
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            logs: Arc::new(Semaphore::new(LOGS_MAX)),
+            execs: Arc::new(Semaphore::new(EXECS_MAX)),
+            containers,
+            link,
+        }
     }
 
     /// Starts handling a request.
@@ -104,7 +109,8 @@ impl Relays {
         let runtime = runtime.cloned().ok_or_else(|| {
             Status::unavailable("the container runtime of this node does not respond")
         })?;
-        let (room, most, what) = match &request {
+
+        let (permits, limit, what) = match &request {
             Request::Resolve(_)
             | Request::CheckLogin(_)
             | Request::InspectImage(_)
@@ -118,13 +124,19 @@ impl Relays {
             Request::Logs(_) => (&self.logs, LOGS_MAX, "reads logs"),
             Request::Exec(_) => (&self.execs, EXECS_MAX, "runs commands in tasks"),
         };
-        let room = Arc::clone(room).try_acquire_owned().map_err(|_| {
+        let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted(format!(
-                "this node already {what} for {most} requests, which is its limit: end some, or try again later"
+                "this node already {what} for {limit} requests, which is its limit: end some, or try again later"
             ))
         })?;
-        let (containers, assignments) = (self.containers.clone(), Arc::clone(assignments));
-        Ok(Accepted { request, runtime, containers, assignments, _permit: room })
+
+        Ok(Accepted {
+            request,
+            runtime,
+            containers: self.containers.clone(),
+            assignments: Arc::clone(assignments),
+            _permit: permit,
+        })
     }
 
     /// Cancels all requests, because their session is gone.
@@ -151,20 +163,22 @@ async fn respond(
     let (sender, queue) = mpsc::channel(REPLIES_QUEUED);
     let replies = Replies(sender);
     let input = internal::FetchInputRequest { id: id.clone() };
-    let begun = async {
+
+    let open_stream = async {
         replies.send(Reply::Id(id)).await?;
         leader.reply_to_relay(ReceiverStream::new(queue)).await
     };
-    let mut ended = match begun.await {
+    let mut responses = match open_stream.await {
         Ok(response) => response.into_inner(),
         Err(error) => return tracing::debug!(%error, "cannot respond to a request"),
     };
+
     let work = async {
-        let done = match accepted {
+        let result = match accepted {
             Ok(accepted) => accepted.run(&replies, input, leader).await,
             Err(status) => Err(status),
         };
-        let last = match done {
+        let last = match result {
             Ok(()) => Reply::End(internal::RelayEnd {}),
             Err(status) => {
                 let message = sanitize(status.message(), ERROR_BYTES_MAX);
@@ -175,10 +189,11 @@ async fn respond(
         let _ = replies.send(last).await;
         std::future::pending::<()>().await;
     };
+
     // The leader ends the stream after the last reply, and also when the caller is gone.
     tokio::select! {
         () = work => {}
-        _ = ended.message() => {}
+        _ = responses.message() => {}
     }
 }
 
@@ -191,28 +206,31 @@ impl Accepted {
     ) -> Result<(), Status> {
         let Self { request, runtime, containers, assignments, _permit } = self;
         match request {
-            Request::Resolve(ask) => resolve(ask, &runtime, replies).await,
-            Request::CheckLogin(ask) => runtime.check_login(&login(ask)).await.map_err(failed),
-            Request::InspectImage(ask) => inspect(ask, &runtime, replies).await,
-            Request::FindPlatforms(ask) => find_platforms(ask, &runtime, replies).await,
-            Request::FindData(ask) => {
-                let volumes: Result<Vec<_>, _> = ask.volumes.iter().map(|it| volume(it)).collect();
-                for found in runtime.find_data(&volumes?, &ask.project).await.map_err(failed)? {
+            Request::Resolve(request) => resolve(request, &runtime, replies).await,
+            Request::CheckLogin(request) => {
+                runtime.check_login(&login(request)).await.map_err(failed)
+            }
+            Request::InspectImage(request) => inspect(request, &runtime, replies).await,
+            Request::FindPlatforms(request) => find_platforms(request, &runtime, replies).await,
+            Request::FindData(request) => {
+                let volumes: Result<Vec<_>, _> =
+                    request.volumes.iter().map(|name| volume(name)).collect();
+                for found in runtime.find_data(&volumes?, &request.project).await.map_err(failed)? {
                     replies.send(Reply::Text(found)).await?;
                 }
                 Ok(())
             }
-            Request::RemoveVolume(ask) => {
-                runtime.remove_volume(&volume(&ask.name)?).await.map_err(failed)
+            Request::RemoveVolume(request) => {
+                runtime.remove_volume(&volume(&request.name)?).await.map_err(failed)
             }
-            Request::MeasureVolume(ask) => {
-                let size = runtime.measure_volume(&volume(&ask.name)?).await.map_err(failed)?;
+            Request::MeasureVolume(request) => {
+                let size = runtime.measure_volume(&volume(&request.name)?).await.map_err(failed)?;
                 let Some(size) = size else { return Ok(()) };
-                let (bytes, partial) = (size.bytes.0, size.is_partial);
-                replies.send(Reply::VolumeSize(internal::VolumeSize { bytes, partial })).await
+                let size = internal::VolumeSize { bytes: size.bytes.0, partial: size.is_partial };
+                replies.send(Reply::VolumeSize(size)).await
             }
-            Request::ReadMetrics(ask) => read_metrics(&ask, &assignments, replies).await,
-            Request::Logs(ask) => logs::run(ask, &runtime, &containers, replies).await,
+            Request::ReadMetrics(request) => read_metrics(&request, &assignments, replies).await,
+            Request::Logs(request) => logs::run(request, &runtime, &containers, replies).await,
             Request::Exec(start) => {
                 let session = exec::begin(start, &*runtime, containers).await?;
                 exec::run(session, input, leader, replies).await
@@ -226,32 +244,34 @@ fn volume(name: &str) -> Result<VolumeName, Status> {
 }
 
 async fn read_metrics(
-    ask: &internal::ReadMetrics,
+    request: &internal::ReadMetrics,
     assignments: &Assignments,
     replies: &Replies,
 ) -> Result<(), Status> {
-    let id = &ask.task_id;
+    let id = &request.task_id;
     let invalid = |_| Status::invalid_argument(format!("{id:?} is not the id of a task"));
     let task: TaskId = id.parse().map_err(invalid)?;
-    let scrapes = task_metrics::parse_scrapes(&ask.scrapes);
+    let scrapes = task_metrics::parse_scrapes(&request.scrapes);
     let scrapes = scrapes.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let assignment = assignments.get(&task).ok_or_else(|| {
         Status::failed_precondition(format!("{task} does not run on this node now"))
     })?;
+
     let mut metrics = TaskMetrics { task, values: Vec::new(), problems: SourceProblems::default() };
     scrape::read(&scrapes, assignment.address, &assignment.template.ports, &mut metrics).await;
     replies.send(Reply::TaskMetrics(task_metrics::render(&metrics))).await
 }
 
 async fn resolve(
-    ask: internal::ResolveImage,
+    request: internal::ResolveImage,
     runtime: &Arc<dyn ContainerRuntime>,
     replies: &Replies,
 ) -> Result<(), Status> {
-    let runtime = logged_in(runtime, ask.login).await.map_err(failed)?;
-    let pull = ask.pull.parse().unwrap_or_default();
-    let image =
-        Image::parse(&ask.image).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let runtime = logged_in(runtime, request.login).await.map_err(failed)?;
+    let pull = request.pull.parse().unwrap_or_default();
+    let image = Image::parse(&request.image)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+
     let pinned = timeout(RESOLVE_TIMEOUT, runtime.resolve(&image, pull)).await;
     let pinned = pinned.map_err(|_| {
         let why = format!("{image} was not resolved within {RESOLVE_TIMEOUT:?}");
@@ -262,21 +282,22 @@ async fn resolve(
 
 /// The leader limits the time: the pull ends when its caller is gone.
 async fn inspect(
-    ask: internal::InspectImage,
+    request: internal::InspectImage,
     runtime: &Arc<dyn ContainerRuntime>,
     replies: &Replies,
 ) -> Result<(), Status> {
-    let ImageLookup { runtime, image, pinned } = ImageLookup::new(ask, runtime).await?;
+    let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
     runtime.pull(&pinned, &image, &watch::Sender::default()).await.map_err(failed)?;
-    replies.send(Reply::Text(runtime.image_config(&pinned, &image).await.map_err(failed)?)).await
+    let config = runtime.image_config(&pinned, &image).await.map_err(failed)?;
+    replies.send(Reply::Text(config)).await
 }
 
 async fn find_platforms(
-    ask: internal::InspectImage,
+    request: internal::InspectImage,
     runtime: &Arc<dyn ContainerRuntime>,
     replies: &Replies,
 ) -> Result<(), Status> {
-    let ImageLookup { runtime, image, pinned } = ImageLookup::new(ask, runtime).await?;
+    let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
     for platform in runtime.platforms(&pinned, &image).await.map_err(failed)? {
         replies.send(Reply::Text(platform)).await?;
     }
@@ -292,15 +313,15 @@ struct ImageLookup {
 
 impl ImageLookup {
     async fn new(
-        ask: internal::InspectImage,
+        request: internal::InspectImage,
         runtime: &Arc<dyn ContainerRuntime>,
     ) -> Result<Self, Status> {
-        let internal::ResolveImage { image, login, .. } = ask.image.unwrap_or_default();
+        let internal::ResolveImage { image, login, .. } = request.image.unwrap_or_default();
         let invalid = || Status::invalid_argument("that's not an image");
         Ok(Self {
             runtime: logged_in(runtime, login).await.map_err(failed)?,
             image: Image::parse(&image).map_err(|_| invalid())?,
-            pinned: PinnedImage::parse(&ask.pinned).ok_or_else(invalid)?,
+            pinned: PinnedImage::parse(&request.pinned).ok_or_else(invalid)?,
         })
     }
 }

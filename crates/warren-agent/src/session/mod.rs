@@ -63,7 +63,7 @@ pub(super) struct LeaderSession {
     pub(super) reporter: StatusReporter,
     link: Option<OpenSession>,
     /// When the latest acknowledged heartbeat was sent. Before the first acknowledgment, when the agent started.
-    answered: Tick,
+    last_contact: Tick,
     traffic_lease: TrafficLease,
     relays: Relays,
     indirect_probe: IndirectProbe,
@@ -75,7 +75,7 @@ pub(super) struct LeaderSession {
     publish: Publisher,
     containers: watch::Sender<Arc<BTreeMap<TaskId, TaskContainer>>>,
     hello: watch::Sender<internal::Hello>,
-    keep: watch::Sender<Arc<Cached>>,
+    cache: watch::Sender<Arc<Cached>>,
 }
 
 impl LeaderSession {
@@ -84,13 +84,14 @@ impl LeaderSession {
         boot: u64,
         cached: &Cached,
         publish: Publisher,
-        keep: watch::Sender<Arc<Cached>>,
+        cache: watch::Sender<Arc<Cached>>,
         link: watch::Receiver<Option<Channel>>,
     ) -> Self {
         let (containers, containers_rx) = watch::channel(Arc::default());
         let (hello, _) = watch::channel(internal::Hello::default());
         publish.traffic.send_replace(Arc::clone(&cached.traffic));
         publish.membership.send_replace(cached.membership.clone());
+
         let session = Self {
             indirect_probe: IndirectProbe::new(options.dialer.clone()),
             options,
@@ -107,7 +108,7 @@ impl LeaderSession {
             held_containers: String::new(),
             reporter: StatusReporter::default(),
             link: None,
-            answered: Tick::default(),
+            last_contact: Tick::default(),
             traffic_lease: TrafficLease::default(),
             relays: Relays::new(containers_rx, link),
             task_meter: TaskMeter::default(),
@@ -117,7 +118,7 @@ impl LeaderSession {
             publish,
             containers,
             hello,
-            keep,
+            cache,
         };
         session.update_hello();
         session
@@ -142,7 +143,7 @@ impl LeaderSession {
             assignments: self.assigned.assignments(),
             orphans: self.orphans,
             lease: self.traffic_lease.lease,
-            answered: self.answered,
+            last_contact: self.last_contact,
             recent: &self.recent,
             options: &self.options,
         }
@@ -151,22 +152,24 @@ impl LeaderSession {
     /// When the next message to the leader is due, even if nothing happens.
     pub(super) fn wake_at(&self) -> Option<Tick> {
         let link = self.link.as_ref()?;
-        self.reporter.wake_at().into_iter().chain([link.next_beat]).min()
+        Some(self.reporter.wake_at().map_or(link.next_beat, |at| at.min(link.next_beat)))
     }
 
     /// Records what the node's DNS server and proxy use, capped at the latest published epoch.
     pub(super) fn acknowledged(&mut self, mut acked: Acked, now: Tick) {
         let newest = self.publish.traffic.borrow().epoch;
         if acked.epoch > newest {
-            (acked.epoch, acked.drained) = (newest, Vec::new());
+            acked.epoch = newest;
+            acked.drained = Vec::new();
         }
         self.traffic_lease.publish(acked.epoch, now, &self.publish.traffic_lease);
+
         if self.acked != acked {
-            let is_certified = self.acked.certificates == acked.certificates;
+            let certificates_changed = self.acked.certificates != acked.certificates;
             self.acked = acked;
             if let Some(link) = &mut self.link {
                 link.traffic_due = true;
-                link.certificates_due |= !is_certified;
+                link.certificates_due |= certificates_changed;
             }
         }
     }
@@ -178,7 +181,7 @@ impl LeaderSession {
             }
             ConnectionEvent::Disconnected(why) => self.disconnected(&why),
             ConnectionEvent::Message(message) if self.link.is_some() => {
-                self.message(message, worker, now);
+                self.handle_message(message, worker, now);
             }
             // This node refused the session, which is about to end.
             ConnectionEvent::Message(_) => {}
@@ -198,13 +201,16 @@ impl LeaderSession {
                 return;
             }
         };
-        self.restored |=
-            self.membership.as_ref().is_some_and(|known| known.epoch != membership.epoch);
+
+        if self.membership.as_ref().is_some_and(|known| known.epoch != membership.epoch) {
+            self.restored = true;
+        }
         if self.membership.as_ref() != Some(&membership) {
             self.publish.membership.send_replace(Some(membership.clone()));
             self.membership = Some(membership);
         }
         self.publish_role(&welcome.role);
+
         self.traffic_lease.lease = Duration::from_millis(welcome.lease_ms);
         self.link = Some(OpenSession {
             outbound,
@@ -216,15 +222,16 @@ impl LeaderSession {
             certificates_due: true,
             drained: BTreeSet::new(),
         });
+
         self.reporter.connected(now);
         self.publish.connected.send_replace(true);
         self.update_hello();
         tracing::info!(node = welcome.node_id, term = welcome.term, "session with the leader");
     }
 
-    fn publish_role(&self, word: &str) {
+    fn publish_role(&self, name: &str) {
         // Earlier versions do not send it.
-        if let Ok(role) = word.parse() {
+        if let Ok(role) = name.parse() {
             publish(&self.publish.role, Some(role));
         }
     }
@@ -239,6 +246,7 @@ impl LeaderSession {
             subnet,
             zone: welcome.zone.clone(),
         };
+
         match &self.membership {
             Some(known) if (known.cluster, known.node) != (next.cluster, next.node) => {
                 Err(format!(
@@ -270,6 +278,7 @@ impl LeaderSession {
             tracing::debug!(error = why, "no session with the leader");
         }
         why.clone_into(&mut self.last_failure);
+
         self.relays.clear();
         self.indirect_probe.clear();
         self.task_meter.clear();
@@ -278,62 +287,65 @@ impl LeaderSession {
         self.publish.connected.send_replace(false);
     }
 
-    fn message(&mut self, message: Message, worker: &Worker, now: Tick) {
+    fn handle_message(&mut self, message: Message, worker: &Worker, now: Tick) {
         match message {
             Message::Welcome(_) => {}
             Message::AssignmentSnapshot(snapshot) => {
                 let allowance = snapshot.stop_allowance;
-                let taken = self.assigned.replace(snapshot, &worker.running(), self.restored);
-                if taken.is_ok() {
+                let result = self.assigned.replace(snapshot, &worker.running(), self.restored);
+                if result.is_ok() {
                     self.orphans = OrphanPolicy::AtMost(allowance);
                     self.restored = false;
                 }
-                self.note_assignments(taken, now);
+                self.report_assignments(result, now);
             }
             Message::AssignmentDelta(delta) => {
-                let taken = self.assigned.change(delta);
-                if taken.is_ok() && self.orphans == OrphanPolicy::Hold {
+                let result = self.assigned.change(delta);
+                if result.is_ok() && self.orphans == OrphanPolicy::Hold {
                     self.orphans = OrphanPolicy::AtMost(None);
                 }
-                self.note_assignments(taken, now);
+                self.report_assignments(result, now);
             }
-            Message::Traffic(news) => self.receive_traffic(&news),
+            Message::Traffic(update) => self.receive_traffic(&update),
             Message::Managers(managers) => {
                 self.publish.managers.send_replace(Some(managers));
             }
             Message::StatusAck(ack) => self.reporter.acknowledged(ack.seq),
-            Message::HeartbeatAck(ack) => {
-                self.publish_role(&ack.role);
-                self.publish.draining.send_replace(ack.draining);
-                // If this node's assignments were wrong, the leader would have sent a snapshot first.
-                if self.orphans == OrphanPolicy::Hold && !self.has_diverged && !self.restored {
-                    self.orphans = OrphanPolicy::AtMost(None);
-                }
-                self.traffic_lease.lease = Duration::from_millis(ack.lease_ms);
-                if let Some(link) = &mut self.link {
-                    link.beat_every = beat_every(self.traffic_lease.lease);
-                    // Acknowledgments arrive in order, one per heartbeat.
-                    let sent = link.beats.pop_front().unwrap_or_default();
-                    self.answered = self.answered.max(sent);
-                    self.traffic_lease.renew(ack.traffic_epoch, sent);
-                    let epoch = self.acked.epoch;
-                    self.traffic_lease.publish(epoch, now, &self.publish.traffic_lease);
-                }
-            }
-            Message::CountRequests(asked) => self.count_requests(&asked.services),
-            Message::MeasureTasks(asked) => self.task_meter.ask(&asked.queries),
+            Message::HeartbeatAck(ack) => self.handle_heartbeat_ack(&ack, now),
+            Message::CountRequests(request) => self.count_requests(&request.services),
+            Message::MeasureTasks(request) => self.task_meter.set_queries(&request.queries),
             Message::Certificates(certificates) => {
                 self.publish.certificates.send_replace(Arc::new(certificates));
             }
             Message::Relay(relay) => {
                 self.relays.respond(relay, worker.runtime(), self.assigned.assignments());
             }
-            Message::Probe(asked) => {
+            Message::Probe(request) => {
                 if let Some(link) = &self.link {
-                    self.indirect_probe.probe(asked, &link.outbound);
+                    self.indirect_probe.probe(request, &link.outbound);
                 }
             }
         }
+    }
+
+    fn handle_heartbeat_ack(&mut self, ack: &internal::HeartbeatAck, now: Tick) {
+        self.publish_role(&ack.role);
+        self.publish.draining.send_replace(ack.draining);
+
+        // If this node's assignments were wrong, the leader would have sent a snapshot first.
+        if self.orphans == OrphanPolicy::Hold && !self.has_diverged && !self.restored {
+            self.orphans = OrphanPolicy::AtMost(None);
+        }
+
+        self.traffic_lease.lease = Duration::from_millis(ack.lease_ms);
+        let Some(link) = &mut self.link else { return };
+        link.beat_every = beat_every(self.traffic_lease.lease);
+
+        // Acknowledgments arrive in order, one per heartbeat.
+        let sent = link.beats.pop_front().unwrap_or_default();
+        self.last_contact = self.last_contact.max(sent);
+        self.traffic_lease.renew(ack.traffic_epoch, sent);
+        self.traffic_lease.publish(self.acked.epoch, now, &self.publish.traffic_lease);
     }
 
     /// Publishes the services whose requests the node's proxy has to count.
@@ -343,19 +355,17 @@ impl LeaderSession {
         publish(&self.publish.count_requests, named.collect());
     }
 
-    fn note_assignments(&mut self, taken: Result<(), Refusal>, now: Tick) {
-        let held = match &taken {
-            Ok(()) => String::new(),
-            Err(Refusal::Held(why)) => why.clone(),
-            Err(Refusal::Diverged { .. } | Refusal::Digest { .. } | Refusal::Unreadable(_)) => {
-                self.held_assignments.clone()
-            }
-        };
-        self.has_diverged = taken.is_err();
-        if let Err(why) = taken {
+    fn report_assignments(&mut self, result: Result<(), Refusal>, now: Tick) {
+        match &result {
+            Ok(()) => self.held_assignments.clear(),
+            Err(Refusal::Held(why)) => self.held_assignments.clone_from(why),
+            Err(Refusal::Diverged { .. } | Refusal::Digest { .. } | Refusal::Unreadable(_)) => {}
+        }
+        self.has_diverged = result.is_err();
+        if let Err(why) = result {
             tracing::warn!(error = %why, "rejected new assignments");
         }
-        self.held_assignments = held;
+
         self.update_hello();
         if let Some(link) = &mut self.link {
             link.assignments_due = true;
@@ -365,20 +375,23 @@ impl LeaderSession {
     }
 
     /// Receives a part of a traffic view. The view is published once it is complete.
-    fn receive_traffic(&mut self, news: &[u8]) {
+    fn receive_traffic(&mut self, update: &[u8]) {
         let view = self.partial_view.take();
         let mut view = view.unwrap_or_else(|| TrafficView::clone(&self.publish.traffic.borrow()));
-        let taken = traffic::decode(news).and_then(|mut news| {
-            let (more, digest) = (news.more, std::mem::take(&mut news.digest));
-            traffic::merge_into(&mut view, news)?;
+
+        let result = traffic::decode(update).and_then(|mut update| {
+            let more = update.more;
+            let digest = std::mem::take(&mut update.digest);
+            traffic::merge_into(&mut view, update)?;
             if !more {
                 self.traffic_digest = checked_digest(&view, &digest)?;
             }
             Ok(more)
         });
-        match taken {
-            Ok(true) => self.partial_view = Some(view),
-            Ok(false) => {
+
+        match result {
+            Ok(more) if more => self.partial_view = Some(view),
+            Ok(_) => {
                 metrics::warren_agent_traffic_epoch().set(view.epoch as f64);
                 self.publish.traffic.send_replace(Arc::new(view));
                 self.update_hello();
@@ -391,9 +404,13 @@ impl LeaderSession {
         }
     }
 
+    /// Why tasks that should stop are kept running. Empty if there are none.
     fn held(&self) -> &str {
-        let (assignments, containers) = (&self.held_assignments, &self.held_containers);
-        if assignments.is_empty() { containers } else { assignments }
+        if self.held_assignments.is_empty() {
+            &self.held_containers
+        } else {
+            &self.held_assignments
+        }
     }
 
     /// Publishes the state of the worker and reports it to the leader.
@@ -403,29 +420,45 @@ impl LeaderSession {
         if let Some(network) = network {
             self.publish.network.send_replace(Some(network));
         }
+
         let view = Arc::clone(&self.publish.traffic.borrow());
         let readiness = local_readiness(&view, self.assigned.assignments(), &statuses);
         publish(&self.publish.readiness, Arc::new(readiness));
+
         let live = self.assigned.assignments().values().filter(|task| task.want != Want::Keep);
         let scoped = live.clone().filter(|task| task.is_scoped);
         publish(&self.publish.scoped, scoped.map(|task| task.address).collect());
         let own_dns = live.filter(|task| !task.template.container.dns.is_empty());
         publish(&self.publish.own_dns, own_dns.map(|task| task.address).collect());
+
         publish(&self.publish.runtime_problem, worker.runtime_problem().to_owned());
         self.reporter.update(statuses, now);
-        let held = held.unwrap_or_default();
-        if self.held_containers != held {
-            if !held.is_empty() {
-                tracing::warn!(reason = held, "keeping containers without an assignment");
+        self.set_held_containers(held.unwrap_or_default());
+        publish(&self.containers, Arc::clone(worker.containers()));
+
+        self.remember_images(worker);
+        self.update_cache(worker);
+
+        self.send_due(now);
+        metrics::warren_agent_status_queue().set(self.reporter.unacknowledged() as f64);
+    }
+
+    fn set_held_containers(&mut self, reason: String) {
+        if self.held_containers != reason {
+            if !reason.is_empty() {
+                tracing::warn!(reason, "keeping containers without an assignment");
             }
-            self.held_containers = held;
+            self.held_containers = reason;
             if let Some(link) = &mut self.link {
                 link.assignments_due = true;
             }
         }
         metrics::warren_agent_held().set(f64::from(!self.held().is_empty()));
-        publish(&self.containers, Arc::clone(worker.containers()));
+    }
+
+    fn remember_images(&mut self, worker: &Worker) {
         let view = Arc::clone(&self.publish.traffic.borrow());
+        // Before the first view, no service is known to be deleted.
         let exists = |name: &_| view.epoch == 0 || view.services.contains_key(name);
         image_gc::remember(
             &mut self.recent,
@@ -433,13 +466,10 @@ impl LeaderSession {
             worker.resolved(),
             exists,
         );
-        self.keep(worker);
-        self.send_due(now);
-        metrics::warren_agent_status_queue().set(self.reporter.unacknowledged() as f64);
     }
 
     /// Caches what this node's next agent needs.
-    fn keep(&self, worker: &Worker) {
+    fn update_cache(&self, worker: &Worker) {
         let ready = self.reporter.statuses().iter().filter(|(_, status)| status.ready);
         let next = Cached {
             membership: self.membership.clone(),
@@ -449,7 +479,7 @@ impl LeaderSession {
             ready: ready.filter_map(|(task, _)| Some((*task, worker.run(*task)?))).collect(),
             images: self.recent.clone(),
         };
-        publish(&self.keep, Arc::new(next));
+        publish(&self.cache, Arc::new(next));
     }
 
     /// Updates the Hello for the next session.

@@ -16,57 +16,86 @@ use warren_wire::internal::agent_message::Message as ToManager;
 impl LeaderSession {
     /// Sends everything that's due, while there's room in the queue.
     pub(super) fn send_due(&mut self, now: Tick) {
+        let Some(link) = &self.link else { return };
+        self.reporter.flush(now, |status| link.try_send(ToManager::Status(status)));
+        self.send_due_acks();
+        self.send_due_heartbeat(now);
+    }
+
+    /// Tells the leader which assignments, traffic view and certificates are in use. What doesn't fit in the queue
+    /// stays due.
+    fn send_due_acks(&mut self) {
         let Some(link) = &mut self.link else { return };
-        let outbound = &link.outbound;
-        let send = |message| {
-            let message = AgentMessage { message: Some(message) };
-            outbound.try_send(message).is_ok()
-        };
-        self.reporter.flush(now, |status| send(ToManager::Status(status)));
+
         if link.assignments_due {
-            let (assignments, containers) = (&self.held_assignments, &self.held_containers);
-            let held = if assignments.is_empty() { containers } else { assignments };
-            link.assignments_due = !send(ToManager::Applied(internal::Assigned {
+            let held = if self.held_assignments.is_empty() {
+                &self.held_containers
+            } else {
+                &self.held_assignments
+            };
+            let applied = internal::Assigned {
                 revision: self.assigned.revision(),
                 digest: self.assigned.digest().to_vec(),
                 held: held.clone(),
-            }));
+            };
+            if link.try_send(ToManager::Applied(applied)) {
+                link.assignments_due = false;
+            }
         }
+
         if link.traffic_due {
             let drained = self.acked.drained.iter().copied().take(DRAINED_MAX);
             let drained: BTreeSet<TaskId> = drained.collect();
             let drained_steps = traffic::steps(drained.difference(&link.drained).copied());
             let applied = internal::TrafficApplied { epoch: self.acked.epoch, drained_steps };
-            link.traffic_due = !send(ToManager::TrafficApplied(applied));
-            if !link.traffic_due {
+            if link.try_send(ToManager::TrafficApplied(applied)) {
+                link.traffic_due = false;
                 link.drained = drained;
             }
         }
+
         if link.certificates_due && !self.acked.certificates.is_empty() {
             let applied = internal::CertificatesApplied { digest: self.acked.certificates.clone() };
-            link.certificates_due = !send(ToManager::CertificatesApplied(applied));
+            if link.try_send(ToManager::CertificatesApplied(applied)) {
+                link.certificates_due = false;
+            }
         }
-        if link.next_beat <= now {
-            let samples = Arc::clone(&self.publish.usage.borrow());
-            let runtime = self.publish.runtime_problem.borrow().clone();
-            let runtime = Some(&runtime).filter(|why| !["", NOT_ASKED].contains(&why.as_str()));
-            // There could be a problem for each of thousands of ports, which wouldn't fit in a message.
-            let problems = sentences(runtime.into_iter().chain(&*self.options.problems.borrow()));
-            // It's safe to drop a heartbeat when the queue is full: the queued messages prove that the node is alive.
-            let sent = send(ToManager::Heartbeat(internal::Heartbeat {
-                digest: self.assigned.digest().to_vec(),
-                revision: self.assigned.revision(),
-                traffic_epoch: self.acked.epoch,
-                usage: Some(self.load.read().into()),
-                task_usage: samples.iter().map(|(task, one)| (task.0, one.usage.into())).collect(),
-                problems,
-                runtime_down: runtime.is_some(),
-                paths: self.options.paths.borrow().as_ref().map(internal::Paths::from),
-                signer: self.options.dialer.signer().unwrap_or_default(),
-            }));
-            link.beats.extend(sent.then_some(now));
-            link.next_beat = now.after(link.beat_every);
+    }
+
+    fn send_due_heartbeat(&mut self, now: Tick) {
+        let Some(link) = &mut self.link else { return };
+        if link.next_beat > now {
+            return;
         }
+
+        let samples = Arc::clone(&self.publish.usage.borrow());
+        let runtime_problem = self.publish.runtime_problem.borrow().clone();
+        let runtime_down = !runtime_problem.is_empty() && runtime_problem != NOT_ASKED;
+        let runtime_problem = runtime_down.then_some(&runtime_problem);
+        // There could be a problem for each of thousands of ports, which wouldn't fit in a message.
+        let problems =
+            sentences(runtime_problem.into_iter().chain(&*self.options.problems.borrow()));
+
+        let heartbeat = internal::Heartbeat {
+            digest: self.assigned.digest().to_vec(),
+            revision: self.assigned.revision(),
+            traffic_epoch: self.acked.epoch,
+            usage: Some(self.load.read().into()),
+            task_usage: samples
+                .iter()
+                .map(|(task, sample)| (task.0, sample.usage.into()))
+                .collect(),
+            problems,
+            runtime_down,
+            paths: self.options.paths.borrow().as_ref().map(internal::Paths::from),
+            signer: self.options.dialer.signer().unwrap_or_default(),
+        };
+
+        // It's safe to drop a heartbeat when the queue is full: the queued messages prove that the node is alive.
+        if link.try_send(ToManager::Heartbeat(heartbeat)) {
+            link.beats.push_back(now);
+        }
+        link.next_beat = now.after(link.beat_every);
     }
 
     /// The queue to the leader. Absent without a session.
@@ -77,9 +106,9 @@ impl LeaderSession {
     /// Reads the metrics that the leader needs from the running tasks.
     pub(crate) fn measure_tasks(&mut self, worker: &Worker) {
         if let (Some(link), Some(runtime)) = (&self.link, worker.runtime()) {
-            let (assignments, facts) = (self.assigned.assignments(), &self.options.facts);
-            let ends = (runtime, &link.outbound);
-            self.task_meter.set_tasks(assignments, worker, facts, ends);
+            let assignments = self.assigned.assignments();
+            let facts = &self.options.facts;
+            self.task_meter.set_tasks(assignments, worker, facts, runtime, &link.outbound);
         }
     }
 
@@ -88,8 +117,7 @@ impl LeaderSession {
     pub(crate) fn send_counts(&self, counts: internal::RequestCounts) {
         let Some(link) = &self.link else { return };
         for part in request_counts::split(counts) {
-            let message = AgentMessage { message: Some(ToManager::RequestCounts(part)) };
-            if link.outbound.try_send(message).is_err() {
+            if !link.try_send(ToManager::RequestCounts(part)) {
                 tracing::debug!("dropped request counts");
                 return;
             }

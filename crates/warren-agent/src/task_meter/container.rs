@@ -10,8 +10,13 @@ use warren_drivers::runtime::ContainerRuntime;
 /// A task's resource usage.
 #[derive(Default)]
 pub(super) struct ContainerUse {
-    /// When the task was last read, and its cumulative CPU time then.
-    last: Option<(Instant, Duration)>,
+    last: Option<CpuReading>,
+}
+
+/// A task's cumulative CPU time at some instant.
+struct CpuReading {
+    at: Instant,
+    cpu: Duration,
 }
 
 impl ContainerUse {
@@ -23,6 +28,7 @@ impl ContainerUse {
     ) -> Values {
         let stats = runtime.stats(&task.container).await.map_err(|error| error.to_string())?;
         let now = Instant::now();
+
         let limit = stats.memory_limit.unwrap_or(task.memory);
         let memory = stats.memory.0 as f64 / limit.0 as f64;
         let mut values = vec![
@@ -33,7 +39,9 @@ impl ContainerUse {
             // This count resets with each run, so it's a separate series.
             values.push((series(ContainerMetric::OomKills, "current"), kills as f64));
         }
-        if let Some((at, cpu)) = self.last.replace((now, stats.cpu)) {
+
+        let previous = self.last.replace(CpuReading { at: now, cpu: stats.cpu });
+        if let Some(CpuReading { at, cpu }) = previous {
             let cores = stats.cpu.saturating_sub(cpu).as_secs_f64() / (now - at).as_secs_f64();
             let share = cores * 1000.0 / f64::from(task.cpu.0);
             values.push((series(ContainerMetric::Cpu, ""), share));

@@ -49,6 +49,7 @@ fn values(gpus: &[GpuUse], processes: &[u32]) -> Vec<(Series, f64)> {
     let own: Vec<&GpuUse> = own.collect();
     let busiest = own.iter().filter_map(|gpu| gpu.use_share).reduce(f64::max);
     let fullest = own.iter().filter_map(|gpu| gpu.memory_share).reduce(f64::max);
+
     let values = [(GpuMetric::Use, busiest), (GpuMetric::Memory, fullest)].into_iter();
     let values = values.filter_map(|(metric, value)| {
         Some((Series { name: metric.to_string(), ..Series::default() }, value?))

@@ -36,13 +36,19 @@ type Values = Result<Vec<(Series, f64)>, String>;
 pub(crate) struct TaskMeter {
     queries: BTreeMap<ServiceName, Arc<TaskQuery>>,
     /// The collection loops, one per run of a task.
-    active: BTreeMap<(TaskId, u64), (Arc<TaskQuery>, AbortHandle)>,
+    active: BTreeMap<(TaskId, u64), Collector>,
     loops: JoinSet<()>,
     /// The node's GPU utilization, read once for all tasks. `None` while no task needs it.
     gpus: Option<Gpus>,
     /// The node's only GPU reader. It's kept for the life of the agent, because it waits for processes that are stuck
     /// in the driver.
     gpu_reader: Arc<Mutex<GpuReader>>,
+}
+
+/// A running collection loop.
+struct Collector {
+    query: Arc<TaskQuery>,
+    handle: AbortHandle,
 }
 
 /// A running task whose metrics the leader needs.
@@ -62,7 +68,7 @@ struct MeteredTask {
 
 impl TaskMeter {
     /// Replaces the leader's queries.
-    pub(crate) fn ask(&mut self, queries: &[internal::TaskQuery]) {
+    pub(crate) fn set_queries(&mut self, queries: &[internal::TaskQuery]) {
         let queries = queries.iter().take(QUERIES_MAX).filter_map(|query| parse_query(query).ok());
         let queries = queries.map(|query| (query.service.clone(), Arc::new(query)));
         self.queries = queries.collect();
@@ -82,32 +88,41 @@ impl TaskMeter {
         assignments: &Assignments,
         worker: &Worker,
         facts: &NodeFacts,
-        (runtime, outbound): (&Arc<dyn ContainerRuntime>, &mpsc::Sender<AgentMessage>),
+        runtime: &Arc<dyn ContainerRuntime>,
+        outbound: &mpsc::Sender<AgentMessage>,
     ) {
         if self.queries.is_empty() && self.active.is_empty() {
             return;
         }
         while self.loops.try_join_next().is_some() {}
+
         let metered = self.metered(assignments, worker, facts);
-        self.active.retain(|run, (query, handle)| {
+        self.active.retain(|run, Collector { query, handle }| {
             let stays = metered.get(run).is_some_and(|task| task.query == *query);
             if !stays {
                 handle.abort();
             }
             stays
         });
+
         for (run, task) in metered {
-            if !self.active.contains_key(&run) {
-                let query = Arc::clone(&task.query);
-                let reader = &self.gpu_reader;
-                let read_gpus = || gpu::read_all(&mut self.loops, Arc::clone(reader));
-                let gpus = query.gpu.then(|| self.gpus.get_or_insert_with(read_gpus).clone());
-                let watch = task.watch(Arc::clone(runtime), outbound.clone(), gpus);
-                self.active.insert(run, (query, self.loops.spawn(watch)));
+            if self.active.contains_key(&run) {
+                continue;
             }
+            let query = Arc::clone(&task.query);
+            let gpus = if query.gpu { Some(self.subscribe_to_gpus()) } else { None };
+            let handle = self.loops.spawn(task.watch(Arc::clone(runtime), outbound.clone(), gpus));
+            self.active.insert(run, Collector { query, handle });
         }
     }
 
+    /// Starts reading the GPUs, unless another task already needs them.
+    fn subscribe_to_gpus(&mut self) -> Gpus {
+        let start = || gpu::read_all(&mut self.loops, Arc::clone(&self.gpu_reader));
+        self.gpus.get_or_insert_with(start).clone()
+    }
+
+    /// The running tasks whose metrics the leader needs, by task and run.
     fn metered(
         &self,
         assignments: &Assignments,
@@ -116,8 +131,8 @@ impl TaskMeter {
     ) -> BTreeMap<(TaskId, u64), MeteredTask> {
         let wanted = assignments.iter().filter(|(_, assignment)| assignment.want == Want::Run);
         let metered = wanted.filter_map(|(task, assignment)| {
-            let (query, current) =
-                (self.queries.get(&assignment.name)?, worker.containers().get(task)?);
+            let query = self.queries.get(&assignment.name)?;
+            let current = worker.containers().get(task)?;
             let entry = MeteredTask {
                 task: *task,
                 container: current.container.clone(),
@@ -145,9 +160,12 @@ impl MeteredTask {
         let mut container = ContainerUse::default();
         let mut ticks = interval(READ_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             ticks.tick().await;
-            let (mut values, mut problems) = (Vec::new(), SourceProblems::default());
+
+            let mut values = Vec::new();
+            let mut problems = SourceProblems::default();
             if self.query.container {
                 let read = container.read(&self, &*runtime).await;
                 add(&mut values, &mut problems.container, read);
@@ -158,6 +176,7 @@ impl MeteredTask {
             }
             let mut metrics = TaskMetrics { task: self.task, values, problems };
             scrape::read(&self.query.scrapes, self.address, &self.ports, &mut metrics).await;
+
             let message = Some(Message::TaskMetrics(render(&metrics)));
             // Drop them if the queue is full: they only matter while fresh.
             if outbound.try_send(AgentMessage { message }).is_err() {
@@ -187,7 +206,7 @@ mod tests {
     fn gpu_reader_outlives_queries_and_sessions() {
         let mut meter = TaskMeter::default();
         let reader = Arc::clone(&meter.gpu_reader);
-        meter.ask(&[]);
+        meter.set_queries(&[]);
         meter.clear();
         assert!(Arc::ptr_eq(&reader, &meter.gpu_reader));
     }

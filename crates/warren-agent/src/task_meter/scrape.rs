@@ -16,7 +16,7 @@ pub(crate) async fn read(
 ) {
     let pages = scrapes.iter().map(|page| read_page(page, address, ports));
     for page in join_all(pages).await {
-        let page = page.and_then(|page| refuse_known(page, metrics));
+        let page = page.and_then(|page| reject_duplicates(page, metrics));
         add(&mut metrics.values, &mut metrics.problems.scrape, page);
     }
 }
@@ -35,7 +35,7 @@ async fn read_page(page: &Scrape, address: Ipv4Addr, ports: &[Port]) -> Values {
 
 /// All of a task's scrape targets share one set of series, so the leader couldn't distinguish two with the same name
 /// and labels.
-fn refuse_known(page: Vec<(Series, f64)>, metrics: &TaskMetrics) -> Values {
+fn reject_duplicates(page: Vec<(Series, f64)>, metrics: &TaskMetrics) -> Values {
     let is_known = |series: &Series| metrics.values.iter().any(|(known, _)| known == series);
     match page.iter().find(|(series, _)| is_known(series)) {
         Some((series, _)) => Err(format!(

@@ -10,33 +10,39 @@ use warren_drivers::runtime::{Container, ContainerState};
 pub(super) fn checks(
     assignment: &Assignment,
     container: &Container,
-    memory: &TaskState,
+    state: &TaskState,
 ) -> Vec<((TaskId, Check), ProbeTarget)> {
     // The result for an unknown run would be lost.
     let run = match container.state {
-        ContainerState::Running(run) if memory.run() == Some(run) => run,
+        ContainerState::Running(run) if state.run() == Some(run) => run,
         ContainerState::Running(_) | ContainerState::Created | ContainerState::Exited(_) => {
             return Vec::new();
         }
     };
+
     let target = |(kind, check)| {
-        let (address, container) = (assignment.address, container.id.clone());
-        ((assignment.task, kind), ProbeTarget { check, run, address, container })
+        let target = ProbeTarget {
+            check,
+            run,
+            address: assignment.address,
+            container: container.id.clone(),
+        };
+        ((assignment.task, kind), target)
     };
-    memory.checks(assignment).into_iter().map(target).collect()
+    state.checks(assignment).into_iter().map(target).collect()
 }
 
 pub(super) fn smoke_target(
     assignment: &Assignment,
     container: &Container,
-    memory: &TaskState,
+    state: &TaskState,
 ) -> Option<smoke::Target> {
-    if !memory.needs_smoke_test(assignment) {
+    if !state.needs_smoke_test(assignment) {
         return None;
     }
     Some(smoke::Target {
         service: assignment.service,
-        run: memory.run()?,
+        run: state.run()?,
         container: container.id.clone(),
         address: assignment.address,
         rollout: assignment.smoke.rollout,

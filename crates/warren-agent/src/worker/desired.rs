@@ -19,7 +19,7 @@ pub(crate) struct DesiredState<'a> {
     pub(crate) orphans: OrphanPolicy,
     pub(crate) lease: Duration,
     /// When the latest acknowledged heartbeat was sent.
-    pub(crate) answered: Tick,
+    pub(crate) last_contact: Tick,
     /// The images of earlier revisions.
     pub(crate) recent: &'a Recent,
     pub(crate) options: &'a Options,

@@ -21,11 +21,12 @@ pub(super) struct Disconnect {
 impl Disconnect {
     /// The assignments that are valid now.
     pub(super) fn assignments(&mut self, desired: DesiredState<'_>, now: Tick) -> Arc<Assignments> {
-        let DesiredState { answered, assignments: all, .. } = desired;
-        let silence = now.since(answered);
-        self.at = assignment::next_stop(all, silence).map(|span| answered.after(span));
-        let left = assignment::without_leader(all, silence);
-        let stops = !Arc::ptr_eq(&left, all);
+        let DesiredState { last_contact, assignments: all, .. } = desired;
+        let silence = now.since(last_contact);
+        self.at = assignment::next_stop(all, silence).map(|span| last_contact.after(span));
+
+        let remaining = assignment::without_leader(all, silence);
+        let stops = !Arc::ptr_eq(&remaining, all);
         if stops && !self.is_logged {
             let silence_s = silence.as_secs();
             tracing::warn!(
@@ -34,6 +35,6 @@ impl Disconnect {
             );
         }
         self.is_logged = stops;
-        left
+        remaining
     }
 }

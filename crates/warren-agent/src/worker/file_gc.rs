@@ -26,17 +26,25 @@ impl Worker {
         let alive = statuses.iter().filter(|(_, status)| !status.phase.is_final());
         let mut keep: BTreeSet<TaskId> = alive.map(|(task, _)| *task).collect();
         keep.extend(listing.running.keys().chain(self.busy.keys()));
+
         if self.files.sweeping || self.files.kept.as_ref() == Some(&keep) {
             return;
         }
         self.files.kept = Some(keep.clone());
         self.files.sweeping = true;
+
         let store = self.task_files.store();
         let started = self.task_files.started.clone();
-        let oldest_run = assignments.values().find(|it| it.run.is_some()).map(|it| it.task);
-        let sweep = move || {
+        let oldest_run = assignments
+            .values()
+            .find(|assignment| assignment.run.is_some())
+            .map(|assignment| assignment.task);
+        let sweep = move || -> std::io::Result<bool> {
             let again = store.sweep(&keep)?;
-            oldest_run.map_or(Ok(()), |oldest| started.forget_before(oldest)).map(|()| again)
+            if let Some(oldest) = oldest_run {
+                started.forget_before(oldest)?;
+            }
+            Ok(again)
         };
         self.work.spawn(async move {
             let swept = tokio::task::spawn_blocking(sweep).await;

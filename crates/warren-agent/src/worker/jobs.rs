@@ -17,10 +17,16 @@ pub(super) const STARTS_MAX: usize = 8;
 /// Maximum number of concurrent stops. A stop mostly just waits for the task.
 const STOPS_MAX: usize = 32;
 
+/// A task runner that hasn't finished.
+pub(super) struct RunningJob {
+    kind: JobKind,
+    cancel: CancellationToken,
+}
+
 /// What a task runner does. Each kind has its own limit, so a task that has exited restarts immediately even while
 /// other images are being pulled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum JobKind {
+enum JobKind {
     Create,
     Restart,
     Stop,
@@ -46,10 +52,11 @@ impl JobKind {
 impl Worker {
     /// Cancels the start of tasks that must not run any more.
     pub(super) fn cancel_starts(&self, assignments: &Assignments) {
-        for (task, (cancel, _)) in &self.busy {
-            let wanted = assignments.get(task).is_some_and(|a| a.want == Want::Run);
+        for (task, job) in &self.busy {
+            let wanted =
+                assignments.get(task).is_some_and(|assignment| assignment.want == Want::Run);
             if !wanted {
-                cancel.cancel();
+                job.cancel.cancel();
             }
         }
     }
@@ -66,18 +73,20 @@ impl Worker {
             return;
         };
         let network = network.name.clone();
+
         for (task, steps) in jobs {
             let kind = JobKind::of(&steps);
-            let under_way = self.busy.values().filter(|(_, other)| *other == kind).count();
+            let running = self.busy.values().filter(|job| job.kind == kind).count();
             // A new task may need an image that is just being removed.
-            if under_way >= kind.limit() || (kind == JobKind::Create && self.cleaning) {
+            if running >= kind.limit() || (kind == JobKind::Create && self.cleaning) {
                 continue;
             }
             if kind == JobKind::Restart {
                 metrics::warren_agent_restarts_total().increment(1);
             }
+
             let cancel = CancellationToken::new();
-            self.busy.insert(task, (cancel.clone(), kind));
+            self.busy.insert(task, RunningJob { kind, cancel: cancel.clone() });
             let job = TaskRunner {
                 task,
                 steps,
@@ -87,7 +96,7 @@ impl Worker {
                 resolver: options.resolver,
                 runtime: Arc::clone(&runtime),
                 task_files: self.task_files.clone(),
-                news: self.news.clone(),
+                progress: self.progress.clone(),
                 cancel,
             };
             self.jobs.spawn(job.run());

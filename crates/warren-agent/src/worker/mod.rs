@@ -11,15 +11,15 @@ mod smoke;
 
 use self::checks::{checks, smoke_target};
 pub(super) use self::desired::DesiredState;
-use self::jobs::JobKind;
+use self::jobs::RunningJob;
 pub(super) use self::runtime_link::NOT_ASKED;
-use self::runtime_link::{Link, REOPEN_AFTER, RESUBSCRIBE_AFTER, limited, wait_for_event};
+use self::runtime_link::{Link, REOPEN_AFTER, RESUBSCRIBE_AFTER, wait_for_event};
 use self::smoke::{Attempt, SmokeTester};
 use crate::cache::Cached;
 use crate::image_gc;
 use crate::metrics;
 use crate::prober::{ProbeResult, ProbeTargets, Prober};
-use crate::runtime::{self, OpenRuntime, TaskContainer};
+use crate::runtime::{self, OpenRuntime, TaskContainer, with_timeout};
 use crate::task_files::TaskFiles;
 use crate::task_runner::{Done, Progress};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 use warren_core::assignment::{Assignments, Want};
 use warren_core::converge::health::HealthStatus;
 use warren_core::converge::{
@@ -61,7 +60,7 @@ pub(super) enum Work {
     Swept(std::io::Result<bool>),
     SmokeTested(Attempt),
     /// A child task panicked.
-    Broken,
+    Panicked,
 }
 
 /// The state of the worker after a turn.
@@ -82,6 +81,43 @@ struct Listing {
     by_task: Arc<BTreeMap<TaskId, TaskContainer>>,
 }
 
+impl Listing {
+    fn new(containers: &[Container]) -> Self {
+        let mut listing = Self::default();
+        let mut by_task = BTreeMap::new();
+        for container in containers {
+            let observed = runtime::container(container);
+            let run = match observed.state {
+                State::Running(run) => Some(run),
+                State::Created | State::Exited(_) => None,
+            };
+            if run.is_some() {
+                listing.running.insert(observed.task, container.clone());
+            }
+
+            let labels = &container.labels;
+            let entry = TaskContainer {
+                container: container.id.clone(),
+                title: labels.slot.task_name(&labels.service),
+                run,
+                is_spent: labels.slot.is_run() && observed.state != State::Created,
+            };
+            by_task.insert(observed.task, entry);
+            listing.containers.push(observed);
+        }
+
+        listing.by_task = Arc::new(by_task);
+        listing
+    }
+}
+
+/// What the last image cleanup was scheduled for. A change schedules another.
+struct CleanupInputs {
+    assignments: Arc<Assignments>,
+    /// The number of services whose images are kept.
+    services: usize,
+}
+
 pub(super) struct Worker {
     open: OpenRuntime,
     link: Link,
@@ -97,9 +133,9 @@ pub(super) struct Worker {
     /// Whether something happened since the current list was requested.
     list_again: bool,
     is_subscribed: bool,
-    memories: BTreeMap<TaskId, TaskState>,
-    /// Tasks with a running task runner, with its cancellation token.
-    busy: BTreeMap<TaskId, (CancellationToken, JobKind)>,
+    task_states: BTreeMap<TaskId, TaskState>,
+    /// Tasks with a running task runner.
+    busy: BTreeMap<TaskId, RunningJob>,
     /// Tasks whose task runner has finished since `listing` was requested, so it may not reflect the result. No
     /// decisions are made about them.
     stale: BTreeSet<TaskId>,
@@ -107,12 +143,12 @@ pub(super) struct Worker {
     fresh_soon: BTreeSet<TaskId>,
     jobs: JoinSet<Done>,
     work: JoinSet<Work>,
-    news: mpsc::Sender<Progress>,
+    progress: mpsc::Sender<Progress>,
     prober: Prober,
     smoke: SmokeTester,
     resolved: BTreeMap<TaskId, PinnedImage>,
     wake_at: Option<Tick>,
-    cleaned_for: Option<(Arc<Assignments>, usize)>,
+    cleaned_for: Option<CleanupInputs>,
     clean_at: Option<Tick>,
     cleaning: bool,
     task_files: TaskFiles,
@@ -125,12 +161,13 @@ impl Worker {
         open: OpenRuntime,
         cached: &Cached,
         task_files: TaskFiles,
-        news: mpsc::Sender<Progress>,
+        progress: mpsc::Sender<Progress>,
         probed: mpsc::Sender<ProbeResult>,
     ) -> Self {
         // Initialize the counter, so that Prometheus sees the first restart.
         metrics::warren_agent_restarts_total().increment(0);
         let adopted = cached.ready.iter().map(|(task, run)| (*task, TaskState::adopted(*run)));
+
         Self {
             open,
             link: Link::Closed(Tick::default()),
@@ -142,13 +179,13 @@ impl Worker {
             listing_now: false,
             list_again: false,
             is_subscribed: false,
-            memories: adopted.collect(),
+            task_states: adopted.collect(),
             busy: BTreeMap::new(),
             stale: BTreeSet::new(),
             fresh_soon: BTreeSet::new(),
             jobs: JoinSet::new(),
             work: JoinSet::new(),
-            news,
+            progress,
             prober: Prober::new(probed),
             smoke: SmokeTester::default(),
             resolved: BTreeMap::new(),
@@ -175,12 +212,12 @@ impl Worker {
 
     /// The current run of a task.
     pub(super) fn run(&self, task: TaskId) -> Option<u64> {
-        self.memories.get(&task).and_then(TaskState::run)
+        self.task_states.get(&task).and_then(TaskState::run)
     }
 
     /// How many of a task's runs were OOM-killed.
     pub(super) fn oom_kills(&self, task: TaskId) -> u32 {
-        self.memories.get(&task).map_or(0, TaskState::oom_kills)
+        self.task_states.get(&task).map_or(0, TaskState::oom_kills)
     }
 
     /// The tasks that are running, as far as the agent knows.
@@ -188,7 +225,7 @@ impl Worker {
         match &self.listing {
             Some(listing) => listing.running.keys().copied().collect(),
             // Before the first list, every task that ran before may still run.
-            None => self.memories.keys().copied().collect(),
+            None => self.task_states.keys().copied().collect(),
         }
     }
 
@@ -213,23 +250,23 @@ impl Worker {
     pub(super) async fn next(&mut self) -> Work {
         let Self { jobs, work, smoke, .. } = self;
         tokio::select! {
-            Some(done) = jobs.join_next() => done.map_or(Work::Broken, Work::Done),
-            Some(work) = work.join_next() => work.unwrap_or(Work::Broken),
+            Some(done) = jobs.join_next() => done.map_or(Work::Panicked, Work::Done),
+            Some(work) = work.join_next() => work.unwrap_or(Work::Panicked),
             Some(attempt) = smoke.next() => Work::SmokeTested(attempt),
             else => std::future::pending().await,
         }
     }
 
-    pub(super) fn handle_progress(&mut self, news: Progress) {
-        match news {
+    pub(super) fn handle_progress(&mut self, progress: Progress) {
+        match progress {
             Progress::Begun(task, step) => {
-                if let Some(memory) = self.memories.get_mut(&task) {
-                    memory.begin(&step);
+                if let Some(state) = self.task_states.get_mut(&task) {
+                    state.begin(&step);
                 }
             }
             Progress::Note(task, note) => {
-                if let Some(memory) = self.memories.get_mut(&task) {
-                    memory.note(note);
+                if let Some(state) = self.task_states.get_mut(&task) {
+                    state.note(note);
                 }
             }
         }
@@ -243,34 +280,36 @@ impl Worker {
         if let Some(image) = image {
             self.resolved.insert(task, image);
         }
-        let memory = self.memories.entry(task).or_default();
+
+        let state = self.task_states.entry(task).or_default();
         for found in scans {
-            memory.scanned(found, now);
+            state.scanned(found, now);
         }
         match result {
-            Ok(()) => memory.done(),
-            Err((step, failure)) => memory.failed(&step, failure, now),
+            Ok(()) => state.done(),
+            Err((step, failure)) => state.failed(&step, failure, now),
         }
     }
 
     pub(super) fn handle_probed(&mut self, probed: ProbeResult) {
         let ProbeResult { task, check, run, status, detail } = probed;
-        let Some(memory) = self.memories.get_mut(&task) else { return };
-        if memory.run() != Some(run) {
+        let Some(state) = self.task_states.get_mut(&task) else { return };
+        if state.run() != Some(run) {
             return;
         }
-        let Some(status) = status else { return memory.undecided(check, detail) };
+        let Some(status) = status else { return state.undecided(check, detail) };
+
         tracing::info!(%task, ?check, ?status, detail, "health check changed");
         match (status, check) {
             // Only health checks can fail without a decision about the task.
-            (HealthStatus::Failing, Check::Health) => memory.fails(run, detail),
+            (HealthStatus::Failing, Check::Health) => state.fails(run, detail),
             (HealthStatus::Unknown | HealthStatus::Failing, _) => {}
-            (HealthStatus::Healthy, _) => memory.checked(run, check, true, detail),
+            (HealthStatus::Healthy, _) => state.checked(run, check, true, detail),
             (HealthStatus::Unhealthy, _) => {
                 if check == Check::Health {
                     metrics::warren_agent_unhealthy_total().increment(1);
                 }
-                memory.checked(run, check, false, detail);
+                state.checked(run, check, false, detail);
             }
         }
     }
@@ -279,7 +318,8 @@ impl Worker {
         match work {
             Work::Done(done) => self.handle_done(done, now),
             Work::Opened(Ok((runtime, network))) => {
-                (self.network, self.prepared) = (Some(network), true);
+                self.network = Some(network);
+                self.prepared = true;
                 self.link = Link::Open(runtime);
                 self.list_at = now;
             }
@@ -294,11 +334,7 @@ impl Worker {
                 self.link = Link::Closed(now.after(REOPEN_AFTER));
                 self.runtime_failed(&error);
             }
-            Work::Events(Ok(stream)) => {
-                self.list_soon(now);
-                self.work.spawn(wait_for_event(stream));
-            }
-            Work::Hint(Some(stream)) => {
+            Work::Events(Ok(stream)) | Work::Hint(Some(stream)) => {
                 self.list_soon(now);
                 self.work.spawn(wait_for_event(stream));
             }
@@ -318,21 +354,26 @@ impl Worker {
             }
             Work::Swept(swept) => self.swept(swept),
             Work::SmokeTested(Attempt { task, run, report }) => {
-                if let (Some(memory), Some(report)) = (self.memories.get_mut(&task), report) {
-                    memory.smoke_tested(run, report);
+                if let (Some(state), Some(report)) = (self.task_states.get_mut(&task), report) {
+                    state.smoke_tested(run, report);
                 }
             }
-            Work::Broken => self.restart_children(now),
+            Work::Panicked => self.restart_children(now),
         }
     }
 
     /// Recovers after a child task panicked and its result was lost.
     fn restart_children(&mut self, now: Tick) {
         tracing::error!("a child task of the agent panicked, restarting all of them");
+
         // Dropping the old sets aborts the other children.
-        (self.jobs, self.work) = (JoinSet::new(), JoinSet::new());
+        self.jobs = JoinSet::new();
+        self.work = JoinSet::new();
         self.busy.clear();
-        (self.listing_now, self.is_subscribed, self.cleaning) = (false, false, false);
+
+        self.listing_now = false;
+        self.is_subscribed = false;
+        self.cleaning = false;
         self.files = file_gc::Files::default();
         self.listing = None;
         self.link = Link::Closed(now.after(REOPEN_AFTER));
@@ -349,33 +390,14 @@ impl Worker {
         if self.runtime_problem.take().is_some() {
             tracing::info!(containers = containers.len(), "container runtime responds");
         }
+
         let done = std::mem::take(&mut self.fresh_soon);
         self.stale.retain(|task| !done.contains(task));
         if std::mem::take(&mut self.list_again) {
             self.list_at = now;
         }
-        let mut listing = Listing::default();
-        let mut by_task = BTreeMap::new();
-        for container in containers {
-            let seen = runtime::container(container);
-            let run = match seen.state {
-                State::Running(run) => Some(run),
-                State::Created | State::Exited(_) => None,
-            };
-            if run.is_some() {
-                listing.running.insert(seen.task, container.clone());
-            }
-            let labels = &container.labels;
-            let title = labels.slot.task_name(&labels.service);
-            let is_spent = labels.slot.is_run() && seen.state != State::Created;
-            by_task.insert(
-                seen.task,
-                TaskContainer { container: container.id.clone(), title, run, is_spent },
-            );
-            listing.containers.push(seen);
-        }
-        listing.by_task = Arc::new(by_task);
-        self.listing = Some(listing);
+
+        self.listing = Some(Listing::new(containers));
     }
 
     /// Brings the runtime in line with the assignments. It may be called at any time.
@@ -383,17 +405,20 @@ impl Worker {
         self.reach_runtime(desired, now);
         metrics::warren_agent_runtime_up().set(f64::from(self.runtime_problem.is_none()));
         let prepared = std::mem::take(&mut self.prepared);
-        let network = prepared.then(|| self.network.clone()).flatten();
+        let network = if prepared { self.network.clone() } else { None };
+
         let assignments = self.disconnect.assignments(desired, now);
         self.resolved.retain(|task, _| assignments.contains_key(task));
         self.cancel_starts(&assignments);
         self.clean(desired, now);
+
         let (Some(membership), Some(listing)) = (desired.membership, &self.listing) else {
             self.wake_at = None;
             let why = self.runtime_problem.clone().unwrap_or_default();
-            let statuses = converge::unknown(&assignments, &mut self.memories, &why, now);
+            let statuses = converge::unknown(&assignments, &mut self.task_states, &why, now);
             return WorkerState { statuses, held: None, network };
         };
+
         let busy = self.busy.keys().chain(&self.stale).copied().collect();
         let inputs = Inputs {
             assignments: &assignments,
@@ -404,8 +429,9 @@ impl Worker {
             lease: desired.lease,
         };
         let ConvergeResult { jobs, statuses, wake_at, held } =
-            converge(inputs, &mut self.memories, now);
+            converge(inputs, &mut self.task_states, now);
         self.wake_at = wake_at;
+
         self.start_jobs(jobs, &assignments, membership, desired.options);
         self.update_probes(&assignments, &statuses);
         self.sweep_files(&statuses, &assignments);
@@ -421,21 +447,23 @@ impl Worker {
         let (Some(runtime), Some(listing)) = (self.runtime().cloned(), &self.listing) else {
             return;
         };
+
         let mut targets = ProbeTargets::new();
         let mut smoke_targets = BTreeMap::new();
         for (task, container) in &listing.running {
-            let Some(assignment) = assignments.get(task).filter(|a| a.want == Want::Run) else {
-                continue;
-            };
-            if statuses.get(task).is_none_or(|status| status.phase.is_final()) {
+            let Some(assignment) = assignments.get(task) else { continue };
+            let is_live = statuses.get(task).is_some_and(|status| !status.phase.is_final());
+            if assignment.want != Want::Run || !is_live {
                 continue;
             }
-            let Some(memory) = self.memories.get(task) else { continue };
-            targets.extend(checks(assignment, container, memory));
-            if let Some(target) = smoke_target(assignment, container, memory) {
+
+            let Some(state) = self.task_states.get(task) else { continue };
+            targets.extend(checks(assignment, container, state));
+            if let Some(target) = smoke_target(assignment, container, state) {
                 smoke_targets.insert(*task, target);
             }
         }
+
         self.prober.set_targets(targets, &runtime);
         self.smoke.set_targets(smoke_targets, &runtime);
     }
@@ -444,28 +472,36 @@ impl Worker {
     fn clean(&mut self, desired: DesiredState<'_>, now: Tick) {
         let assignments = desired.assignments;
         let services = desired.recent.len();
-        let is_same =
-            |(known, count): &(_, usize)| Arc::ptr_eq(known, assignments) && *count == services;
+        let is_same = |last: &CleanupInputs| {
+            Arc::ptr_eq(&last.assignments, assignments) && last.services == services
+        };
         if !self.cleaned_for.as_ref().is_some_and(is_same) {
-            self.cleaned_for = Some((Arc::clone(assignments), services));
+            self.cleaned_for =
+                Some(CleanupInputs { assignments: Arc::clone(assignments), services });
             self.clean_at = Some(now.after(CLEAN_AFTER));
         }
-        // Without a session, the node does not know which images it needs.
-        let known = desired.orphans != OrphanPolicy::Hold;
         if self.clean_at.is_none_or(|at| at > now) {
             return;
         }
-        let quiet = known && self.busy.is_empty() && !self.cleaning;
-        let Some(runtime) = self.runtime().filter(|_| quiet).cloned() else {
-            self.clean_at = Some(now.after(CLEAN_AFTER));
-            return;
+
+        // Without a session, the node does not know which images it needs.
+        let is_synced = desired.orphans != OrphanPolicy::Hold;
+        let is_idle = self.busy.is_empty() && !self.cleaning;
+        let runtime = match self.runtime() {
+            Some(runtime) if is_synced && is_idle => Arc::clone(runtime),
+            Some(_) | None => {
+                self.clean_at = Some(now.after(CLEAN_AFTER));
+                return;
+            }
         };
+
         let keep = image_gc::keep(desired.recent, assignments, &self.resolved);
         self.work.spawn(async move {
-            let cleaned = limited("cleaning images up", CLEAN_TIMEOUT, runtime.cleanup(&keep));
+            let cleaned = with_timeout("cleaning images up", CLEAN_TIMEOUT, runtime.cleanup(&keep));
             Work::Cleaned(cleaned.await)
         });
-        (self.cleaning, self.clean_at) = (true, None);
+        self.cleaning = true;
+        self.clean_at = None;
     }
 }
 

@@ -3,9 +3,9 @@
 
 use super::{DesiredState, Work, Worker};
 use crate::cache::Membership;
+use crate::runtime::with_timeout;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 use warren_core::time::Tick;
 use warren_drivers::runtime::{BoxStream, ContainerRuntime, NetworkSpec, RuntimeError, Scope};
 
@@ -40,40 +40,45 @@ impl Worker {
         self.prober.pause_commands();
     }
 
+    /// Starts to open the runtime or to list its containers, if that's due.
     pub(super) fn reach_runtime(&mut self, desired: DesiredState<'_>, now: Tick) {
         let Some(membership) = desired.membership else { return };
         match &self.link {
-            Link::Closed(at) if *at <= now => {
-                let scope =
-                    Scope { cluster: membership.cluster.to_string(), node: membership.node };
-                let network = network(membership, desired.options.mtu);
-                let open = (self.open)(scope);
-                self.work.spawn(async move {
-                    let opened = limited("opening the container runtime", OPEN_TIMEOUT, async {
-                        let runtime = open.await?;
-                        runtime.prepare_network(&network).await?;
-                        Ok((runtime, network))
-                    });
-                    Work::Opened(opened.await)
-                });
-                self.link = Link::Opening;
-            }
-            Link::Open(runtime) => {
-                if !self.listing_now && self.list_at <= now {
-                    let runtime = Arc::clone(runtime);
-                    self.work.spawn(async move {
-                        let listed = limited("listing containers", LIST_TIMEOUT, runtime.list());
-                        Work::Listed(listed.await)
-                    });
-                    self.listing_now = true;
-                    self.fresh_soon = self.stale.clone();
-                    if !self.is_subscribed {
-                        self.subscribe_to_events();
-                    }
+            Link::Closed(at) if *at <= now => self.open_runtime(membership, desired.options.mtu),
+            Link::Open(runtime) if !self.listing_now && self.list_at <= now => {
+                let runtime = Arc::clone(runtime);
+                self.list_containers(runtime);
+                if !self.is_subscribed {
+                    self.subscribe_to_events();
                 }
             }
-            Link::Closed(_) | Link::Opening => {}
+            Link::Closed(_) | Link::Opening | Link::Open(_) => {}
         }
+    }
+
+    fn open_runtime(&mut self, membership: &Membership, mtu: Option<u16>) {
+        let scope = Scope { cluster: membership.cluster.to_string(), node: membership.node };
+        let network = network(membership, mtu);
+        let open = (self.open)(scope);
+
+        self.work.spawn(async move {
+            let opened = with_timeout("opening the container runtime", OPEN_TIMEOUT, async {
+                let runtime = open.await?;
+                runtime.prepare_network(&network).await?;
+                Ok((runtime, network))
+            });
+            Work::Opened(opened.await)
+        });
+        self.link = Link::Opening;
+    }
+
+    fn list_containers(&mut self, runtime: Arc<dyn ContainerRuntime>) {
+        self.work.spawn(async move {
+            let listed = with_timeout("listing containers", LIST_TIMEOUT, runtime.list());
+            Work::Listed(listed.await)
+        });
+        self.listing_now = true;
+        self.fresh_soon = self.stale.clone();
     }
 
     /// Why the state of the containers is unknown. Empty while the runtime is responding.
@@ -85,7 +90,7 @@ impl Worker {
         let Some(runtime) = self.runtime().cloned() else { return };
         self.work.spawn(async move {
             let stream =
-                limited("listening to the container runtime", LIST_TIMEOUT, runtime.events());
+                with_timeout("listening to the container runtime", LIST_TIMEOUT, runtime.events());
             Work::Events(stream.await)
         });
         self.is_subscribed = true;
@@ -112,14 +117,4 @@ pub(super) async fn wait_for_event(mut stream: BoxStream<()>) -> Work {
         }
         Some(Err(_)) | None => Work::Hint(None),
     }
-}
-
-/// Applies a timeout to a runtime call. The error names the call.
-pub(super) async fn limited<T>(
-    what: &'static str,
-    limit: Duration,
-    work: impl Future<Output = Result<T, RuntimeError>>,
-) -> Result<T, RuntimeError> {
-    let late = |_| RuntimeError::Timeout { what: what.to_owned(), after: limit };
-    timeout(limit, work).await.map_err(late).and_then(|done| done)
 }

@@ -125,7 +125,7 @@ async fn first_probe_failure_after_an_agent_restart_makes_the_task_unready() {
     bench.assign(1, &[web]);
     bench.until("the task runs", |bench| bench.worker.run(id).is_some()).await;
     let run = bench.worker.run(id).unwrap();
-    bench.worker.memories.insert(id, TaskState::adopted(run));
+    bench.worker.task_states.insert(id, TaskState::adopted(run));
     bench.turn();
     let ready =
         |bench: &Bench| bench.session.reporter.statuses().values().any(|status| status.ready);
