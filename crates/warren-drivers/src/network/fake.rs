@@ -55,9 +55,13 @@ pub(super) fn make(state: &mut Actual, change: &Change) -> Result<(), NetworkErr
     match change {
         Change::AllowForwarding => state.forwarding = true,
         Change::WriteRules(blocked) => {
-            (state.rules, state.blocked) = (Rules::Right, blocked.clone());
+            state.rules = Rules::Right;
+            state.blocked.clone_from(blocked);
         }
-        Change::RemoveRules => (state.rules, state.blocked) = (Rules::Absent, None),
+        Change::RemoveRules => {
+            state.rules = Rules::Absent;
+            state.blocked = None;
+        }
         Change::MakeTunnel(tunnel) => state.tunnel = Some(tunnel.clone()),
         Change::RemoveTunnel => {
             state.tunnel = None;

@@ -73,20 +73,23 @@ pub async fn reconcile(
 ) -> Result<Reconciled, NetworkError> {
     let actual = network.read().await?;
     let Plan { changes, mut problems } = plan(desired, &actual);
-    let mut done = Vec::with_capacity(changes.len());
+
+    let mut applied = Vec::with_capacity(changes.len());
     for change in changes {
-        let blocks =
-            |it: &_| matches!(it, Problem::Failed { change: of, .. } if change.depends_on(of));
-        if problems.iter().any(blocks) {
+        let is_blocked = problems.iter().any(|problem| {
+            matches!(problem, Problem::Failed { change: failed, .. } if change.depends_on(failed))
+        });
+        if is_blocked {
             // The failure to create the device has already been recorded.
             continue;
         }
+
         match network.change(&change).await {
-            Ok(()) => done.push(change),
+            Ok(()) => applied.push(change),
             Err(error) => problems.push(Problem::Failed { change, error }),
         }
     }
-    Ok(Reconciled { changes: done, problems })
+    Ok(Reconciled { changes: applied, problems })
 }
 
 /// The MTU for containers, if it differs from the link's. A tunnel adds headers to each packet, and the result must

@@ -51,9 +51,12 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
     if let Some(pool) = desired.virtual_pool {
         match overlap(pool, desired, actual) {
             Some(by) => problems.push(Problem::VirtualTaken { pool, by }),
-            None => drop(target.routes.insert(pool, Route { hop: Hop::Here, source: None })),
+            None => {
+                target.routes.insert(pool, Route { hop: Hop::Here, source: None });
+            }
         }
     }
+
     // A single node needs no other changes to its machine.
     if desired.backend == Backend::None || desired.peers.is_empty() {
         return target;
@@ -63,9 +66,11 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
         problems.push(Problem::AddressNotHere(desired.address));
         return target;
     };
+
     // If the backend requires encryption, drop packets from pool addresses that arrive on the link, where any machine
     // can spoof them.
     target.blocked = (desired.backend == Backend::WireGuard).then(|| uplink.name.clone());
+
     // Packets to unassigned pool addresses must not leak out through the default route, where others could read them.
     let nowhere = Route { hop: Hop::Nowhere, source: None };
     target.routes.insert(desired.owner.pool.trunc(), nowhere);
@@ -73,14 +78,15 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
         problems.push(problem);
         return target;
     }
+
     let own = own_address(desired.subnet);
     let source = actual.addresses.contains_key(&own).then_some(own);
     let mut seen = BTreeSet::from([desired.subnet]);
     let mut keys: BTreeSet<_> = desired.wireguard.iter().map(|own| own.key).collect();
     for peer in &desired.peers {
         let subnet = peer.subnet;
-        let inside = desired.owner.pool.contains(&subnet) && desired.owner.pool.trunc() != subnet;
-        if !inside || !seen.insert(subnet) {
+        let in_pool = desired.owner.pool.contains(&subnet) && desired.owner.pool.trunc() != subnet;
+        if !in_pool || !seen.insert(subnet) {
             problems.push(Problem::BadSubnet { node: peer.node, subnet });
             continue;
         }
@@ -88,19 +94,32 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
             problems.push(Problem::Taken { node: peer.node, subnet, by });
             continue;
         }
-        match hop(desired, peer, uplink) {
-            Ok(Hop::WireGuard) if !peer.key().is_some_and(|key| keys.insert(key)) => {
-                problems.push(Problem::SameKey { node: peer.node });
+
+        let hop = match hop(desired, peer, uplink) {
+            Ok(hop) => hop,
+            Err(problem) => {
+                problems.push(problem);
+                continue;
             }
-            Ok(hop) => target.reach(desired, *local, uplink, peer, Route { hop, source }),
-            Err(problem) => problems.push(problem),
+        };
+        if hop == Hop::WireGuard {
+            let is_new_key = match peer.key() {
+                Some(key) => keys.insert(key),
+                None => false,
+            };
+            if !is_new_key {
+                problems.push(Problem::SameKey { node: peer.node });
+                continue;
+            }
         }
+        target.add_peer(desired, *local, uplink, peer, Route { hop, source });
     }
     target
 }
 
 impl Target {
-    fn reach(
+    /// Adds the route to a peer, with the device and the entries that its next hop needs.
+    fn add_peer(
         &mut self,
         desired: &DesiredNetwork,
         local: Ipv4Addr,
@@ -110,9 +129,9 @@ impl Target {
     ) {
         self.routes.insert(peer.subnet, route);
         match (route.hop, desired.wireguard, peer.encryption.wireguard) {
-            (Hop::Tunnel(end), ..) => {
+            (Hop::Tunnel(endpoint), ..) => {
                 let mac = mac_of(peer.subnet);
-                self.neighbours.insert(end, mac);
+                self.neighbours.insert(endpoint, mac);
                 self.forwards.insert(mac, peer.address);
                 self.tunnel.get_or_insert_with(|| Tunnel {
                     number: desired.owner.network_number(),
@@ -123,10 +142,10 @@ impl Target {
                     uplink: uplink.index,
                 });
             }
-            (Hop::WireGuard, Some(own), Some(there)) => {
-                let endpoint = Some(SocketAddr::from((peer.address, there.port)));
+            (Hop::WireGuard, Some(own), Some(remote)) => {
+                let endpoint = Some(SocketAddr::from((peer.address, remote.port)));
                 let subnets = BTreeSet::from([peer.subnet]);
-                self.wireguard_peers.insert(there.key, WireGuardPeer { endpoint, subnets });
+                self.wireguard_peers.insert(remote.key, WireGuardPeer { endpoint, subnets });
                 let mtu = uplink.mtu.saturating_sub(WIREGUARD_OVERHEAD);
                 self.wireguard = Some(WireGuardDevice { key: own.key, port: own.port, mtu });
             }
@@ -159,19 +178,19 @@ fn without_wireguard(desired: &DesiredNetwork, actual: &Actual) -> Option<Proble
 /// backend, which all nodes should share, their common link, and what the two nodes have announced.
 fn hop(desired: &DesiredNetwork, peer: &Peer, uplink: &Uplink) -> Result<Hop, Problem> {
     let on_link = uplink.link.contains(&peer.address);
-    let both = desired.wireguard.is_some() && peer.encryption.wireguard.is_some();
+    let both_encrypt = desired.wireguard.is_some() && peer.encryption.wireguard.is_some();
     if desired.backend == Backend::WireGuard || peer.encryption.only {
+        if both_encrypt {
+            return Ok(Hop::WireGuard);
+        }
         let missing = if desired.wireguard.is_some() {
             MissingFeature::There
         } else {
             MissingFeature::Here(desired.backend)
         };
-        return if both {
-            Ok(Hop::WireGuard)
-        } else {
-            Err(Problem::NotEncrypted { node: peer.node, missing })
-        };
+        return Err(Problem::NotEncrypted { node: peer.node, missing });
     }
+
     let direct = Hop::Direct(peer.address);
     // Nothing uses the subnet's network address, so it can stand in for the remote tunnel endpoint.
     let tunnel = Hop::Tunnel(peer.subnet.network());
@@ -181,7 +200,7 @@ fn hop(desired: &DesiredNetwork, peer: &Peer, uplink: &Uplink) -> Result<Hop, Pr
         Backend::HostGw => {
             Err(Problem::NotOnLink { node: peer.node, address: peer.address, link: uplink.link })
         }
-        Backend::Auto | Backend::WireGuard if both && is_public => Ok(Hop::WireGuard),
+        Backend::Auto | Backend::WireGuard if both_encrypt && is_public => Ok(Hop::WireGuard),
         Backend::Auto | Backend::WireGuard | Backend::Vxlan | Backend::None => Ok(tunnel),
     }
 }
@@ -206,16 +225,18 @@ fn conflicting_route(subnet: Ipv4Net, actual: &Actual) -> Option<Ipv4Net> {
 fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
     let mut changes = Vec::new();
     let same_tunnel = target.tunnel == actual.tunnel;
+    let same_wireguard = target.wireguard == actual.wireguard;
+
     // Routes are deleted before their device. Otherwise, the kernel would delete them together with it.
     let stale = actual.routes.keys().filter(|subnet| !target.routes.contains_key(subnet));
     changes.extend(stale.copied().map(Change::RemoveRoute));
     if actual.tunnel.is_some() && !same_tunnel {
         changes.push(Change::RemoveTunnel);
     }
-    let same_wireguard = target.wireguard == actual.wireguard;
     if actual.wireguard.is_some() && !same_wireguard {
         changes.push(Change::RemoveWireGuard);
     }
+
     if target.has_peers && !actual.forwarding {
         changes.push(Change::AllowForwarding);
     }
@@ -225,27 +246,27 @@ fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
         (false, Rules::Right | Rules::Wrong) => changes.push(Change::RemoveRules),
         (false, Rules::Absent) => {}
     }
-    if let (Some(tunnel), false) = (&target.tunnel, same_tunnel) {
-        changes.push(Change::MakeTunnel(tunnel.clone()));
+
+    // A new device has no entries or peers.
+    if let Some(tunnel) = &target.tunnel {
+        if same_tunnel {
+            tunnel_changes(target, actual, &mut changes);
+        } else {
+            changes.push(Change::MakeTunnel(tunnel.clone()));
+            tunnel_changes(target, &Actual::default(), &mut changes);
+        }
     }
-    if target.tunnel.is_some() {
-        let empty = Actual::default();
-        // A new tunnel has no entries.
-        let known = if same_tunnel { actual } else { &empty };
-        tunnel_changes(target, known, &mut changes);
+    if let Some(wireguard) = target.wireguard {
+        if same_wireguard {
+            wireguard_changes(target, &actual.wireguard_peers, &mut changes);
+        } else {
+            changes.push(Change::MakeWireGuard(wireguard));
+            wireguard_changes(target, &BTreeMap::new(), &mut changes);
+        }
     }
-    if let (Some(wireguard), false) = (target.wireguard, same_wireguard) {
-        changes.push(Change::MakeWireGuard(wireguard));
-    }
-    if target.wireguard.is_some() {
-        let empty = BTreeMap::new();
-        wireguard_changes(
-            target,
-            if same_wireguard { &actual.wireguard_peers } else { &empty },
-            &mut changes,
-        );
-    }
+
     for (subnet, route) in &target.routes {
+        // Recreating a device has deleted its routes.
         let lost = match route.hop {
             Hop::Tunnel(_) => !same_tunnel,
             Hop::WireGuard => !same_wireguard,
@@ -276,18 +297,19 @@ fn wireguard_changes(
 
 /// Adds the changes to the tunnel's neighbor and FDB entries.
 fn tunnel_changes(target: &Target, known: &Actual, changes: &mut Vec<Change>) {
-    let gone = known.neighbours.keys().filter(|end| !target.neighbours.contains_key(end));
+    let gone = known.neighbours.keys().filter(|endpoint| !target.neighbours.contains_key(endpoint));
     changes.extend(gone.copied().map(Change::RemoveNeighbour));
     let gone = known.forwards.keys().filter(|mac| !target.forwards.contains_key(mac));
     changes.extend(gone.copied().map(Change::RemoveForward));
+
     for (mac, address) in &target.forwards {
         if known.forwards.get(mac) != Some(address) {
             changes.push(Change::SetForward(*mac, *address));
         }
     }
-    for (end, mac) in &target.neighbours {
-        if known.neighbours.get(end) != Some(mac) {
-            changes.push(Change::SetNeighbour(*end, *mac));
+    for (endpoint, mac) in &target.neighbours {
+        if known.neighbours.get(endpoint) != Some(mac) {
+            changes.push(Change::SetNeighbour(*endpoint, *mac));
         }
     }
 }

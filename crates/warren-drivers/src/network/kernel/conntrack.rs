@@ -4,8 +4,8 @@
 //! later.
 
 use super::super::error::NetworkError;
-use super::limited;
 use super::request::request;
+use super::with_timeout;
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol,
     Status, Tuple,
@@ -43,8 +43,9 @@ pub struct Flow {
 pub async fn flows(dnat_only: bool) -> Result<Vec<Flow>, NetworkError> {
     let filter = dnat_only.then_some(ConntrackAttribute::CtaStatus(Status::DstNat));
     let dump = message(ConntrackMessage::Get(filter.into_iter().collect()));
-    let entries = request(NETLINK_NETFILTER, dump, NLM_F_DUMP, |one| Flow::of(one).is_some());
-    let entries = limited("listing connections", async { entries.await.map_err(refused) }).await?;
+    let entries = request(NETLINK_NETFILTER, dump, NLM_F_DUMP, |entry| Flow::of(entry).is_some());
+    let entries =
+        with_timeout("listing connections", async { entries.await.map_err(refused) }).await?;
     Ok(entries.iter().filter_map(Flow::of).collect())
 }
 
@@ -67,7 +68,10 @@ impl Flow {
         else {
             return None;
         };
-        let (mut original, mut reply, mut is_open) = (None, None, false);
+
+        let mut original = None;
+        let mut reply = None;
+        let mut is_open = false;
         for attribute in attributes {
             match attribute {
                 ConntrackAttribute::CtaTupleOrig(tuple) => original = Some(tuple),
@@ -76,29 +80,37 @@ impl Flow {
                 _ => {}
             }
         }
+
         let original = original?;
-        let service = ends(original)?.1;
+        let service = addresses_of(original)?.destination;
+        // DNAT shows in the reply tuple, whose source is the address that the packets really go to.
+        let target = addresses_of(reply?)?.source;
         let udp = ProtoTuple::Protocol(Protocol::Udp);
-        let is_udp = original.iter().any(|one| matches!(one, Tuple::Proto(p) if p.contains(&udp)));
-        let target = ends(reply?)?.0;
-        (VIRTUAL_POOL.contains(&service) && (is_udp || is_open)).then(|| Self {
-            service,
-            target,
-            is_udp,
-            original: original.clone(),
-        })
+        let is_udp =
+            original.iter().any(|part| matches!(part, Tuple::Proto(proto) if proto.contains(&udp)));
+
+        let is_live = is_udp || is_open;
+        if !VIRTUAL_POOL.contains(&service) || !is_live {
+            return None;
+        }
+        Some(Self { service, target, is_udp, original: original.clone() })
     }
 }
 
 fn is_open_tcp(info: &ProtoInfo) -> bool {
-    let is_open =
-        |one: &ProtoInfoTCP| matches!(one, ProtoInfoTCP::State(n) if TCP_OPEN.contains(n));
-    matches!(info, ProtoInfo::TCP(tcp) if tcp.iter().any(is_open))
+    let ProtoInfo::TCP(fields) = info else { return false };
+    fields.iter().any(|field| matches!(field, ProtoInfoTCP::State(n) if TCP_OPEN.contains(n)))
 }
 
-/// The source and destination address of a tuple.
-fn ends(tuple: &[Tuple]) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    let (mut source, mut destination) = (None, None);
+/// The addresses in a conntrack tuple.
+struct Addresses {
+    source: Ipv4Addr,
+    destination: Ipv4Addr,
+}
+
+fn addresses_of(tuple: &[Tuple]) -> Option<Addresses> {
+    let mut source = None;
+    let mut destination = None;
     for part in tuple {
         let Tuple::Ip(addresses) = part else { continue };
         for address in addresses {
@@ -109,7 +121,7 @@ fn ends(tuple: &[Tuple]) -> Option<(Ipv4Addr, Ipv4Addr)> {
             }
         }
     }
-    source.zip(destination)
+    Some(Addresses { source: source?, destination: destination? })
 }
 
 fn message(inner: ConntrackMessage) -> NetfilterMessage {

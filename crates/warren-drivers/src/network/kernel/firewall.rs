@@ -23,7 +23,7 @@ pub(super) async fn read(owner: &Owner) -> Result<(Rules, Option<String>), Netwo
     let mut states = Vec::with_capacity(TABLES.len());
     let mut blocked = None;
     for table in TABLES {
-        match listed(table).await {
+        match list_rules(table).await {
             Ok(None) => {}
             Ok(Some(text)) => {
                 let found = rules::blocked(&text, table, owner);
@@ -34,6 +34,7 @@ pub(super) async fn read(owner: &Owner) -> Result<(Rules, Option<String>), Netwo
             Err(error) => return Err(error),
         }
     }
+
     let all = |state| states.iter().all(|found| *found == state);
     let rules = if all(Rules::Right) {
         Rules::Right
@@ -49,7 +50,9 @@ pub(super) async fn read(owner: &Owner) -> Result<(Rules, Option<String>), Netwo
 pub(super) async fn write(owner: &Owner, blocked: Option<&str>) -> Result<(), NetworkError> {
     let mut input = String::new();
     for table in TABLES {
-        input.extend(listed(table).await?.map(|text| rules::written(&text, table, owner, blocked)));
+        if let Some(text) = list_rules(table).await? {
+            input += &rules::write_script(&text, table, owner, blocked);
+        }
     }
     restore(&input).await
 }
@@ -58,13 +61,15 @@ pub(super) async fn write(owner: &Owner, blocked: Option<&str>) -> Result<(), Ne
 pub(super) async fn remove(owner: &Owner) -> Result<(), NetworkError> {
     let mut input = String::new();
     for table in TABLES {
-        input.extend(listed(table).await?.map(|text| rules::removed(&text, table, owner)));
+        if let Some(text) = list_rules(table).await? {
+            input += &rules::remove_script(&text, table, owner);
+        }
     }
     restore(&input).await
 }
 
 /// The rules of a table. `None` for a kernel without the `raw` table, where Docker has no rules in it either.
-async fn listed(table: &Table) -> Result<Option<String>, NetworkError> {
+async fn list_rules(table: &Table) -> Result<Option<String>, NetworkError> {
     match run("iptables", &["-w", LOCK_S_MAX, "-t", table.name, "-S"], "").await {
         Err(NetworkError::Refused { why, .. })
             if table.name == RAW && why.contains("does not exist") =>
@@ -86,22 +91,16 @@ pub(super) async fn run(
     input: &str,
 ) -> Result<String, NetworkError> {
     let what = format!("{program} {}", arguments.join(" "));
-    let work = exchange(program, arguments, input);
-    let output = timeout(COMMAND_TIMEOUT, work)
-        .await
-        .map_err(|_| NetworkError::Timeout { what: what.clone(), after: COMMAND_TIMEOUT })?
-        .map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                let what = match program {
-                    "nft" => "nftables",
-                    "modprobe" => "kmod",
-                    _ => "iptables",
-                };
-                let way_out = format!("install it (apt install {what})");
-                NetworkError::Unsupported { what: what.into(), way_out }
-            }
-            _ => NetworkError::Refused { what: what.clone(), why: error.to_string() },
-        })?;
+    let work = run_with_input(program, arguments, input);
+    let output = match timeout(COMMAND_TIMEOUT, work).await {
+        Ok(Ok(output)) => output,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(not_installed(program));
+        }
+        Ok(Err(error)) => return Err(NetworkError::Refused { what, why: error.to_string() }),
+        Err(_) => return Err(NetworkError::Timeout { what, after: COMMAND_TIMEOUT }),
+    };
+
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
@@ -109,7 +108,17 @@ pub(super) async fn run(
     Err(NetworkError::Refused { what, why })
 }
 
-async fn exchange(
+fn not_installed(program: &str) -> NetworkError {
+    let package = match program {
+        "nft" => "nftables",
+        "modprobe" => "kmod",
+        _ => "iptables",
+    };
+    let way_out = format!("install it (apt install {package})");
+    NetworkError::Unsupported { what: package.into(), way_out }
+}
+
+async fn run_with_input(
     program: &str,
     arguments: &[&str],
     input: &str,

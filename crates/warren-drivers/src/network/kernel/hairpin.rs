@@ -16,9 +16,11 @@ pub(super) async fn enable(gateway: Ipv4Addr) -> Result<(), NetworkError> {
         what: "bridges".into(),
         way_out: "load the kernel module bridge".into(),
     };
+
     with_kernel("enabling hairpin mode", missing, async |kernel| {
         let addresses = kernel.address().get().set_address_filter(gateway.into());
         let Some(bridge) = collect(addresses.execute()).await?.pop() else { return Ok(()) };
+
         let on_bridge = LinkAttribute::Controller(bridge.header.index);
         for port in collect(kernel.link().get().execute()).await? {
             if port.attributes.contains(&on_bridge) && !has_hairpin(&port) {
@@ -37,5 +39,7 @@ fn has_hairpin(port: &LinkMessage) -> bool {
             if settings.contains(&InfoBridgePort::HairpinMode(true)))
     };
     let mut attributes = port.attributes.iter();
-    attributes.any(|one| matches!(one, LinkAttribute::LinkInfo(infos) if infos.iter().any(is_on)))
+    attributes.any(
+        |attribute| matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(is_on)),
+    )
 }

@@ -60,20 +60,21 @@ impl Kernel {
     /// The same as for [`NodeNetwork::read`].
     pub async fn has_wireguard(&self) -> Result<bool, NetworkError> {
         let Some(access) = &self.access else { return Ok(false) };
-        limited("looking for WireGuard", access.is_possible(&self.owner)).await
+        with_timeout("looking for WireGuard", access.is_possible(&self.owner)).await
     }
 }
 
 #[async_trait]
 impl NodeNetwork for Kernel {
     async fn read(&self) -> Result<Actual, NetworkError> {
-        let links = limited("reading the network", netlink::read(&self.owner));
+        let links = with_timeout("reading the network", netlink::read(&self.owner));
         let rules = firewall::read(&self.owner);
         let ((mut actual, wireguard), rules) = tokio::try_join!(links, rules)?;
         if let Some(access) = &self.access {
             let wireguard = access.read(&self.owner, wireguard.as_ref(), &mut actual);
-            limited("reading the WireGuard device", wireguard).await?;
+            with_timeout("reading the WireGuard device", wireguard).await?;
         }
+
         (actual.rules, actual.blocked) = rules;
         actual.outbound = outbound_address();
         actual.forwarding =
@@ -97,7 +98,7 @@ impl NodeNetwork for Kernel {
             | Change::RemoveWireGuardPeer(_) => {
                 let missing = NetworkError::no_wireguard;
                 let access = self.access.as_ref().ok_or_else(missing)?;
-                limited(&change.words(), access.change(&self.owner, change)).await
+                with_timeout(&change.words(), access.change(&self.owner, change)).await
             }
             Change::MakeTunnel(_)
             | Change::RemoveTunnel
@@ -107,7 +108,7 @@ impl NodeNetwork for Kernel {
             | Change::RemoveForward(_)
             | Change::SetRoute(..)
             | Change::RemoveRoute(_) => {
-                limited(&change.words(), netlink::change(&self.owner, change)).await
+                with_timeout(&change.words(), netlink::change(&self.owner, change)).await
             }
         }
     }
@@ -123,10 +124,10 @@ fn outbound_address() -> Option<Ipv4Addr> {
     }
 }
 
-async fn limited<T>(
+async fn with_timeout<T>(
     what: &str,
     work: impl Future<Output = Result<T, NetworkError>>,
 ) -> Result<T, NetworkError> {
-    let late = |_| NetworkError::Timeout { what: what.to_owned(), after: NETLINK_TIMEOUT };
-    timeout(NETLINK_TIMEOUT, work).await.map_err(late)?
+    let timed_out = |_| NetworkError::Timeout { what: what.to_owned(), after: NETLINK_TIMEOUT };
+    timeout(NETLINK_TIMEOUT, work).await.map_err(timed_out)?
 }

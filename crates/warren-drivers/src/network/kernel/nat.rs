@@ -8,7 +8,7 @@ use super::super::error::NetworkError;
 use super::firewall::run;
 use super::probe_namespace::probe_address;
 use super::transparent::{self, MARK};
-use super::{hairpin, limited};
+use super::{hairpin, with_timeout};
 use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -110,6 +110,7 @@ impl Nat {
             script += &self.policy();
             self.isolation = self.wanted.clone();
         }
+
         if !script.is_empty() {
             run("nft", &["-f", "-"], &script).await?;
         }
@@ -123,13 +124,13 @@ impl Nat {
     /// # Errors
     /// The kernel refuses.
     pub async fn allow_hairpin(gateway: Ipv4Addr) -> Result<(), NetworkError> {
-        limited("enabling hairpin mode", hairpin::enable(gateway)).await
+        with_timeout("enabling hairpin mode", hairpin::enable(gateway)).await
     }
 
     /// Checks that the table still exists: reloading a firewall usually runs `nft flush ruleset`. If it doesn't, the
     /// next write restores it.
     pub async fn verify(&mut self) {
-        let script = format!("delete element {} services {{ {} }}", self.table, refusing());
+        let script = format!("delete element {} services {{ {} }}", self.table, unused_address());
         let has_table = run("nft", &["--check", "-f", "-"], &script).await.is_ok();
 
         // systemd-networkd deletes the routing rules of others when it restarts.
@@ -139,7 +140,7 @@ impl Nat {
     }
 
     async fn route_replies(&self) -> Result<(), NetworkError> {
-        limited("adding a routing rule", transparent::enable(self.pool)).await
+        with_timeout("adding a routing rule", transparent::enable(self.pool)).await
     }
 
     /// Deletes the table and its routing rule, if they exist.
@@ -149,8 +150,8 @@ impl Nat {
     pub async fn remove(&mut self) -> Result<(), NetworkError> {
         self.written = None;
         let deleted = async {
-            run("nft", &["-f", "-"], &self.deleted()).await?;
-            limited("deleting a routing rule", transparent::disable(self.pool)).await
+            run("nft", &["-f", "-"], &self.delete_script()).await?;
+            with_timeout("deleting a routing rule", transparent::disable(self.pool)).await
         };
         match deleted.await {
             Ok(()) | Err(NetworkError::Unsupported { .. }) => Ok(()),
@@ -159,7 +160,7 @@ impl Nat {
     }
 
     /// Deleting a table that doesn't exist is an error, but adding one that does isn't.
-    fn deleted(&self) -> String {
+    fn delete_script(&self) -> String {
         format!("add table {0}\ndelete table {0}\n", self.table)
     }
 
@@ -184,16 +185,20 @@ impl Nat {
     /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged packets.
     /// - A connection that starts here from a foreign address is the proxy's, for a client. See [`transparent`].
     fn base(&self, subnet: Ipv4Net, gateway: Ipv4Addr) -> String {
-        let (deleted, table, pool, refusing) = (self.deleted(), &self.table, self.pool, refusing());
+        let delete_script = self.delete_script();
+        let table = &self.table;
+        let pool = self.pool;
+        let unused = unused_address();
         let was_virtual = format!("ct original ip daddr {VIRTUAL_POOL}");
         let probe = probe_address(subnet);
+
         format!(
-            "{deleted}table {table} {{
-                map services {{ type ipv4_addr : verdict; elements = {{ {refusing} : continue }}; }}
+            "{delete_script}table {table} {{
+                map services {{ type ipv4_addr : verdict; elements = {{ {unused} : continue }}; }}
                 chain virtual {{
                     ip daddr vmap @services
                     ip saddr {probe} dnat to {probe}
-                    meta l4proto {{ tcp, udp }} dnat to {refusing}:1
+                    meta l4proto {{ tcp, udp }} dnat to {unused}:1
                 }}
                 chain prerouting {{
                     type nat hook prerouting priority -110
@@ -243,15 +248,21 @@ impl Nat {
             let all: Vec<_> = addresses.iter().map(ToString::to_string).collect();
             (!all.is_empty()).then(|| format!("{{ {} }}", all.join(", ")))
         };
-        let (pool, to) = (self.pool, "ct original ip daddr");
+        let pool = self.pool;
+        let to = "ct original ip daddr";
         let cluster = format!("{{ {pool}, {VIRTUAL_POOL} }}");
-        let mut rules: Vec<_> =
-            set(gateways).iter().map(|it| format!("ip saddr {it} return")).collect();
-        rules.extend(
-            networks.iter().filter_map(set).map(|it| format!("ip saddr {it} {to} {it} return")),
-        );
-        rules.extend(set(closed).map(|it| format!("ip saddr {it} {to} {cluster} drop")));
-        rules.extend(set(closed).map(|it| format!("ip saddr {pool} {to} {it} drop")));
+
+        let mut rules = Vec::new();
+        if let Some(gateways) = set(gateways) {
+            rules.push(format!("ip saddr {gateways} return"));
+        }
+        for network in networks.iter().filter_map(set) {
+            rules.push(format!("ip saddr {network} {to} {network} return"));
+        }
+        if let Some(closed) = set(closed) {
+            rules.push(format!("ip saddr {closed} {to} {cluster} drop"));
+            rules.push(format!("ip saddr {pool} {to} {closed} drop"));
+        }
 
         // All apps on a node share its bridge, and these packets don't say which container they're for.
         if !closed.is_empty() {
@@ -270,14 +281,18 @@ impl Nat {
         self.chain("isolate", &rules) + &self.chain("to_node", &to_node)
     }
 
+    /// The script that turns the chains of `before` into those of `after`.
     fn changes(&self, before: &VirtualServices, after: &VirtualServices) -> String {
-        let (table, mut script) = (&self.table, String::new());
+        let table = &self.table;
+        let mut script = String::new();
+
         // Writing to a string never fails.
         for address in before.keys().filter(|address| !after.contains_key(address)) {
             let _ = writeln!(script, "delete element {table} services {{ {address} }}");
             let _ = writeln!(script, "flush chain {table} to-{address}");
             let _ = writeln!(script, "delete chain {table} to-{address}");
         }
+
         let mut added = Vec::new();
         for (address, service) in after {
             let verb = match before.get(address) {
@@ -293,6 +308,7 @@ impl Nat {
                 let _ = writeln!(script, "add rule {table} to-{address} {rule}");
             }
         }
+
         if !added.is_empty() {
             let _ = writeln!(script, "add element {table} services {{ {} }}", added.join(", "));
         }
@@ -315,25 +331,27 @@ async fn load_bridge_filter() -> Result<(), NetworkError> {
 
 impl VirtualService {
     /// Each task takes its weight's share of the connections that the tasks before it left over.
-    fn rules(&self, address: Ipv4Addr) -> impl Iterator<Item = String> {
-        let proxied = self.proxied.iter();
-        let proxied =
-            proxied.map(move |(port, to)| format!("tcp dport {port} dnat to {address}:{to}"));
+    fn rules(&self, address: Ipv4Addr) -> Vec<String> {
+        let mut rules = Vec::new();
+        for (port, proxy_port) in &self.proxied {
+            rules.push(format!("tcp dport {port} dnat to {address}:{proxy_port}"));
+        }
+
         let mut left: u32 = self.tasks.iter().map(|task| task.weight).sum();
-        proxied.chain(self.tasks.iter().map(move |Forwarded { address, weight }| {
-            // nft rejects a comparison that's always true.
-            let draw = if *weight < left {
-                format!("numgen random mod {left} < {weight} ")
+        for Forwarded { address, weight } in &self.tasks {
+            if *weight < left {
+                rules.push(format!("numgen random mod {left} < {weight} dnat to {address}"));
             } else {
-                String::new()
-            };
+                // nft rejects a comparison that's always true.
+                rules.push(format!("dnat to {address}"));
+            }
             left -= weight;
-            format!("{draw}dnat to {address}")
-        }))
+        }
+        rules
     }
 }
 
 /// A virtual address that no service gets.
-fn refusing() -> Ipv4Addr {
+fn unused_address() -> Ipv4Addr {
     VIRTUAL_POOL.network()
 }

@@ -49,8 +49,9 @@ pub(super) async fn with_kernel<T>(
     let refused = |why: String| NetworkError::Refused { what: what.to_owned(), why };
     let opened = rtnetlink::new_connection().map_err(|error| refused(error.to_string()))?;
     let (connection, handle, _) = opened;
+
     tokio::select! {
-        done = work(handle) => done.map_err(|error| match code(&error) {
+        result = work(handle) => result.map_err(|error| match code(&error) {
             Some(code) if code == nix::errno::Errno::EOPNOTSUPP as i32 => missing(),
             Some(code) if code == nix::errno::Errno::EPERM as i32 => {
                 refused("this process may not change the network: run it as root, or with CAP_NET_ADMIN".into())
@@ -70,10 +71,10 @@ pub(super) fn code(error: &rtnetlink::Error) -> Option<i32> {
 }
 
 /// Treats the deletion of a missing object as a success.
-pub(super) fn or_gone(done: NetlinkResult<()>) -> NetlinkResult<()> {
-    match done {
+pub(super) fn or_gone(result: NetlinkResult<()>) -> NetlinkResult<()> {
+    match result {
         Err(error) if code(&error).is_some_and(|code| GONE.contains(&code)) => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
@@ -99,6 +100,13 @@ pub(super) enum DeviceKind {
     Other,
 }
 
+/// The interface indexes of Warren's devices, if they exist.
+#[derive(Clone, Copy, Default)]
+struct OwnDevices {
+    tunnel: Option<u32>,
+    wireguard: Option<u32>,
+}
+
 /// Reads everything except the firewall, the IP forwarding sysctl and the WireGuard settings. For the latter, it
 /// returns the device that has the name of Warren's WireGuard device.
 pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), NetworkError> {
@@ -106,33 +114,51 @@ pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), Netw
         let mut actual = Actual::default();
         let mut devices: BTreeMap<u32, Device> =
             collect(kernel.link().get().execute()).await?.iter().map(device).collect();
-        for message in collect(kernel.address().get().execute()).await? {
-            let Some(device) = devices.get(&message.header.index) else { continue };
-            let local = message.attributes.iter().find_map(|attribute| match attribute {
-                AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
-                _ => None,
-            });
-            let Some(address) = local else { continue };
-            let Ok(link) = Ipv4Net::new(address, message.header.prefix_len) else { continue };
-            let (index, name, mtu) = (message.header.index, device.name.clone(), device.mtu);
-            actual.addresses.insert(address, Uplink { index, name, link: link.trunc(), mtu });
+        read_addresses(&kernel, &devices, &mut actual).await?;
+
+        let mut own = OwnDevices::default();
+        if let Some((index, device)) =
+            devices.iter().find(|(_, device)| device.name == owner.tunnel())
+            && let Some(tunnel) = tunnel(device)
+        {
+            own.tunnel = Some(*index);
+            actual.tunnel = Some(tunnel);
         }
-        let found = devices.iter().find(|(_, device)| device.name == owner.tunnel());
-        let found = found.and_then(|(index, device)| Some((*index, tunnel(device)?)));
-        let index = found.as_ref().map(|(index, _)| *index);
         let wireguard = devices.iter().find(|(_, device)| device.name == owner.wireguard());
-        let wireguard = wireguard.map(|(index, _)| *index);
-        actual.tunnel = found.map(|(_, tunnel)| tunnel);
+        own.wireguard = wireguard.map(|(index, _)| *index);
+
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         for message in collect(kernel.route().get(all).execute()).await? {
-            sort_route(&message, owner, (index, wireguard), &mut actual);
+            classify_route(&message, owner, own, &mut actual);
         }
-        if let Some(index) = index {
-            read_ends(&kernel, index, &mut actual).await?;
+        if let Some(index) = own.tunnel {
+            read_neighbours(&kernel, index, &mut actual).await?;
         }
-        Ok((actual, wireguard.and_then(|index| devices.remove(&index))))
+        Ok((actual, own.wireguard.and_then(|index| devices.remove(&index))))
     })
     .await
+}
+
+async fn read_addresses(
+    kernel: &Handle,
+    devices: &BTreeMap<u32, Device>,
+    actual: &mut Actual,
+) -> NetlinkResult<()> {
+    for message in collect(kernel.address().get().execute()).await? {
+        let index = message.header.index;
+        let Some(device) = devices.get(&index) else { continue };
+        let local = message.attributes.iter().find_map(|attribute| match attribute {
+            AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
+            _ => None,
+        });
+        let Some(address) = local else { continue };
+        let Ok(link) = Ipv4Net::new(address, message.header.prefix_len) else { continue };
+
+        let uplink =
+            Uplink { index, name: device.name.clone(), link: link.trunc(), mtu: device.mtu };
+        actual.addresses.insert(address, uplink);
+    }
+    Ok(())
 }
 
 pub(super) async fn collect<T>(
@@ -192,6 +218,7 @@ fn tunnel(device: &Device) -> Option<Tunnel> {
         mtu: if device.up { device.mtu } else { 0 },
         uplink: 0,
     };
+
     let DeviceKind::Vxlan(infos) = &device.kind else { return None };
     for info in infos {
         match info {
@@ -206,16 +233,14 @@ fn tunnel(device: &Device) -> Option<Tunnel> {
     Some(tunnel)
 }
 
-/// Classifies a route as Warren's or foreign. `ours` holds the indexes of the VXLAN and WireGuard devices.
-fn sort_route(
-    message: &RouteMessage,
-    owner: &Owner,
-    ours: (Option<u32>, Option<u32>),
-    actual: &mut Actual,
-) {
-    let (tunnel, wireguard) = ours;
-    let (mut destination, mut gateway, mut device, mut source) = (None, None, None, None);
-    let (mut table, mut priority) = (u32::from(message.header.table), 0);
+/// Classifies a route as Warren's or foreign, and adds it to `actual`.
+fn classify_route(message: &RouteMessage, owner: &Owner, own: OwnDevices, actual: &mut Actual) {
+    let mut destination = None;
+    let mut gateway = None;
+    let mut device = None;
+    let mut source = None;
+    let mut table = u32::from(message.header.table);
+    let mut priority = 0;
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => {
@@ -229,11 +254,13 @@ fn sort_route(
             _ => {}
         }
     }
+
     // A route without a destination is a default route.
     let Some(destination) = destination else { return };
     let Ok(subnet) = Ipv4Net::new(destination, message.header.destination_prefix_length) else {
         return;
     };
+
     // Each cluster on this machine has such a route to the same addresses. The priority tells them apart.
     let is_own = message.header.protocol == OUR_ROUTES && priority == owner.network_number();
     if table == LOCAL_TABLE && is_own {
@@ -242,31 +269,37 @@ fn sort_route(
     if table != u32::from(RouteHeader::RT_TABLE_MAIN) {
         return;
     }
-    let inside = tunnel.is_some() && device == tunnel;
+
+    let via_tunnel = own.tunnel.is_some() && device == own.tunnel;
     let hop = match gateway {
-        Some(gateway) if inside => Some(Hop::Tunnel(gateway)),
+        Some(gateway) if via_tunnel => Some(Hop::Tunnel(gateway)),
         Some(gateway) => Some(Hop::Direct(gateway)),
         None if message.header.kind == RouteType::Unreachable => Some(Hop::Nowhere),
-        None if wireguard.is_some() && device == wireguard => Some(Hop::WireGuard),
+        None if own.wireguard.is_some() && device == own.wireguard => Some(Hop::WireGuard),
         None => None,
     };
-    let ours = message.header.protocol == OUR_ROUTES && owner.pool.contains(&subnet);
-    match hop {
-        Some(hop) if ours => drop(actual.routes.insert(subnet, Route { hop, source })),
-        _ => drop(actual.foreign.insert(subnet)),
+
+    if let Some(hop) = hop
+        && message.header.protocol == OUR_ROUTES
+        && owner.pool.contains(&subnet)
+    {
+        actual.routes.insert(subnet, Route { hop, source });
+    } else {
+        actual.foreign.insert(subnet);
     }
 }
 
-async fn read_ends(kernel: &Handle, tunnel: u32, actual: &mut Actual) -> NetlinkResult<()> {
+/// Reads the tunnel's permanent ARP and FDB entries. Netlink calls both neighbours.
+async fn read_neighbours(kernel: &Handle, tunnel: u32, actual: &mut Actual) -> NetlinkResult<()> {
     for family in [AddressFamily::Inet, AddressFamily::Bridge] {
-        let asked = kernel.neighbours().get().set_address_family(family).execute();
-        for message in collect(asked).await? {
+        let dump = kernel.neighbours().get().set_address_family(family).execute();
+        for message in collect(dump).await? {
             if message.header.ifindex != tunnel
                 || !matches!(message.header.state, NeighbourState::Permanent)
             {
                 continue;
             }
-            let Some((address, mac)) = end(&message) else { continue };
+            let Some((address, mac)) = parse_neighbour(&message) else { continue };
             if family == AddressFamily::Inet {
                 actual.neighbours.insert(address, mac);
             } else {
@@ -277,7 +310,7 @@ async fn read_ends(kernel: &Handle, tunnel: u32, actual: &mut Actual) -> Netlink
     Ok(())
 }
 
-fn end(message: &NeighbourMessage) -> Option<(Ipv4Addr, Mac)> {
+fn parse_neighbour(message: &NeighbourMessage) -> Option<(Ipv4Addr, Mac)> {
     let address = message.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some(*address),
         // The library doesn't decode the addresses in bridge FDB entries.
@@ -312,7 +345,7 @@ pub(super) async fn change(owner: &Owner, change: &Change) -> Result<(), Network
         Change::SetNeighbour(..)
         | Change::RemoveNeighbour(_)
         | Change::SetForward(..)
-        | Change::RemoveForward(_) => change_ends(&kernel, owner, change).await,
+        | Change::RemoveForward(_) => change_neighbour(&kernel, owner, change).await,
         Change::AllowForwarding
         | Change::WriteRules(_)
         | Change::RemoveRules
@@ -373,6 +406,7 @@ async fn set_route(
     if let Some(source) = route.source {
         message = message.pref_source(source);
     }
+
     message = match route.hop {
         Hop::Nowhere => message.kind(RouteType::Unreachable),
         Hop::Here => message
@@ -382,34 +416,35 @@ async fn set_route(
             .priority(owner.network_number())
             .output_interface(LOOPBACK_INDEX),
         Hop::Direct(gateway) => message.gateway(gateway),
-        Hop::Tunnel(end) => {
+        Hop::Tunnel(endpoint) => {
             let index = index(kernel, &owner.tunnel()).await?.ok_or_else(no_device)?;
             // The remote endpoint's address is inside the peer's subnet, reachable only through this very route, hence
             // `onlink`.
-            message.output_interface(index).gateway(end).onlink()
+            message.output_interface(index).gateway(endpoint).onlink()
         }
         Hop::WireGuard => {
             let index = index(kernel, &owner.wireguard()).await?.ok_or_else(no_device)?;
             message.output_interface(index).scope(RouteScope::Link)
         }
     };
+
     kernel.route().add(message.build()).replace().execute().await
 }
 
-async fn change_ends(kernel: &Handle, owner: &Owner, change: &Change) -> NetlinkResult<()> {
+async fn change_neighbour(kernel: &Handle, owner: &Owner, change: &Change) -> NetlinkResult<()> {
     let index = index(kernel, &owner.tunnel()).await?;
     let neighbours = kernel.neighbours();
     match (change, index) {
-        (Change::SetNeighbour(end, mac), Some(index)) => {
-            let end = neighbours.add(index, IpAddr::V4(*end)).link_layer_address(&mac.0);
-            end.replace().execute().await
+        (Change::SetNeighbour(endpoint, mac), Some(index)) => {
+            let request = neighbours.add(index, IpAddr::V4(*endpoint)).link_layer_address(&mac.0);
+            request.replace().execute().await
         }
         (Change::SetForward(mac, address), Some(index)) => {
-            let way = neighbours.add_bridge(index, &mac.0).destination(IpAddr::V4(*address));
-            way.flags(NeighbourFlags::Own).replace().execute().await
+            let request = neighbours.add_bridge(index, &mac.0).destination(IpAddr::V4(*address));
+            request.flags(NeighbourFlags::Own).replace().execute().await
         }
-        (Change::RemoveNeighbour(end), Some(index)) => {
-            let mut request = neighbours.add(index, IpAddr::V4(*end));
+        (Change::RemoveNeighbour(endpoint), Some(index)) => {
+            let mut request = neighbours.add(index, IpAddr::V4(*endpoint));
             let message = std::mem::take(request.message_mut());
             or_gone(neighbours.del(message).execute().await)
         }

@@ -4,7 +4,7 @@
 use super::super::error::NetworkError;
 use super::super::state::Mac;
 use super::netlink::{collect, device_named, remove, with_kernel};
-use super::{hairpin, limited};
+use super::{hairpin, with_timeout};
 use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns, unshare};
 use rtnetlink::packet_route::link::LinkAttribute;
@@ -56,7 +56,7 @@ impl ProbeNamespace {
         let port = format!("vethwp{:08x}", address.to_bits());
         let namespace = Self { file: file.await.map_err(refused)?, port, mtu };
 
-        limited(WHAT, async {
+        with_timeout(WHAT, async {
             let inner = format!("vethwq{:08x}", address.to_bits());
             namespace.plug_in(&inner, address, gateway).await?;
             namespace.configure(&inner, subnet, gateway).await?;
@@ -71,7 +71,7 @@ impl ProbeNamespace {
         let links = with_kernel(WHAT, no_veth, async |kernel| {
             collect(kernel.link().get().match_name(self.port.clone()).execute()).await
         });
-        let links = limited(WHAT, links).await.unwrap_or_default();
+        let links = with_timeout(WHAT, links).await.unwrap_or_default();
         let mut attributes = links.iter().flat_map(|link| &link.attributes);
         attributes.any(|attribute| matches!(attribute, LinkAttribute::Controller(_)))
     }

@@ -25,16 +25,18 @@ pub(super) async fn request<T: NetlinkSerializable + NetlinkDeserializable>(
     message.finalize();
     let mut bytes = Zeroizing::new(vec![0; message.buffer_len()]);
     message.serialize(&mut bytes);
+
     let mut socket = TokioSocket::new(protocol)?;
     socket.socket_mut().bind_auto()?;
     socket.socket_mut().connect(&SocketAddr::new(0, 0))?;
     socket.send(&bytes).await?;
+
     let mut replies = Vec::new();
     loop {
         let mut buffer = Zeroizing::new(Vec::with_capacity(REPLY_BYTES));
         socket.recv(&mut *buffer).await?;
         let mut packet = Vec::new();
-        let is_last = take(&buffer, &mut packet)?;
+        let is_last = parse_packet(&buffer, &mut packet)?;
         replies.extend(packet.into_iter().filter(&keep));
         if is_last {
             return Ok(replies);
@@ -43,17 +45,19 @@ pub(super) async fn request<T: NetlinkSerializable + NetlinkDeserializable>(
 }
 
 /// Reads the messages of one packet. Returns whether they were the last.
-pub(super) fn take<T: NetlinkDeserializable>(
+pub(super) fn parse_packet<T: NetlinkDeserializable>(
     mut bytes: &[u8],
     replies: &mut Vec<T>,
 ) -> io::Result<bool> {
     while !bytes.is_empty() {
         let message = NetlinkMessage::<T>::deserialize(bytes);
         let message = message.map_err(|error| io::Error::other(error.to_string()))?;
+
         // Messages are aligned to four bytes.
         let length = usize::try_from(message.header.length).unwrap_or(usize::MAX);
         let length = length.checked_next_multiple_of(4).unwrap_or(usize::MAX).max(4);
         bytes = bytes.get(length..).unwrap_or_default();
+
         match message.payload {
             NetlinkPayload::InnerMessage(reply) => replies.push(reply),
             NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),

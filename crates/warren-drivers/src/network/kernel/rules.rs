@@ -15,7 +15,7 @@ pub(super) struct Table {
     /// The chain that must run before Warren's, if it exists, so that packets that an operator blocks stay blocked.
     after: Option<&'static str>,
     /// Targets that would shadow Warren's chain if they came before the jump to it.
-    too_early: &'static [&'static str],
+    shadowed_by: &'static [&'static str],
 }
 
 /// The tables with Warren's chains. In `filter`, the chain accepts traffic within the pool: Docker would drop it if the
@@ -29,22 +29,22 @@ pub(super) const TABLES: &[Table] = &[
         base: "FORWARD",
         hook: "FORWARD",
         after: Some("DOCKER-USER"),
-        too_early: &["DROP", "REJECT", "DOCKER-FORWARD"],
+        shadowed_by: &["DROP", "REJECT", "DOCKER-FORWARD"],
     },
     Table {
         name: "nat",
         base: "POSTROUTING",
         hook: "POST",
         after: None,
-        too_early: &["MASQUERADE", "SNAT"],
+        shadowed_by: &["MASQUERADE", "SNAT"],
     },
-    Table { name: RAW, base: "PREROUTING", hook: "RAW", after: None, too_early: &["DROP"] },
+    Table { name: RAW, base: "PREROUTING", hook: "RAW", after: None, shadowed_by: &["DROP"] },
     Table {
         name: "filter",
         base: "INPUT",
         hook: "INPUT",
         after: None,
-        too_early: &["DROP", "REJECT"],
+        shadowed_by: &["DROP", "REJECT"],
     },
 ];
 
@@ -72,14 +72,14 @@ impl Table {
         if let Some(interface) = blocked
             && self.base == "FORWARD"
         {
-            rules.push(format!("{}{interface}{DROPPED}", self.bar(owner)));
+            rules.push(format!("{}{interface}{DROPPED}", self.block_prefix(owner)));
         }
         rules.push(format!("-A {chain} -s {pool} -d {pool} -j ACCEPT"));
         rules
     }
 
     /// The prefix of the rule that blocks an interface.
-    fn bar(&self, owner: &Owner) -> String {
+    fn block_prefix(&self, owner: &Owner) -> String {
         format!("-A {} -s {} -i ", self.chain(owner), owner.pool.trunc())
     }
 }
@@ -89,27 +89,29 @@ const DROPPED: &str = " -j DROP";
 
 /// Finds the interface that Warren's rules block, in the output of `iptables -S`.
 pub(super) fn blocked<'a>(listed: &'a str, table: &Table, owner: &Owner) -> Option<&'a str> {
-    let bar = table.bar(owner);
-    listed.lines().find_map(|line| line.strip_prefix(&bar)?.strip_suffix(DROPPED))
+    let block_prefix = table.block_prefix(owner);
+    listed.lines().find_map(|line| line.strip_prefix(&block_prefix)?.strip_suffix(DROPPED))
 }
 
 /// The state of Warren's rules in a table, from the output of `iptables -S`. They should block the interface `blocked`.
 pub(super) fn state(listed: &str, table: &Table, owner: &Owner, blocked: Option<&str>) -> Rules {
     let chain = table.chain(owner);
     let jump = format!("-A {} -j {chain}", table.base);
-    let made = listed.lines().any(|line| line == format!("-N {chain}"));
+    let has_chain = listed.lines().any(|line| line == format!("-N {chain}"));
     let jumps = listed.lines().filter(|line| *line == jump).count();
-    if !made && jumps == 0 {
+    if !has_chain && jumps == 0 {
         return Rules::Absent;
     }
-    let ours = format!("-A {chain} ");
-    let rules: Vec<&str> = listed.lines().filter(|line| line.starts_with(&ours)).collect();
-    let before = base_rules(listed, table).take_while(|line| *line != jump);
-    let idle = before.into_iter().any(|line| {
+
+    let prefix = format!("-A {chain} ");
+    let rules: Vec<&str> = listed.lines().filter(|line| line.starts_with(&prefix)).collect();
+    let mut before = base_rules(listed, table).take_while(|line| *line != jump);
+    let is_shadowed = before.any(|line| {
         let verdict = line.split_once(" -j ").and_then(|(_, rest)| rest.split(' ').next());
-        verdict.is_some_and(|verdict| table.too_early.contains(&verdict))
+        verdict.is_some_and(|verdict| table.shadowed_by.contains(&verdict))
     });
-    if rules == table.rules(owner, blocked) && jumps == 1 && !idle {
+
+    if rules == table.rules(owner, blocked) && jumps == 1 && !is_shadowed {
         Rules::Right
     } else {
         Rules::Wrong
@@ -122,34 +124,40 @@ fn base_rules<'a>(listed: &'a str, table: &Table) -> impl Iterator<Item = &'a st
 }
 
 /// The `iptables-restore --noflush` input that atomically writes Warren's rules to a table.
-pub(super) fn written(listed: &str, table: &Table, owner: &Owner, blocked: Option<&str>) -> String {
+pub(super) fn write_script(
+    listed: &str,
+    table: &Table,
+    owner: &Owner,
+    blocked: Option<&str>,
+) -> String {
     let chain = table.chain(owner);
     let mut text = format!("*{}\n:{chain} - [0:0]\n", table.name);
     for rule in table.rules(owner, blocked) {
         let _ = writeln!(text, "{rule}");
     }
-    text.push_str(&without_jumps(listed, table, owner));
+
+    text.push_str(&delete_jumps(listed, table, owner));
     let jump = format!("-A {} -j {chain}", table.base);
     let others: Vec<&str> = base_rules(listed, table).filter(|line| *line != jump).collect();
     let after = table.after.map(|after| format!("-A {} -j {after}", table.base));
-    let place = after.and_then(|after| others.iter().position(|line| *line == after));
+    let position = after.and_then(|after| others.iter().position(|line| *line == after));
     // Positions count from 1, and the jump comes after the rule that was found.
-    let place = place.map_or(1, |place| place + 2);
-    let _ = writeln!(text, "-I {} {place} -j {chain}\nCOMMIT", table.base);
+    let position = position.map_or(1, |position| position + 2);
+    let _ = writeln!(text, "-I {} {position} -j {chain}\nCOMMIT", table.base);
     text
 }
 
 /// The `iptables-restore --noflush` input that deletes Warren's rules from a table.
-pub(super) fn removed(listed: &str, table: &Table, owner: &Owner) -> String {
+pub(super) fn remove_script(listed: &str, table: &Table, owner: &Owner) -> String {
     let chain = table.chain(owner);
     if !listed.lines().any(|line| line == format!("-N {chain}")) {
         return String::new();
     }
-    let jumps = without_jumps(listed, table, owner);
+    let jumps = delete_jumps(listed, table, owner);
     format!("*{}\n{jumps}-F {chain}\n-X {chain}\nCOMMIT\n", table.name)
 }
 
-fn without_jumps(listed: &str, table: &Table, owner: &Owner) -> String {
+fn delete_jumps(listed: &str, table: &Table, owner: &Owner) -> String {
     let jump = format!("{} -j {}", table.base, table.chain(owner));
     let found = listed.lines().filter(|line| line.strip_prefix("-A ") == Some(jump.as_str()));
     format!("-D {jump}\n").repeat(found.count())
@@ -169,7 +177,7 @@ mod tests {
 
     #[test]
     fn our_chain_runs_after_docker_user_and_before_docker() {
-        let text = written(DOCKER, &TABLES[0], &owner(), None);
+        let text = write_script(DOCKER, &TABLES[0], &owner(), None);
         assert_eq!(
             text,
             "*filter\n:WARREN-0a1b2c3d-FORWARD - [0:0]\n\
@@ -193,22 +201,22 @@ mod tests {
         assert_eq!(state(&[ours, docker]), Rules::Wrong, "never jumped to");
         assert_eq!(state(&["-N WARREN-0a1b2c3d-POST\n", jump]), Rules::Wrong, "emptied");
         assert_eq!(state(&[docker]), Rules::Absent);
-        let again = written(&[ours, docker, jump].concat(), &TABLES[1], &owner(), None);
+        let again = write_script(&[ours, docker, jump].concat(), &TABLES[1], &owner(), None);
         assert!(
             again.contains("-D POSTROUTING -j WARREN-0a1b2c3d-POST\n-I POSTROUTING 1 "),
             "{again}"
         );
-        let gone = removed(&[ours, docker, jump].concat(), &TABLES[1], &owner());
+        let gone = remove_script(&[ours, docker, jump].concat(), &TABLES[1], &owner());
         assert!(
             gone.ends_with("-F WARREN-0a1b2c3d-POST\n-X WARREN-0a1b2c3d-POST\nCOMMIT\n"),
             "{gone}"
         );
-        assert_eq!(removed(docker, &TABLES[1], &owner()), "");
+        assert_eq!(remove_script(docker, &TABLES[1], &owner()), "");
     }
 
     #[test]
     fn interface_is_blocked_before_the_pool_is_accepted() {
-        let text = written(DOCKER, &TABLES[0], &owner(), Some("eth0"));
+        let text = write_script(DOCKER, &TABLES[0], &owner(), Some("eth0"));
         let bar = "-A WARREN-0a1b2c3d-FORWARD -s 10.210.0.0/16 -i eth0 -j DROP\n";
         let pass = "-A WARREN-0a1b2c3d-FORWARD -s 10.210.0.0/16 -d 10.210.0.0/16 -j ACCEPT\n";
         assert!(text.contains(&[bar, pass].concat()), "{text}");
@@ -220,6 +228,6 @@ mod tests {
         assert_eq!(state(&listed, None), Rules::Wrong);
         assert_eq!(state(&[made, pass, bar].concat(), Some("eth0")), Rules::Wrong, "too late");
         // Filtering doesn't belong in the `nat` table.
-        assert!(!written("", &TABLES[1], &owner(), Some("eth0")).contains("eth0"));
+        assert!(!write_script("", &TABLES[1], &owner(), Some("eth0")).contains("eth0"));
     }
 }

@@ -47,7 +47,7 @@ impl SourceFilter {
         let reverse_path =
             if pool.contains(&sources) { reverse_path_rule(pool) } else { String::new() };
 
-        let mut script = self.deleted() + &bridge_table(name, subnet);
+        let mut script = self.delete_script() + &bridge_table(name, subnet);
         script += &format!(
             "table inet {name} {{
                 chain prerouting {{
@@ -82,13 +82,13 @@ impl SourceFilter {
     /// # Errors
     /// `nft` fails.
     pub async fn remove(self) -> Result<(), NetworkError> {
-        match run("nft", &["-f", "-"], &self.deleted()).await {
+        match run("nft", &["-f", "-"], &self.delete_script()).await {
             Ok(_) | Err(NetworkError::Unsupported { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    fn deleted(&self) -> String {
+    fn delete_script(&self) -> String {
         let delete =
             |family| format!("add table {family} {0}\ndelete table {family} {0}\n", self.name);
         delete("inet") + &delete("bridge")

@@ -37,13 +37,13 @@ struct Settings {
 /// One change to a device's settings.
 enum Setting<'a> {
     /// Set this key and port, and delete all peers.
-    Begin(&'a WireGuardSecret, u16),
+    Initialize(&'a WireGuardSecret, u16),
     /// Delete the key and all peers.
     Clear,
     /// Set a peer's endpoint and allowed IPs.
     Peer(&'a WireGuardKey, &'a WireGuardPeer),
     /// Delete a peer.
-    NoPeer(&'a WireGuardKey),
+    RemovePeer(&'a WireGuardKey),
 }
 
 impl WireGuardAccess {
@@ -59,7 +59,7 @@ impl WireGuardAccess {
         if kind == Some(DeviceKind::Tun) && program::read(&self.socket(owner)).await?.is_some() {
             return Ok(true);
         }
-        generic::is_known().await
+        generic::is_supported().await
     }
 
     /// Adds the state of WireGuard to `actual`. `device` is the one with the name of Warren's WireGuard device.
@@ -74,7 +74,8 @@ impl WireGuardAccess {
             Some(DeviceKind::WireGuard) => generic::read(&owner.wireguard()).await?,
             Some(DeviceKind::Vxlan(_) | DeviceKind::Other) | None => None,
         };
-        actual.has_wireguard = settings.is_some() || generic::is_known().await?;
+        actual.has_wireguard = settings.is_some() || generic::is_supported().await?;
+
         let (Some(device), Some(settings)) = (device, settings) else { return Ok(()) };
         if let Some(key) = settings.key {
             let mtu = if device.up { device.mtu } else { 0 };
@@ -90,16 +91,19 @@ impl WireGuardAccess {
         let device = netlink::device_named(&name).await?;
         let is_userspace =
             device.as_ref().is_some_and(|(_, device)| device.kind == DeviceKind::Tun);
+
         match change {
             Change::MakeWireGuard(wireguard) => {
                 if wireguard.key != self.secret.public() {
                     let why = "the announced key is not this node's".to_owned();
                     return Err(NetworkError::Refused { what: change.words(), why });
                 }
+
                 if device.is_none() {
                     netlink::add_wireguard(&name).await?;
                 }
-                self.set(owner, is_userspace, Setting::Begin(&self.secret, wireguard.port)).await?;
+                self.set(owner, is_userspace, Setting::Initialize(&self.secret, wireguard.port))
+                    .await?;
                 netlink::bring_up(&name, wireguard.mtu).await
             }
             Change::RemoveWireGuard if is_userspace => {
@@ -112,7 +116,7 @@ impl WireGuardAccess {
                 self.set(owner, is_userspace, Setting::Peer(key, peer)).await
             }
             Change::RemoveWireGuardPeer(key) if device.is_some() => {
-                self.set(owner, is_userspace, Setting::NoPeer(key)).await
+                self.set(owner, is_userspace, Setting::RemovePeer(key)).await
             }
             _ => Ok(()),
         }

@@ -27,16 +27,16 @@ use zeroize::Zeroize as _;
 const NO_KEY: [u8; 32] = [0; 32];
 
 /// Whether the kernel supports WireGuard. This request makes the kernel load the module, if it exists.
-pub(super) async fn is_known() -> Result<bool, NetworkError> {
+pub(super) async fn is_supported() -> Result<bool, NetworkError> {
     Ok(family().await?.is_some())
 }
 
 async fn family() -> Result<Option<u16>, NetworkError> {
     let name = WireguardMessage::family_name().to_owned();
     let nlas = vec![GenlCtrlAttrs::FamilyName(name)];
-    let asked = GenlMessage::from_payload(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas });
-    let replies = match ask(asked, NLM_F_ACK).await {
-        Err(error) if is(&error, Errno::ENOENT) => return Ok(None),
+    let message = GenlMessage::from_payload(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas });
+    let replies = match send_request(message, NLM_F_ACK).await {
+        Err(error) if is_errno(&error, Errno::ENOENT) => return Ok(None),
         replies => replies.map_err(|error| refused("looking for WireGuard", &error))?,
     };
     let all = replies.into_iter().flat_map(|reply| reply.nlas);
@@ -51,8 +51,8 @@ pub(super) async fn read(name: &str) -> Result<Option<Settings>, NetworkError> {
     let Some(family) = family().await? else { return Ok(None) };
     let attributes = vec![WireguardAttribute::IfName(name.to_owned())];
     let message = WireguardMessage { cmd: WireguardCmd::GetDevice, attributes };
-    match ask(of_family(message, family), NLM_F_DUMP).await {
-        Err(error) if is(&error, Errno::ENODEV) => Ok(None),
+    match send_request(of_family(message, family), NLM_F_DUMP).await {
+        Err(error) if is_errno(&error, Errno::ENODEV) => Ok(None),
         replies => {
             let replies =
                 replies.map_err(|error| refused("reading the WireGuard device", &error))?;
@@ -66,8 +66,8 @@ pub(super) async fn set(name: &str, setting: &Setting<'_>) -> Result<(), Network
     let family = family().await?.ok_or_else(NetworkError::no_wireguard)?;
     let attributes = attributes(name, setting);
     let message = WireguardMessage { cmd: WireguardCmd::SetDevice, attributes };
-    let done = ask(of_family(message, family), NLM_F_ACK).await;
-    done.map(drop).map_err(|error| refused("setting the WireGuard device up", &error))
+    let result = send_request(of_family(message, family), NLM_F_ACK).await;
+    result.map(drop).map_err(|error| refused("setting the WireGuard device up", &error))
 }
 
 fn of_family(message: WireguardMessage, family: u16) -> GenlMessage<WireguardMessage> {
@@ -80,7 +80,7 @@ fn of_family(message: WireguardMessage, family: u16) -> GenlMessage<WireguardMes
 fn attributes(name: &str, setting: &Setting<'_>) -> Vec<WireguardAttribute> {
     let mut attributes = vec![WireguardAttribute::IfName(name.to_owned())];
     match setting {
-        Setting::Begin(secret, port) => attributes.extend([
+        Setting::Initialize(secret, port) => attributes.extend([
             WireguardAttribute::Flags(WireguardDeviceFlags::ReplacePeers),
             WireguardAttribute::PrivateKey(*secret.bytes()),
             WireguardAttribute::ListenPort(*port),
@@ -90,21 +90,23 @@ fn attributes(name: &str, setting: &Setting<'_>) -> Vec<WireguardAttribute> {
             WireguardAttribute::PrivateKey(NO_KEY),
         ]),
         Setting::Peer(key, peer) => {
-            let mut about = vec![
+            let mut peer_attributes = vec![
                 WireguardPeerAttribute::PublicKey(key.0),
                 WireguardPeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps),
             ];
-            about.extend(peer.endpoint.map(WireguardPeerAttribute::Endpoint));
+            if let Some(endpoint) = peer.endpoint {
+                peer_attributes.push(WireguardPeerAttribute::Endpoint(endpoint));
+            }
             let allowed = peer.subnets.iter().map(allowed).collect();
-            about.push(WireguardPeerAttribute::AllowedIps(allowed));
-            attributes.push(WireguardAttribute::Peers(vec![WireguardPeer(about)]));
+            peer_attributes.push(WireguardPeerAttribute::AllowedIps(allowed));
+            attributes.push(WireguardAttribute::Peers(vec![WireguardPeer(peer_attributes)]));
         }
-        Setting::NoPeer(key) => {
-            let about = vec![
+        Setting::RemovePeer(key) => {
+            let peer_attributes = vec![
                 WireguardPeerAttribute::PublicKey(key.0),
                 WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),
             ];
-            attributes.push(WireguardAttribute::Peers(vec![WireguardPeer(about)]));
+            attributes.push(WireguardAttribute::Peers(vec![WireguardPeer(peer_attributes)]));
         }
     }
     attributes
@@ -139,14 +141,14 @@ fn settings(replies: Vec<WireguardMessage>) -> Settings {
     settings
 }
 
-fn add_peer(settings: &mut Settings, about: &[WireguardPeerAttribute]) {
-    let key = about.iter().find_map(|attribute| match attribute {
+fn add_peer(settings: &mut Settings, peer_attributes: &[WireguardPeerAttribute]) {
+    let key = peer_attributes.iter().find_map(|attribute| match attribute {
         WireguardPeerAttribute::PublicKey(key) => Some(WireGuardKey(*key)),
         _ => None,
     });
     let Some(key) = key else { return };
     let peer = settings.peers.entry(key).or_default();
-    for attribute in about {
+    for attribute in peer_attributes {
         match attribute {
             WireguardPeerAttribute::Endpoint(endpoint) => peer.endpoint = Some(*endpoint),
             WireguardPeerAttribute::AllowedIps(allowed) => {
@@ -160,7 +162,8 @@ fn add_peer(settings: &mut Settings, about: &[WireguardPeerAttribute]) {
 /// Parses one of a peer's allowed IPs. IPv6 subnets are ignored: they aren't Warren's, and containers don't use such
 /// addresses.
 fn subnet(allowed: &WireguardAllowedIp) -> Option<Ipv4Net> {
-    let (mut address, mut length) = (None, None);
+    let mut address = None;
+    let mut length = None;
     for attribute in &allowed.0 {
         match attribute {
             WireguardAllowedIpAttr::IpAddr(found) => address = Some(*found),
@@ -175,7 +178,7 @@ fn subnet(allowed: &WireguardAllowedIp) -> Option<Ipv4Net> {
 }
 
 /// Sends one message and returns the replies.
-async fn ask<T>(message: GenlMessage<T>, flags: u16) -> io::Result<Vec<T>>
+async fn send_request<T>(message: GenlMessage<T>, flags: u16) -> io::Result<Vec<T>>
 where
     T: GenlFamily + Emitable + Debug + ParseableParametrized<[u8], GenlHeader>,
 {
@@ -183,12 +186,12 @@ where
     Ok(replies.into_iter().map(|reply| reply.payload).collect())
 }
 
-fn is(error: &io::Error, errno: Errno) -> bool {
+fn is_errno(error: &io::Error, errno: Errno) -> bool {
     error.raw_os_error() == Some(errno as i32)
 }
 
 fn refused(what: &str, error: &io::Error) -> NetworkError {
-    let why = if is(error, Errno::EPERM) {
+    let why = if is_errno(error, Errno::EPERM) {
         "this process may not: run it as root, or with CAP_NET_ADMIN".to_owned()
     } else {
         error.to_string()

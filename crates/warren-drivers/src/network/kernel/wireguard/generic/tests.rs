@@ -1,7 +1,7 @@
 //! Checks requests byte for byte against the kernel's UAPI headers, and the parsing of replies.
 
 use super::super::super::super::key::WireGuardSecret;
-use super::super::super::request::take;
+use super::super::super::request::parse_packet;
 use super::*;
 use crate::network::WireGuardPeer;
 use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage};
@@ -50,7 +50,7 @@ fn device_setup_matches_the_kernel_abi() {
         attribute(3, secret.bytes()),
         attribute(6, &7403_u16.to_ne_bytes()),
     ]);
-    assert_eq!(bytes(&Setting::Begin(&secret, 7403)), wanted);
+    assert_eq!(bytes(&Setting::Initialize(&secret, 7403)), wanted);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn peer_messages_match_the_kernel_abi() {
     assert_eq!(bytes(&Setting::Peer(&key, &peer)), framed(&[attribute(2, b"wrg-1\0"), peers]));
     let about = [attribute(1, &[2; 32]), attribute(3, &1_u32.to_ne_bytes())];
     let peers = attribute(8 | NESTED, &attribute(NESTED, &about.concat()));
-    assert_eq!(bytes(&Setting::NoPeer(&key)), framed(&[attribute(2, b"wrg-1\0"), peers]));
+    assert_eq!(bytes(&Setting::RemovePeer(&key)), framed(&[attribute(2, b"wrg-1\0"), peers]));
 }
 
 #[test]
@@ -110,14 +110,14 @@ fn multipart_reply_is_merged() {
     packet.extend(reply(&[attribute(4, &[8; 32]), peer(3)]));
     let mut replies = Vec::new();
     assert!(
-        !take::<GenlMessage<WireguardMessage>>(&packet, &mut replies).unwrap(),
+        !parse_packet::<GenlMessage<WireguardMessage>>(&packet, &mut replies).unwrap(),
         "the end is not there yet"
     );
     // An `NLMSG_DONE` message.
     let mut done = 20_u32.to_ne_bytes().to_vec();
     done.extend([3_u16.to_ne_bytes(), 2_u16.to_ne_bytes()].concat());
     done.extend([0; 12]);
-    assert!(take::<GenlMessage<WireguardMessage>>(&done, &mut replies).unwrap());
+    assert!(parse_packet::<GenlMessage<WireguardMessage>>(&done, &mut replies).unwrap());
     let settings = settings(replies.into_iter().map(|reply| reply.payload).collect());
     assert_eq!((settings.key, settings.port), (Some(WireGuardKey([8; 32])), 7403));
     let subnets = ["10.210.2.0/24", "10.210.3.0/24"].map(|text| text.parse().unwrap());
@@ -128,19 +128,19 @@ fn multipart_reply_is_merged() {
 #[test]
 fn truncated_packets_and_error_replies_fail() {
     let mut replies = Vec::new();
-    assert!(take::<GenlMessage<WireguardMessage>>(&[1, 2, 3], &mut replies).is_err());
+    assert!(parse_packet::<GenlMessage<WireguardMessage>>(&[1, 2, 3], &mut replies).is_err());
     let mut refused = 36_u32.to_ne_bytes().to_vec();
     refused.extend([2_u16.to_ne_bytes(), 0_u16.to_ne_bytes()].concat());
     refused.extend([0; 8]);
     refused.extend((-19_i32).to_ne_bytes());
     refused.extend([0; 16]);
-    let error = take::<GenlMessage<WireguardMessage>>(&refused, &mut replies).unwrap_err();
-    assert!(is(&error, Errno::ENODEV), "{error}");
+    let error = parse_packet::<GenlMessage<WireguardMessage>>(&refused, &mut replies).unwrap_err();
+    assert!(is_errno(&error, Errno::ENODEV), "{error}");
 }
 
 #[tokio::test]
 async fn kernel_wireguard_support_is_detected() {
-    let known = is_known().await.unwrap();
+    let known = is_supported().await.unwrap();
     // No device has this name, whether or not the kernel supports WireGuard.
     assert_eq!(read("wrg-nowhere").await, Ok(None));
     let refused = set("wrg-nowhere", &Setting::Clear).await.unwrap_err();

@@ -49,6 +49,7 @@ async fn connect(socket: &Path) -> Result<Option<UnixStream>, NetworkError> {
         Err(error) if matches!(error.kind(), NotFound | ConnectionRefused) => return Ok(None),
         stream => stream.map_err(|error| refused(error.to_string()))?,
     };
+
     let owner = stream.peer_cred().map_err(|error| refused(error.to_string()))?.uid();
     if owner != 0 && owner != geteuid().as_raw() {
         return Err(refused(format!(
@@ -63,13 +64,16 @@ fn request(setting: &Setting<'_>) -> Zeroizing<String> {
     // Preallocate enough for the whole request, because reallocating would leave a copy of the key in memory.
     let mut text = Zeroizing::new(String::with_capacity(CHUNK_BYTES));
     text.push_str("set=1\n");
-    let _ = match setting {
-        Setting::Begin(secret, port) => {
+
+    // Writing to a string never fails.
+    match setting {
+        Setting::Initialize(secret, port) => {
             push_secret(&mut text, secret);
-            writeln!(text, "listen_port={port}\nreplace_peers=true")
+            let _ = writeln!(text, "listen_port={port}\nreplace_peers=true");
         }
         Setting::Clear => {
-            writeln!(text, "private_key={}\nlisten_port=0\nreplace_peers=true", "0".repeat(64))
+            let no_key = "0".repeat(64);
+            let _ = writeln!(text, "private_key={no_key}\nlisten_port=0\nreplace_peers=true");
         }
         Setting::Peer(key, peer) => {
             let _ = writeln!(text, "public_key={}", hex::encode(key.0));
@@ -77,10 +81,15 @@ fn request(setting: &Setting<'_>) -> Zeroizing<String> {
                 let _ = writeln!(text, "endpoint={endpoint}");
             }
             text.push_str("replace_allowed_ips=true\n");
-            peer.subnets.iter().try_for_each(|subnet| writeln!(text, "allowed_ip={subnet}"))
+            for subnet in &peer.subnets {
+                let _ = writeln!(text, "allowed_ip={subnet}");
+            }
         }
-        Setting::NoPeer(key) => writeln!(text, "public_key={}\nremove=true", hex::encode(key.0)),
-    };
+        Setting::RemovePeer(key) => {
+            let _ = writeln!(text, "public_key={}\nremove=true", hex::encode(key.0));
+        }
+    }
+
     text.push('\n');
     text
 }
@@ -104,16 +113,17 @@ async fn exchange(
     let refused = |why: String| NetworkError::Refused { what: what.to_owned(), why };
     let sent = stream.write_all(request.as_bytes()).await;
     sent.map_err(|error| refused(error.to_string()))?;
+
     let mut parser = ResponseParser::default();
-    let mut taken = 0;
+    let mut received = 0;
     loop {
         let mut chunk = Zeroizing::new([0; CHUNK_BYTES]);
         let read = stream.read(&mut *chunk).await.map_err(|error| refused(error.to_string()))?;
-        taken += read;
-        if read == 0 || taken > RESPONSE_BYTES_MAX {
+        received += read;
+        if read == 0 || received > RESPONSE_BYTES_MAX {
             return Err(refused("the response has no end".into()));
         }
-        if parser.take(&chunk[..read]).map_err(refused)? {
+        if parser.feed(&chunk[..read]).map_err(refused)? {
             return Ok(parser.settings);
         }
     }
@@ -139,8 +149,8 @@ impl Default for Line {
 
 impl ResponseParser {
     /// Feeds in a chunk. Returns whether the response is complete.
-    fn take(&mut self, piece: &[u8]) -> Result<bool, String> {
-        for byte in piece {
+    fn feed(&mut self, chunk: &[u8]) -> Result<bool, String> {
+        for byte in chunk {
             if *byte != b'\n' {
                 if self.line.0.len() == LINE_BYTES_MAX {
                     return Err("a line of the response is too long".into());
@@ -148,43 +158,46 @@ impl ResponseParser {
                 self.line.0.push(*byte);
                 continue;
             }
+
             let line = std::mem::take(&mut self.line);
             let line = std::str::from_utf8(&line.0).map_err(|_| "the response is not UTF-8")?;
             if line.is_empty() {
                 return Ok(true);
             }
+
             let parts = line.split_once('=');
             let (key, value) = parts.ok_or("a line of the response has no value")?;
-            self.line(key, value)?;
+            self.parse_field(key, value)?;
         }
         Ok(false)
     }
 
-    fn line(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let wrong = || format!("the response has an invalid {name}");
+    fn parse_field(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let invalid = || format!("the response has an invalid {name}");
         let settings = &mut self.settings;
         match name {
             "errno" if value != "0" => {
-                let errno = value.parse::<i32>().map_err(|_| wrong())?;
+                let errno = value.parse::<i32>().map_err(|_| invalid())?;
                 return Err(io::Error::from_raw_os_error(errno.saturating_abs()).to_string());
             }
             "private_key" => {
-                let secret = WireGuardSecret::from_random(unhex(value).ok_or_else(wrong)?);
+                let secret = WireGuardSecret::from_random(unhex(value).ok_or_else(invalid)?);
                 settings.key = Some(secret.public());
             }
-            "listen_port" => settings.port = value.parse().map_err(|_| wrong())?,
+            "listen_port" => settings.port = value.parse().map_err(|_| invalid())?,
             "public_key" => {
-                let key = WireGuardKey(*unhex(value).ok_or_else(wrong)?);
+                let key = WireGuardKey(*unhex(value).ok_or_else(invalid)?);
                 settings.peers.insert(key, WireGuardPeer::default());
                 self.peer = Some(key);
             }
             "endpoint" | "allowed_ip" => {
                 let peer = self.peer.and_then(|key| settings.peers.get_mut(&key));
-                let peer = peer.ok_or_else(wrong)?;
-                match name {
-                    "endpoint" => peer.endpoint = Some(value.parse().map_err(|_| wrong())?),
-                    // Warren has no IPv6 subnets.
-                    _ => peer.subnets.extend(value.parse::<ipnet::Ipv4Net>()),
+                let peer = peer.ok_or_else(invalid)?;
+                if name == "endpoint" {
+                    peer.endpoint = Some(value.parse().map_err(|_| invalid())?);
+                } else if let Ok(subnet) = value.parse::<ipnet::Ipv4Net>() {
+                    // Others are ignored, since Warren has no IPv6 subnets.
+                    peer.subnets.insert(subnet);
                 }
             }
             // Counters, and fields added by newer implementations.

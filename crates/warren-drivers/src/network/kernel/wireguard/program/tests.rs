@@ -10,7 +10,7 @@ fn secret() -> WireGuardSecret {
 
 fn parse_response(text: &str) -> Result<Settings, String> {
     let mut parser = ResponseParser::default();
-    if parser.take(text.as_bytes())? { Ok(parser.settings) } else { Err("no end".into()) }
+    if parser.feed(text.as_bytes())? { Ok(parser.settings) } else { Err("no end".into()) }
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn keyless_device_parses_and_errors_are_readable() {
 #[test]
 fn requests_match_the_protocol() {
     let secret = secret();
-    let begin = request(&Setting::Begin(&secret, 7403));
+    let begin = request(&Setting::Initialize(&secret, 7403));
     let key = hex::encode(secret.bytes());
     let wanted =
         format!("set=1\nprivate_key={}\nlisten_port=7403\nreplace_peers=true\n\n", key.as_str());
@@ -69,7 +69,7 @@ fn requests_match_the_protocol() {
              allowed_ip=10.210.2.0/24\n\n"
         )
     );
-    let gone = request(&Setting::NoPeer(&WireGuardKey([2; 32])));
+    let gone = request(&Setting::RemovePeer(&WireGuardKey([2; 32])));
     assert_eq!(*gone, format!("set=1\npublic_key={two}\nremove=true\n\n"));
     assert!(request(&Setting::Clear).contains(&format!("private_key={}\n", "0".repeat(64))));
 }
@@ -111,9 +111,9 @@ proptest! {
         let text = format!("listen_port=7\npublic_key={}\nallowed_ip=10.0.0.0/8\nerrno=0\n\n", "0a".repeat(32));
         let (first, second) = text.split_at(at.min(text.len()));
         let mut parser = ResponseParser::default();
-        let ended = parser.take(first.as_bytes()).unwrap();
+        let ended = parser.feed(first.as_bytes()).unwrap();
         if !ended {
-            prop_assert!(parser.take(second.as_bytes()).unwrap());
+            prop_assert!(parser.feed(second.as_bytes()).unwrap());
         }
         prop_assert_eq!(Ok(parser.settings), parse_response(&text));
     }
