@@ -25,10 +25,12 @@ pub(super) async fn credentials(
     options: &DockerOptions,
 ) -> Result<Option<DockerCredentials>, RuntimeError> {
     let registry = registry_of(image);
-    if let Some(login) = options.login.as_ref().filter(|it| it.host.eq_ignore_ascii_case(registry))
+    if let Some(login) = &options.login
+        && login.host.eq_ignore_ascii_case(registry)
     {
         return Ok(Some(of_login(login)));
     }
+
     let Some(file) = &options.registry_config else { return Ok(None) };
     let refuse = |why: String| RuntimeError::Refused {
         what: format!("registry credentials in {}", file.display()),
@@ -41,6 +43,7 @@ pub(super) async fn credentials(
     };
     let config: ConfigFile =
         serde_json::from_slice(&text).map_err(|error| refuse(error.to_string()))?;
+
     let key = if registry == DOCKER_HUB { HUB_KEY } else { registry };
     config.auths.get(key).map(|entry| entry.read(registry).map_err(refuse)).transpose()
 }
@@ -58,20 +61,24 @@ pub(super) async fn check(
             (_, address) => post_auth(TcpStream::connect(address).await?, body).await,
         }
     };
+
     let Login { host, username, .. } = login;
     let response = tokio::time::timeout(REGISTRY, call).await;
     let response = response.map_err(|_| timeout(&format!("logging in to {host}"), REGISTRY))?;
     let (status, why) = response.map_err(|error| client.unavailable(error.to_string()))?;
+    if status.is_success() {
+        return Ok(());
+    }
+
     // Depending on its version and the registry, the engine reports a rejection as 401 or as 500.
     let is_rejected = status == 401 || why.to_ascii_lowercase().contains("unauthorized");
-    match status.is_success() {
-        true => Ok(()),
-        false if is_rejected => Err(RuntimeError::Refused {
+    if is_rejected {
+        return Err(RuntimeError::Refused {
             what: host.clone(),
             why: format!("{LOGIN_REJECTED} of {username}: check the username and the password"),
-        }),
-        false => Err(RuntimeError::Unavailable { runtime: format!("the registry {host}"), why }),
+        });
     }
+    Err(RuntimeError::Unavailable { runtime: format!("the registry {host}"), why })
 }
 
 /// Sends `POST /auth`. Returns the status and the engine's message.

@@ -41,14 +41,16 @@ fn dir(groups: &str, container: &ContainerKey) -> Option<PathBuf> {
         groups.lines().find_map(|line| {
             let (_, group) = line.split_once(':')?;
             let (controllers, path) = group.split_once(':')?;
-            controllers.split(',').any(|one| one == controller).then_some(path)
+            controllers.split(',').any(|listed| listed == controller).then_some(path)
         })
     };
+
     // cgroup v1 has a separate memory hierarchy; v2 has a single, unnamed one.
     let (mount, path) = match path_of("memory") {
         Some(path) => ("/sys/fs/cgroup/memory", path),
         None => ("/sys/fs/cgroup", path_of("")?),
     };
+
     // The container may have moved its init process into a child cgroup.
     let name = path.find(&container.0)?;
     let end = path[name..].find('/').map_or(path.len(), |length| name + length);

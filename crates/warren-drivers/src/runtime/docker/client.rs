@@ -41,6 +41,7 @@ impl Client {
                 with_causes(&error)
             ),
         };
+
         let version = bollard::API_DEFAULT_VERSION;
         let docker = if endpoint.starts_with("unix://") {
             bollard::Docker::connect_with_unix(endpoint, TRANSPORT_SECS, version)
@@ -52,6 +53,7 @@ impl Client {
             .await
             .map_err(|_| timeout("asking the engine for its version", READ))?
             .map_err(unavailable)?;
+
         let ClientVersion { major_version, minor_version } = docker.client_version();
         if (major_version, minor_version) < OLDEST_API {
             return Err(RuntimeError::Refused {
@@ -138,7 +140,7 @@ impl Client {
         let info = self.call("asking the engine what it is", READ, self.docker.info()).await?;
         let version =
             self.call("asking the engine for its version", READ, self.docker.version()).await?;
-        if let Some(why) = super::support::objection(&version, &info) {
+        if let Some(why) = super::support::unsupported_reason(&version, &info) {
             return Err(RuntimeError::Refused { what: self.name.clone(), why });
         }
 
@@ -170,7 +172,7 @@ fn with_prefix(uri: &Uri, prefix: &str) -> Option<Uri> {
 }
 
 /// A filter for objects with the labels of this scope.
-pub(super) fn ours(scope: &Scope) -> HashMap<String, Vec<String>> {
+pub(super) fn scope_filter(scope: &Scope) -> HashMap<String, Vec<String>> {
     let labels = vec![
         format!("{}={}", label::CLUSTER, scope.cluster),
         format!("{}={}", label::NODE, scope.node),

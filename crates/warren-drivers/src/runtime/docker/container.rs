@@ -21,7 +21,7 @@ use warren_core::spec::{self, HealthCheck, Resources, ServiceName, Signal, Templ
 use warren_core::units::Bytes;
 
 /// How long a container may take to exit after SIGKILL. Any longer means that its processes are stuck in the kernel.
-const KILL: Duration = Duration::from_secs(15);
+const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The number of rotated log files per container.
 const LOG_FILES: u64 = 3;
@@ -33,20 +33,14 @@ pub(super) async fn create(
 ) -> Result<ContainerKey, RuntimeError> {
     let name = spec.labels.container_name();
     let what = format!("container {name}");
-    for name in spec.template.volumes(spec.labels.slot) {
-        match (check_volume(client, &name).await, spec.existing.contains(&name)) {
-            (Ok(false), true) => return Err(RuntimeError::VolumeMissing { name }),
-            // An adopted volume has no label of ours.
-            (Ok(_), _) | (Err(RuntimeError::Refused { .. }), true) => {}
-            (Err(error), _) => return Err(error),
-        }
-    }
+    check_volumes(client, spec).await?;
     super::mounts::check_driver_opts(client, spec).await?;
 
     let found = image::locate(client, &options.scope, &spec.image, &spec.template.image).await?;
     let found = found.ok_or_else(|| image::not_here(&spec.image))?;
     let health = check_image(found.config, spec)?;
     let network = network::id(client, &options.scope, &spec.network).await?;
+
     let query = CreateContainerOptionsBuilder::new().name(&name).build();
     let mut body = body(spec, options, network, health.as_ref());
     super::options::apply(spec, &mut body);
@@ -58,10 +52,11 @@ pub(super) async fn create(
     if !spec.image.0.contains('@') {
         body.image = found.id;
     }
+
     let call = client.docker.create_container(Some(query), body);
     match client.call(&what, CHANGE, call).await {
         Ok(created) => Ok(ContainerKey(created.id)),
-        Err(RuntimeError::Conflict { .. }) => holder(client, spec, name).await,
+        Err(RuntimeError::Conflict { .. }) => adopt_existing(client, spec, name).await,
         Err(RuntimeError::NotFound { .. }) => Err(image::not_here(&spec.image)),
         Err(error) => Err(error),
     }
@@ -85,6 +80,21 @@ async fn network_owner(
 
     let what = format!("running container of {service}");
     running.into_values().next().ok_or(RuntimeError::NotFound { what })
+}
+
+/// Checks that the task may use its volumes, and that those which should hold data still exist.
+async fn check_volumes(client: &Client, spec: &ContainerSpec) -> Result<(), RuntimeError> {
+    for name in spec.template.volumes(spec.labels.slot) {
+        let has_data = spec.existing.contains(&name);
+        match check_volume(client, &name).await {
+            Ok(exists) if has_data && !exists => return Err(RuntimeError::VolumeMissing { name }),
+            Ok(_) => {}
+            // An adopted volume has no label of ours.
+            Err(RuntimeError::Refused { .. }) if has_data => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a volume that wasn't created for services, since it may hold other applications' data or point to any
@@ -120,8 +130,10 @@ fn check_image(
     if missing.is_empty() || spec.labels.slot.is_run() {
         return Ok(health::of_image(&config));
     }
-    let (service, paths) = (&spec.labels.service, missing.join(", "));
-    let flags: Vec<String> = missing.iter().map(|path| flag(service, path)).collect();
+
+    let service = &spec.labels.service;
+    let paths = missing.join(", ");
+    let flags: Vec<String> = missing.iter().map(|path| mount_flag(service, path)).collect();
     Err(RuntimeError::Refused {
         what: format!("image {}", spec.template.image),
         why: format!(
@@ -139,7 +151,7 @@ fn unmounted<'a>(volumes: &'a [String], template: &Template) -> Vec<&'a str> {
 }
 
 /// The flag that would persist `path`, in a volume named after the service and the directory.
-fn flag(service: &ServiceName, path: &str) -> String {
+fn mount_flag(service: &ServiceName, path: &str) -> String {
     let directory = Path::new(path).file_name().unwrap_or_default().to_string_lossy();
     let name = VolumeName::parse(&format!("{service}-{directory}"));
     let name = name.map_or_else(|_| "NAME".to_owned(), String::from);
@@ -147,7 +159,7 @@ fn flag(service: &ServiceName, path: &str) -> String {
 }
 
 /// Finds the container that already has the name. It is used if an earlier attempt created it for the same task.
-async fn holder(
+async fn adopt_existing(
     client: &Client,
     spec: &ContainerSpec,
     name: String,
@@ -156,6 +168,7 @@ async fn holder(
     let found = client.call(&what, READ, client.docker.inspect_container(&name, None)).await?;
     let id = found.id.unwrap_or_default();
     let labels = found.config.and_then(|config| config.labels).unwrap_or_default();
+
     match Labels::from_map(&labels) {
         Ok(labels) if labels.is_same_task(&spec.labels) => Ok(ContainerKey(id)),
         Ok(_) | Err(_) => Err(RuntimeError::Conflict {
@@ -190,6 +203,7 @@ pub(super) async fn stop(
             found.config.and_then(|config| config.stop_signal).filter(|name| !name.is_empty())
         }
     };
+
     if !signal(client, id, name.as_deref().unwrap_or("SIGTERM")).await? {
         return Ok(());
     }
@@ -200,7 +214,7 @@ pub(super) async fn stop(
 }
 
 pub(super) async fn kill(client: &Client, id: &ContainerKey) -> Result<(), RuntimeError> {
-    if signal(client, id, "SIGKILL").await? { wait(client, id, KILL).await } else { Ok(()) }
+    if signal(client, id, "SIGKILL").await? { wait(client, id, KILL_TIMEOUT).await } else { Ok(()) }
 }
 
 pub(super) async fn remove(client: &Client, id: &ContainerKey) -> Result<(), RuntimeError> {
@@ -228,8 +242,8 @@ async fn signal(client: &Client, id: &ContainerKey, name: &str) -> Result<bool, 
 async fn wait(client: &Client, id: &ContainerKey, limit: Duration) -> Result<(), RuntimeError> {
     let what = format!("the end of container {id}");
     let query = WaitContainerOptionsBuilder::new().condition("not-running").build();
-    let mut ends = client.docker.wait_container(&id.0, Some(query));
-    match tokio::time::timeout(limit, ends.next()).await {
+    let mut exits = client.docker.wait_container(&id.0, Some(query));
+    match tokio::time::timeout(limit, exits.next()).await {
         Err(_) => Err(timeout(&what, limit)),
         // bollard reports an exit code other than 0 as an error.
         Ok(Some(Ok(_) | Err(Error::DockerContainerWaitError { .. }))) => Ok(()),
@@ -271,10 +285,12 @@ fn body(
         readiness: _,
         pre_start: _,
     } = &spec.template;
+
     let labels = labels.iter().map(|(key, value)| (key.to_string(), value.clone()));
     // Without a health check, the label is empty. If it were absent, the container would get the one of its image.
     let health = health.and_then(|check| serde_json::to_string(check).ok()).unwrap_or_default();
     let health = (label::HEALTH.to_owned(), health);
+
     let endpoint = EndpointSettings {
         mac_address: Some(Mac::of_container(spec.address).to_string()),
         ipam_config: Some(EndpointIpamConfig {
@@ -283,6 +299,7 @@ fn body(
         }),
         ..Default::default()
     };
+
     ContainerCreateBody {
         image: Some(spec.image.to_string()),
         entrypoint: some_unless_empty(command),
@@ -317,6 +334,7 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
         let binding = PortBinding { host_ip: None, host_port: Some(published.host?.to_string()) };
         Some((port(published), Some(vec![binding])))
     });
+
     HostConfig {
         memory,
         // This is the sum of both. Without swap, a task over its limit is killed instead of slowing down.
@@ -347,8 +365,8 @@ fn size(bytes: Bytes) -> i64 {
     i64::try_from(bytes.0).unwrap_or(i64::MAX)
 }
 
-fn some_unless_empty(words: &[String]) -> Option<Vec<String>> {
-    (!words.is_empty()).then(|| words.to_vec())
+fn some_unless_empty(values: &[String]) -> Option<Vec<String>> {
+    (!values.is_empty()).then(|| values.to_vec())
 }
 
 #[cfg(test)]
@@ -372,7 +390,7 @@ mod tests {
         assert_eq!(missing(&["/config", "/data"]), [""; 0]);
 
         let db = ServiceName::parse("db").unwrap();
-        assert_eq!(flag(&db, "/data/"), "--mount source=db-data,target=/data/");
-        assert_eq!(flag(&db, "/a b"), "--mount source=NAME,target=/a b");
+        assert_eq!(mount_flag(&db, "/data/"), "--mount source=db-data,target=/data/");
+        assert_eq!(mount_flag(&db, "/a b"), "--mount source=NAME,target=/a b");
     }
 }

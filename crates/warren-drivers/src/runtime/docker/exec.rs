@@ -20,7 +20,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The initial and maximum backoff when polling for a command's exit code after its output has ended.
-const POLL_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const POLL_BACKOFF_MIN: Duration = Duration::from_millis(10);
+const POLL_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The shell exit code for a command that exists but can't be run.
 const CANNOT_RUN: i32 = 126;
@@ -33,24 +34,24 @@ pub(super) async fn exec(
     spec: ExecSpec,
 ) -> Result<ExecSession, RuntimeError> {
     let what = format!("a command in container {id}");
-    let (tty, stdin) = (spec.tty, spec.stdin);
+    let ExecSpec { tty, stdin, .. } = spec;
     let call = client.docker.create_exec(&id.0, config(spec));
     let exec = client.call(&what, CHANGE, call).await?.id;
+
     let options = StartExecOptions { detach: false, tty: tty.is_some(), output_capacity: None };
     let started = client.docker.start_exec(&exec, Some(options));
-    let (output, input) = match client.call(&what, CHANGE, started).await? {
-        StartExecResults::Attached { output, input } => (output, input),
-        StartExecResults::Detached => {
-            return Err(client.unavailable(format!("{what} was started without its output")));
-        }
+    let started = client.call(&what, CHANGE, started).await?;
+    let StartExecResults::Attached { output, input } = started else {
+        return Err(client.unavailable(format!("{what} was started without its output")));
     };
-    let absent = Arc::new(AtomicBool::new(false));
+
+    let is_missing = Arc::new(AtomicBool::new(false));
     let control = Control {
         client: client.clone(),
         exec,
         what: what.clone(),
         tty: tty.is_some(),
-        absent: Arc::clone(&absent),
+        is_missing: Arc::clone(&is_missing),
     };
     if let Some(size) = tty {
         // This fails if the command has already exited, which engines report in several ways. Otherwise, a failure only
@@ -59,17 +60,19 @@ pub(super) async fn exec(
             tracing::debug!(%error, "terminal not resized");
         }
     }
+
     let translate = client.translator(what);
     let output = output
         .map_err(move |error| translate(&error))
-        .try_filter_map(|piece| future::ready(Ok(chunk(piece))))
-        .enumerate()
-        .map(move |(i, piece)| {
-            if i == 0 && piece.as_ref().is_ok_and(|piece| says_absent(&piece.bytes)) {
-                absent.store(true, Ordering::Relaxed);
-            }
-            piece
-        });
+        .try_filter_map(|frame| future::ready(Ok(chunk(frame))));
+    // The engine reports a missing command in the first chunk of output. `Control::wait` needs to know.
+    let output = output.enumerate().map(move |(i, frame)| {
+        if i == 0 && frame.as_ref().is_ok_and(|frame| is_missing_command_error(&frame.bytes)) {
+            is_missing.store(true, Ordering::Relaxed);
+        }
+        frame
+    });
+
     Ok(ExecSession {
         stdin: stdin.then_some(input),
         output: output.boxed(),
@@ -90,6 +93,7 @@ pub(super) async fn start_attached(
     if control.state().await?.status != Some(ContainerStateStatusEnum::CREATED) {
         return Err(RuntimeError::Conflict { what, why: "it was started before".to_owned() });
     }
+
     let query =
         AttachContainerOptionsBuilder::new().stream(true).stdin(stdin).stdout(true).stderr(true);
     let attach = client.docker.attach_container(&id.0, Some(query.build()));
@@ -100,9 +104,10 @@ pub(super) async fn start_attached(
     {
         tracing::debug!(%error, "terminal not resized");
     }
+
     let translate = client.translator(what);
     let output = output.map_err(move |error| translate(&error));
-    let output = output.try_filter_map(|piece| future::ready(Ok(chunk(piece)))).boxed();
+    let output = output.try_filter_map(|frame| future::ready(Ok(chunk(frame)))).boxed();
     Ok(ExecSession { stdin: stdin.then_some(input), output, control: Box::new(control) })
 }
 
@@ -140,17 +145,19 @@ impl ExecControl for Attached {
     }
 
     async fn wait(&self) -> Result<i32, RuntimeError> {
-        let (mut pause, longest) = POLL_BACKOFF;
+        let mut pause = POLL_BACKOFF_MIN;
         loop {
             let state = self.state().await?;
-            if let (Some(code), Some(false) | None) = (state.exit_code, state.running) {
+            if let Some(code) = state.exit_code
+                && state.running != Some(true)
+            {
                 if code == 0 && self.was_interrupted(&state).await? {
                     return Ok(TERMINATED);
                 }
                 return Ok(i32::try_from(code).unwrap_or(i32::MAX));
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(longest);
+            pause = (pause * 2).min(POLL_BACKOFF_MAX);
         }
     }
 }
@@ -168,8 +175,8 @@ fn config(spec: ExecSpec) -> ExecConfig {
     }
 }
 
-fn chunk(piece: LogOutput) -> Option<OutputChunk> {
-    let (stream, bytes) = match piece {
+fn chunk(frame: LogOutput) -> Option<OutputChunk> {
+    let (stream, bytes) = match frame {
         LogOutput::StdErr { message } => (OutputStream::Stderr, message),
         LogOutput::StdOut { message } | LogOutput::Console { message } => {
             (OutputStream::Stdout, message)
@@ -180,7 +187,7 @@ fn chunk(piece: LogOutput) -> Option<OutputChunk> {
 }
 
 /// Whether this is the engine's error message for a missing command.
-fn says_absent(bytes: &[u8]) -> bool {
+fn is_missing_command_error(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     let why = ["no such file or directory", "executable file not found"];
     text.starts_with("OCI runtime exec failed") && why.iter().any(|why| text.contains(why))
@@ -193,7 +200,7 @@ struct Control {
     what: String,
     tty: bool,
     /// Whether the engine reported that there is no such command.
-    absent: Arc<AtomicBool>,
+    is_missing: Arc<AtomicBool>,
 }
 
 #[async_trait]
@@ -203,27 +210,30 @@ impl ExecControl for Control {
             let why = "it has no terminal to resize".to_owned();
             return Err(RuntimeError::Refused { what: self.what.clone(), why });
         }
-        let (rows, columns) = (i32::from(size.rows), i32::from(size.columns));
+        let rows = i32::from(size.rows);
+        let columns = i32::from(size.columns);
         let query = ResizeExecOptionsBuilder::new().h(rows).w(columns).build();
         let call = self.client.docker.resize_exec(&self.exec, query);
         self.client.call(&self.what, READ, call).await
     }
 
     async fn wait(&self) -> Result<i32, RuntimeError> {
-        let (mut pause, longest) = POLL_BACKOFF;
+        let mut pause = POLL_BACKOFF_MIN;
         loop {
             let call = self.client.docker.inspect_exec(&self.exec);
             let state = self.client.call(&self.what, READ, call).await?;
-            if let (Some(code), Some(false) | None) = (state.exit_code, state.running) {
-                let absent = self.absent.load(Ordering::Relaxed);
+            if let Some(code) = state.exit_code
+                && state.running != Some(true)
+            {
+                let is_missing = self.is_missing.load(Ordering::Relaxed);
                 return Ok(match i32::try_from(code).unwrap_or(i32::MAX) {
                     // Engines return different codes for a missing command. Shells always return this one.
-                    CANNOT_RUN if absent => NOT_FOUND,
+                    CANNOT_RUN if is_missing => NOT_FOUND,
                     code => code,
                 });
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(longest);
+            pause = (pause * 2).min(POLL_BACKOFF_MAX);
         }
     }
 }

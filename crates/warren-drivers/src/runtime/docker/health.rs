@@ -19,16 +19,17 @@ pub(super) fn of_image(config: &ImageConfig) -> Option<HealthCheck> {
         }
         _ => return None,
     };
+
     // Docker reports 0 for values that the image omits.
-    let span = |nanos: Option<i64>| {
+    let duration = |nanos: Option<i64>| {
         u64::try_from(nanos?).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
     };
     let retries = defined.retries.and_then(|retries| u32::try_from(retries).ok());
     let check = HealthCheck::new(Probe::Exec { command });
     Some(HealthCheck {
-        interval: span(defined.interval).unwrap_or(DEFAULT).max(INTERVAL_MIN),
-        timeout: span(defined.timeout).unwrap_or(DEFAULT),
-        start_period: span(defined.start_period),
+        interval: duration(defined.interval).unwrap_or(DEFAULT).max(INTERVAL_MIN),
+        timeout: duration(defined.timeout).unwrap_or(DEFAULT),
+        start_period: duration(defined.start_period),
         retries: retries.filter(|retries| *retries > 0).unwrap_or(check.retries),
         ..check
     })

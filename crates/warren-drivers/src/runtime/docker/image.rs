@@ -8,7 +8,7 @@
 //! In the containerd store, the ID is the digest of a manifest, so there the pin tag maps one to the other.
 
 use crate::runtime::docker::DockerOptions;
-use crate::runtime::docker::client::{CHANGE, Client, READ, REGISTRY, ours, timeout};
+use crate::runtime::docker::client::{CHANGE, Client, READ, REGISTRY, scope_filter, timeout};
 use crate::runtime::docker::progress::{count, sum};
 use crate::runtime::docker::{auth, store};
 use crate::runtime::{PullProgress, RuntimeError, Scope};
@@ -28,10 +28,10 @@ use warren_core::spec::{Image, PinnedImage, PullPolicy};
 
 /// How long a pull may go without a progress message. On a slow disk, the engine can spend minutes silently unpacking a
 /// large layer.
-const PULL_SILENCE: Duration = Duration::from_secs(300);
+const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long a registry gets to confirm that it has a local image. The image works without it.
-const QUICK_REGISTRY: Duration = Duration::from_secs(3);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of local tags listed in the error for a missing image.
 const TAGS_MAX: usize = 5;
@@ -54,6 +54,7 @@ pub(super) async fn resolve(
                 .to_owned(),
         });
     }
+
     let local = match pull {
         PullPolicy::Missing | PullPolicy::Never => match PinnedImage::parse(name) {
             Some(exact) => locate(client, &options.scope, &exact, image).await?,
@@ -61,6 +62,7 @@ pub(super) async fn resolve(
         },
         PullPolicy::Always => None,
     };
+
     match (local, pull) {
         (Some(found), _) => identify(client, options, name, &found, pull).await,
         (None, PullPolicy::Never) => Err(RuntimeError::ImageMissing {
@@ -69,8 +71,8 @@ pub(super) async fn resolve(
                   (docker load, docker pull), or allow Warren to pull it (--pull missing)"
                 .to_owned(),
         }),
-        (None, PullPolicy::Always) => ask_registry(client, options, name).await,
-        (None, PullPolicy::Missing) => match ask_registry(client, options, name).await {
+        (None, PullPolicy::Always) => resolve_in_registry(client, options, name).await,
+        (None, PullPolicy::Missing) => match resolve_in_registry(client, options, name).await {
             Ok(found) => Ok(found),
             Err(error) => Err(with_local(error, name, &local_tags(client, name).await)),
         },
@@ -130,8 +132,9 @@ async fn identify(
     if let Some(known) = repo_digest(name, found) {
         // The containerd store lists a digest even for an image that was never pushed.
         let is_certain = !store::is_containerd(found) || name.contains('@');
-        let ask = tokio::time::timeout(QUICK_REGISTRY, ask_registry(client, options, known));
-        if is_certain || (pull != PullPolicy::Never && matches!(ask.await, Ok(Ok(_)))) {
+        let confirmation =
+            tokio::time::timeout(CONFIRM_TIMEOUT, resolve_in_registry(client, options, known));
+        if is_certain || (pull != PullPolicy::Never && matches!(confirmation.await, Ok(Ok(_)))) {
             return Ok(PinnedImage(known.clone()));
         }
     }
@@ -142,9 +145,9 @@ async fn identify(
 fn repo_digest<'a>(name: &str, found: &'a ImageInspect) -> Option<&'a String> {
     let wanted = familiar(repository(name));
     let digests = found.repo_digests.iter().flatten();
-    digests
-        .filter(|digest| familiar(repository(digest)) == wanted)
-        .find(|digest| name.split_once('@').is_none_or(|(_, asked)| digest.ends_with(asked)))
+    digests.filter(|digest| familiar(repository(digest)) == wanted).find(|digest| {
+        name.split_once('@').is_none_or(|(_, requested)| digest.ends_with(requested))
+    })
 }
 
 /// The digest of an image's config. The pin tag caches it where it's expensive to find.
@@ -153,10 +156,12 @@ async fn config_digest(
     scope: &Scope,
     found: &ImageInspect,
 ) -> Result<PinnedImage, RuntimeError> {
-    let (id, pins) = (found.id.clone().unwrap_or_default(), repository_of(PIN, scope));
+    let id = found.id.clone().unwrap_or_default();
+    let pins = repository_of(PIN, scope);
     if !store::is_containerd(found) {
         return Ok(PinnedImage(id));
     }
+
     let mut tags = found.repo_tags.iter().flatten();
     let hex = match tags.find(|tag| repository(tag) == pins && hex_of(tag) != hex_of(&id)) {
         Some(tag) => hex_of(tag).to_owned(),
@@ -177,6 +182,8 @@ pub(super) async fn locate(
     if found.is_some() || !image.0.starts_with(SHA256) {
         return Ok(found);
     }
+
+    // The containerd store can't look up a config digest, so try the tags that the image may have.
     let pin = format!("{}:{}", repository_of(PIN, scope), hex_of(&image.0));
     for candidate in [&pin, name.as_str()] {
         if let Some(found) = find(client, candidate).await?
@@ -233,7 +240,7 @@ async fn inspect_in_registry(
     }
 }
 
-async fn ask_registry(
+async fn resolve_in_registry(
     client: &Client,
     options: &DockerOptions,
     name: &str,
@@ -248,7 +255,8 @@ async fn ask_registry(
 pub(super) async fn pull(
     client: &Client,
     options: &DockerOptions,
-    (image, name): (&PinnedImage, &Image),
+    image: &PinnedImage,
+    name: &Image,
     progress: &watch::Sender<PullProgress>,
 ) -> Result<(), RuntimeError> {
     if locate(client, &options.scope, image, name).await?.is_some() {
@@ -257,6 +265,7 @@ pub(super) async fn pull(
     if !image.0.starts_with(SHA256) {
         return download(client, options, &image.0, progress).await.map(drop);
     }
+
     // No registry had the image when it was deployed, but its push may have finished since.
     let missing = |why: String| RuntimeError::ImageMissing {
         image: name.to_string(),
@@ -265,7 +274,7 @@ pub(super) async fn pull(
              (docker save, docker load)"
         ),
     };
-    let pushed = ask_registry(client, options, name.as_str()).await;
+    let pushed = resolve_in_registry(client, options, name.as_str()).await;
     let pushed = pushed.map_err(|error| missing(format!("can't pull it ({error})")))?;
     let found = download(client, options, &pushed.0, progress).await?;
     if config_digest(client, &options.scope, &found).await? != *image {
@@ -297,23 +306,23 @@ pub(super) async fn fetch(
     credentials: Option<bollard::auth::DockerCredentials>,
     progress: &watch::Sender<PullProgress>,
 ) -> Result<(), RuntimeError> {
-    let user = credentials.as_ref().map(|it| it.username.clone().unwrap_or_default());
+    let user = credentials.as_ref().map(|login| login.username.clone().unwrap_or_default());
     let query = CreateImageOptionsBuilder::new().from_image(name).build();
     let mut steps = client.docker.create_image(Some(query), None, credentials);
+
     let mut layers = HashMap::new();
     loop {
-        let next = tokio::time::timeout(PULL_SILENCE, steps.next()).await;
-        match next
-            .map_err(|_| timeout(&format!("the next step of pulling {name}"), PULL_SILENCE))?
-        {
-            None => break,
-            Some(Err(error)) => return Err(registry_error(client, name, user.as_deref(), &error)),
-            Some(Ok(step)) => {
-                count(&mut layers, step);
-                progress.send_replace(sum(&layers));
-            }
-        }
+        let next = tokio::time::timeout(PULL_IDLE_TIMEOUT, steps.next()).await;
+        let Ok(next) = next else {
+            return Err(timeout(&format!("the next step of pulling {name}"), PULL_IDLE_TIMEOUT));
+        };
+        let Some(step) = next else { break };
+        let step = step.map_err(|error| registry_error(client, name, user.as_deref(), &error))?;
+
+        count(&mut layers, step);
+        progress.send_replace(sum(&layers));
     }
+
     tag(client, name, &repository_of(PULLED, scope), hex_of(name)).await
 }
 
@@ -326,9 +335,10 @@ fn registry_error(client: &Client, name: &str, user: Option<&str>, error: &Error
         other => return client.translate(name, other),
     };
     let text = why.to_ascii_lowercase();
-    let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
     let registry = registry_of(name);
-    if says(&[
+
+    if mentions(&[
         "unauthorized",
         "no basic auth",
         "authentication required",
@@ -344,8 +354,9 @@ fn registry_error(client: &Client, name: &str, user: Option<&str>, error: &Error
             format!("{problem} ({why}): check the name, or run `warren registry login {registry}`");
         return RuntimeError::Refused { what, why };
     }
-    if says(&["manifest unknown", "not found", "name unknown", "no such", "does not exist"])
-        && !says(&["no such host"])
+
+    if mentions(&["manifest unknown", "not found", "name unknown", "no such", "does not exist"])
+        && !mentions(&["no such host"])
     {
         return RuntimeError::ImageMissing {
             image: name.to_owned(),
@@ -354,6 +365,7 @@ fn registry_error(client: &Client, name: &str, user: Option<&str>, error: &Error
             ),
         };
     }
+
     // The engine rejects the name itself, and would do so again.
     if matches!(error, Error::DockerResponseServerError { status_code: 400, .. }) {
         return RuntimeError::Refused { what: format!("image {name}"), why };
@@ -372,8 +384,8 @@ pub(super) async fn pin(
     name: &Image,
 ) -> Result<(), RuntimeError> {
     let id = locate(client, scope, image, name).await?.and_then(|found| found.id);
-    tag(client, &id.ok_or_else(|| not_here(image))?, &repository_of(PIN, scope), hex_of(&image.0))
-        .await
+    let id = id.ok_or_else(|| not_here(image))?;
+    tag(client, &id, &repository_of(PIN, scope), hex_of(&image.0)).await
 }
 
 /// Replaces `name`, under which `image` was pulled, with its pin tag.
@@ -405,12 +417,13 @@ pub(super) async fn cleanup(
 ) -> Result<Vec<PinnedImage>, RuntimeError> {
     let keep: BTreeSet<&str> = keep.iter().map(|image| hex_of(&image.0)).collect();
     let mut removed = Vec::new();
-    for (id, names) in named(client, scope).await? {
+    for (id, names) in managed_images(client, scope).await? {
         let mut kept = names.pins.iter().chain(&names.pulled);
-        let is_needed = in_use(client, &id, ours(scope)).await?;
+        let is_needed = in_use(client, &id, scope_filter(scope)).await?;
         if is_needed || kept.any(|tag| keep.contains(hex_of(tag))) {
             continue;
         }
+
         for tag in &names.pins {
             untag(client, tag).await?;
         }
@@ -419,11 +432,13 @@ pub(super) async fn cleanup(
                 untag(client, tag).await?;
             }
         }
+
         // If a container that is not Warren's uses the image now, a later cleanup deletes it.
         let is_free = !in_use(client, &id, HashMap::new()).await?;
         if names.pulled.is_empty() || names.has_others || !is_free {
             continue;
         }
+
         // The tag that marks the image as pulled by Warren is removed last, so that an interrupted cleanup can resume.
         for name in names.digests.iter().chain(&names.pulled) {
             untag(client, name).await?;
@@ -434,7 +449,7 @@ pub(super) async fn cleanup(
 }
 
 pub(super) async fn unpin(client: &Client, scope: &Scope) -> Result<(), RuntimeError> {
-    for (_, names) in named(client, scope).await? {
+    for (_, names) in managed_images(client, scope).await? {
         if names.has_others || !names.pulled.is_empty() {
             for tag in &names.pins {
                 untag(client, tag).await?;
@@ -445,7 +460,10 @@ pub(super) async fn unpin(client: &Client, scope: &Scope) -> Result<(), RuntimeE
 }
 
 /// The images that have one of Warren's tags, with their IDs.
-async fn named(client: &Client, scope: &Scope) -> Result<Vec<(String, Names)>, RuntimeError> {
+async fn managed_images(
+    client: &Client,
+    scope: &Scope,
+) -> Result<Vec<(String, Names)>, RuntimeError> {
     let repositories = [PIN, PULLED].map(|kind| repository_of(kind, scope));
     let filters = HashMap::from([("reference".to_owned(), repositories.to_vec())]);
     let query = ListImagesOptionsBuilder::new().filters(&filters).build();

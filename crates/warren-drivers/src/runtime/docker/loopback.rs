@@ -41,30 +41,39 @@ pub(super) async fn pull(
     client: &Client,
     scope: &Scope,
     source: Arc<dyn BlobSource>,
-    (image, name): (&PinnedImage, &Image),
+    image: &PinnedImage,
+    name: &Image,
     progress: &watch::Sender<PullProgress>,
 ) -> Result<(), RuntimeError> {
     if image::locate(client, scope, image, name).await?.is_some() {
         return Ok(());
     }
+
     let failed =
         |why: String| RuntimeError::Unavailable { runtime: format!("the image {name}"), why };
     let manifest: Vec<_> = gunzip(source.open("")).try_collect().await.map_err(failed)?;
+
     let mut token = [0; 16];
     getrandom::fill(&mut token).map_err(|error| failed(error.to_string()))?;
     let token = hex::encode(token);
+
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
     let listener = listener.map_err(|error| failed(error.to_string()))?;
     let address = listener.local_addr().map_err(|error| failed(error.to_string()))?;
     let reference = format!("{address}/pushed:{}", image.0.trim_start_matches("sha256:"));
-    let (manifest, authorization) = (manifest.concat().into(), format!("Bearer {token}"));
+    let registry = Registry {
+        source,
+        manifest: manifest.concat().into(),
+        authorization: format!("Bearer {token}"),
+    };
+
     let login = DockerCredentials { registrytoken: Some(token), ..Default::default() };
     tokio::select! {
         // The engine can't know that it's a manager that failed, and the next attempt may reach another.
         pulled = image::fetch(client, scope, &reference, Some(login), progress) => {
             pulled.map_err(|error| failed(error.to_string()))?;
         }
-        () = serve(listener, Arc::new(Registry { source, manifest, authorization })) => {}
+        () = serve(listener, Arc::new(registry)) => {}
     }
     image::rename(client, scope, &reference, image).await
 }
@@ -87,43 +96,42 @@ async fn serve(listener: TcpListener, registry: Arc<Registry>) {
 
 impl Registry {
     fn respond(&self, request: &Request<Incoming>) -> hyper::http::Result<Response<Body>> {
-        let (response, empty) = (Response::builder(), || StreamBody::new(stream::empty().boxed()));
-        if request.headers().get(AUTHORIZATION).is_none_or(|shown| *shown != *self.authorization) {
+        let response = Response::builder();
+        let empty = || StreamBody::new(stream::empty().boxed());
+        if request.headers().get(AUTHORIZATION).is_none_or(|header| *header != *self.authorization)
+        {
             let challenge = r#"Bearer realm="http://127.0.0.1:1/",service="warren""#;
             return response
                 .status(StatusCode::UNAUTHORIZED)
                 .header(WWW_AUTHENTICATE, challenge)
                 .body(empty());
         }
+
         let path = request.uri().path();
         let manifest: Value = serde_json::from_slice(&self.manifest).unwrap_or_default();
         let mut blobs =
             manifest["layers"].as_array().into_iter().flatten().chain([&manifest["config"]]);
         let wanted = path.strip_prefix("/v2/pushed/blobs/").unwrap_or_default();
+
         let (response, content) = if let Some(blob) = blobs.find(|blob| blob["digest"] == wanted) {
-            (
-                response.header(CONTENT_LENGTH, blob["size"].to_string()),
-                gunzip(self.source.open(wanted)).boxed(),
-            )
+            let response = response.header(CONTENT_LENGTH, blob["size"].to_string());
+            (response, gunzip(self.source.open(wanted)).boxed())
         } else if path.starts_with("/v2/pushed/manifests/") {
+            let digest = format!("sha256:{:x}", Sha256::digest(&self.manifest));
             let response = response
                 .header(CONTENT_TYPE, manifest["mediaType"].as_str().unwrap_or_default())
                 .header(CONTENT_LENGTH, self.manifest.len())
-                .header(
-                    "docker-content-digest",
-                    format!("sha256:{:x}", Sha256::digest(&self.manifest)),
-                );
+                .header("docker-content-digest", digest);
             (response, stream::iter([Ok(self.manifest.clone())]).boxed())
         } else {
             let status = if path == "/v2/" { StatusCode::OK } else { StatusCode::NOT_FOUND };
             return response.status(status).body(empty());
         };
-        let is_head = request.method() == Method::HEAD;
-        response.body(if is_head {
-            empty()
-        } else {
-            StreamBody::new(content.map_ok(Frame::data).boxed())
-        })
+
+        if request.method() == Method::HEAD {
+            return response.body(empty());
+        }
+        response.body(StreamBody::new(content.map_ok(Frame::data).boxed()))
     }
 }
 

@@ -116,7 +116,7 @@ impl ContainerRuntime for Docker {
         name: &Image,
         progress: &watch::Sender<PullProgress>,
     ) -> Result<(), RuntimeError> {
-        image::pull(&self.client, &self.options, (image, name), progress).await
+        image::pull(&self.client, &self.options, image, name, progress).await
     }
 
     async fn pull_from(
@@ -126,7 +126,7 @@ impl ContainerRuntime for Docker {
         name: &Image,
         progress: &watch::Sender<PullProgress>,
     ) -> Result<(), RuntimeError> {
-        loopback::pull(&self.client, &self.options.scope, source, (image, name), progress).await
+        loopback::pull(&self.client, &self.options.scope, source, image, name, progress).await
     }
 
     async fn image_config(

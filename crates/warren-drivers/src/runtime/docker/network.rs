@@ -1,7 +1,7 @@
 //! The bridge network that this node's tasks join.
 
 use crate::network::kernel::probe_namespace::probe_address;
-use crate::runtime::docker::client::{CHANGE, Client, READ, ours};
+use crate::runtime::docker::client::{CHANGE, Client, READ, scope_filter};
 use crate::runtime::{NetworkSpec, RuntimeError, Scope, label};
 use bollard::ClientVersion;
 use bollard::models::{Ipam, IpamConfig, Network, NetworkCreateRequest};
@@ -22,10 +22,11 @@ pub(super) async fn prepare(
 ) -> Result<(), RuntimeError> {
     let what = format!("network {} ({})", spec.name, spec.subnet);
     if let Some(found) = find(client, scope, &spec.name).await? {
-        return check(&found, spec);
+        return check_subnet(&found, spec);
     }
+
     // The engine would accept a second network of the same name, but then could not start containers in either.
-    if named(client, HashMap::new(), &spec.name).await?.is_some() {
+    if find_by_name(client, HashMap::new(), &spec.name).await?.is_some() {
         let why = format!(
             "a network with this name exists and is not Warren's: remove it (docker network rm {})",
             spec.name
@@ -66,10 +67,10 @@ pub(super) async fn id(client: &Client, scope: &Scope, name: &str) -> Result<Str
 }
 
 async fn find(client: &Client, scope: &Scope, name: &str) -> Result<Option<Network>, RuntimeError> {
-    named(client, ours(scope), name).await
+    find_by_name(client, scope_filter(scope), name).await
 }
 
-async fn named(
+async fn find_by_name(
     client: &Client,
     filters: HashMap<String, Vec<String>>,
     name: &str,
@@ -82,7 +83,7 @@ async fn named(
 
 /// Deletes every network of this scope.
 pub(super) async fn remove(client: &Client, scope: &Scope) -> Result<(), RuntimeError> {
-    let options = ListNetworksOptionsBuilder::new().filters(&ours(scope)).build();
+    let options = ListNetworksOptionsBuilder::new().filters(&scope_filter(scope)).build();
     let listing = client.docker.list_networks(Some(options));
     for network in client.call("listing networks", READ, listing).await? {
         let name = network.name.unwrap_or_default();
@@ -100,7 +101,7 @@ pub(super) async fn remove(client: &Client, scope: &Scope) -> Result<(), Runtime
     Ok(())
 }
 
-fn check(found: &Network, spec: &NetworkSpec) -> Result<(), RuntimeError> {
+fn check_subnet(found: &Network, spec: &NetworkSpec) -> Result<(), RuntimeError> {
     let config = found.ipam.as_ref().and_then(|ipam| ipam.config.as_ref()?.first());
     let subnet = config.and_then(|config| config.subnet.as_deref()).unwrap_or("no subnet");
     if subnet == spec.subnet.to_string() {
@@ -124,6 +125,7 @@ fn request(scope: &Scope, spec: &NetworkSpec) -> NetworkCreateRequest {
     if let Some(mtu) = spec.mtu {
         options.insert("com.docker.network.driver.mtu".to_owned(), mtu.to_string());
     }
+
     let pool = IpamConfig {
         subnet: Some(spec.subnet.to_string()),
         gateway: Some(spec.gateway.to_string()),

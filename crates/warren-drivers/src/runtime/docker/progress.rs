@@ -20,11 +20,14 @@ pub(super) fn count(layers: &mut HashMap<String, Layer>, step: CreateImageInfo) 
     if status.starts_with("Pulling from") || layers.len() >= LAYERS_MAX {
         return;
     }
+
     let layer = layers.entry(id).or_default();
     if matches!(status.as_str(), "Pull complete" | "Already exists") {
         layer.done = true;
         layer.fetched = layer.size;
-    } else if let (Some(detail), "Downloading") = (step.progress_detail, status.as_str()) {
+    } else if status == "Downloading"
+        && let Some(detail) = step.progress_detail
+    {
         let number = |value: Option<i64>| value.and_then(|n| u64::try_from(n).ok());
         layer.fetched = number(detail.current).unwrap_or(layer.fetched);
         layer.size = number(detail.total).unwrap_or(layer.size);

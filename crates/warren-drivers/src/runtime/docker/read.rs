@@ -1,7 +1,7 @@
 //! Reads the state and the resource usage of containers.
 
 use crate::runtime::docker::cgroup::Cgroup;
-use crate::runtime::docker::client::{Client, READ, ours};
+use crate::runtime::docker::client::{Client, READ, scope_filter};
 use crate::runtime::sockets::of_container;
 use crate::runtime::{
     Container, ContainerKey, ContainerState, Exit, Labels, RuntimeError, Scope, Stats, label,
@@ -19,16 +19,17 @@ use warren_core::units::Bytes;
 
 /// How many containers are inspected concurrently: enough to hide each call's latency, but not enough to slow down the
 /// engine's other work.
-const INSPECTIONS: usize = 8;
+const CONCURRENT_INSPECTIONS_MAX: usize = 8;
 
 pub(super) async fn list(client: &Client, scope: &Scope) -> Result<Vec<Container>, RuntimeError> {
-    let query = ListContainersOptionsBuilder::new().all(true).filters(&ours(scope)).build();
+    let query = ListContainersOptionsBuilder::new().all(true).filters(&scope_filter(scope)).build();
     let listing = client.docker.list_containers(Some(query));
     let found = client.call("listing containers", READ, listing).await?;
+
     let ids = found.into_iter().filter_map(|summary| summary.id.map(ContainerKey));
     let mut containers: Vec<Container> = stream::iter(ids)
         .map(|id| async move { inspect_ours(client, &id).await })
-        .buffer_unordered(INSPECTIONS)
+        .buffer_unordered(CONCURRENT_INSPECTIONS_MAX)
         .try_filter_map(|found| async move { Ok(found) })
         .try_collect()
         .await?;
@@ -113,11 +114,13 @@ pub(super) async fn stats(client: &Client, id: &ContainerKey) -> Result<Stats, R
     let found = client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
     let limit = found.host_config.and_then(|config| config.memory);
     let state = found.state.unwrap_or_default();
+
     // The engine sends the first sample of a stream immediately, but delays a single sample by a second.
     let query = StatsOptionsBuilder::new().stream(true).build();
     let mut samples = client.docker.stats(&id.0, Some(query));
     let first = client.call(&what, READ, async { samples.try_next().await }).await?;
     let sample = first.ok_or_else(|| client.unavailable("no statistics arrived".to_owned()))?;
+
     let memory = sample.memory_stats.unwrap_or_default();
     let cpu = sample.cpu_stats.and_then(|cpu| cpu.cpu_usage?.total_usage);
     // If the container is not running, the sample is empty.
@@ -125,6 +128,7 @@ pub(super) async fn stats(client: &Client, id: &ContainerKey) -> Result<Stats, R
         let why = "it is not running".to_owned();
         return Err(RuntimeError::Conflict { what, why });
     };
+
     let kills = oom_kills(id, state.pid).await;
     Ok(Stats {
         cpu: Duration::from_nanos(cpu),
@@ -146,6 +150,7 @@ pub(super) async fn processes(
         let why = "it is not running".to_owned();
         return Err(RuntimeError::Conflict { what, why });
     }
+
     let processes = match Cgroup::of(id, pid).await {
         Some(cgroup) => cgroup.processes().await,
         None => None,

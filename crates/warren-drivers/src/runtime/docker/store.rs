@@ -14,14 +14,16 @@ const CONFIG_KEY: &str = r#""Config":"blobs/sha256/"#;
 /// Whether the image's ID is the digest of its manifest instead of its config.
 pub(super) fn is_containerd(image: &ImageInspect) -> bool {
     let id = image.id.as_deref().unwrap_or_default();
-    image.descriptor.is_some() || image.repo_digests.iter().flatten().any(|one| one.ends_with(id))
+    image.descriptor.is_some()
+        || image.repo_digests.iter().flatten().any(|digest| digest.ends_with(id))
 }
 
 /// The hexadecimal digest of an image's config. The engine's API only reveals it in the archive of `docker save`, so
 /// this reads the whole image once.
 pub(super) async fn config_of(client: &Client, id: &str) -> Result<String, RuntimeError> {
     let what = format!("reading image {id}");
-    let (mut archive, mut tail) = (client.docker.export_image(id), Vec::new());
+    let mut archive = client.docker.export_image(id);
+    let mut tail = Vec::new();
     while let Some(chunk) =
         tokio::time::timeout(READ, archive.next()).await.map_err(|_| timeout(&what, READ))?
     {
@@ -30,6 +32,7 @@ pub(super) async fn config_of(client: &Client, id: &str) -> Result<String, Runti
             tail.drain(..tail.len() - TAIL_BYTES);
         }
     }
+
     // The last match is in manifest.json, whatever the blobs before it contain.
     let tail = String::from_utf8_lossy(&tail);
     let hex = tail.rsplit_once(CONFIG_KEY).and_then(|(_, rest)| rest.get(..64));

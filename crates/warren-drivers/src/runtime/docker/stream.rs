@@ -1,6 +1,6 @@
 //! Reads container logs and engine events.
 
-use crate::runtime::docker::client::{Client, READ, ours};
+use crate::runtime::docker::client::{Client, READ, scope_filter};
 use crate::runtime::docker::read;
 use crate::runtime::{
     BoxStream, ContainerKey, LOG_LINE_BYTES_MAX, LogLine, LogOptions, OutputStream, RuntimeError,
@@ -20,6 +20,7 @@ pub(super) async fn logs(
     let what = format!("container {id}");
     // A stream sends its request only when it is first read. So check now whether the container exists.
     client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
+
     let mut query =
         LogsOptionsBuilder::new().stdout(true).stderr(true).timestamps(true).follow(options.follow);
     if let Some(tail) = options.tail {
@@ -28,19 +29,20 @@ pub(super) async fn logs(
     if let Some(since) = options.since {
         query = query.since(seconds(since));
     }
-    let since = options.since;
     let translate = client.translator(what);
+    let records =
+        client.docker.logs(&id.0, Some(query.build())).map_err(move |error| translate(&error));
+
+    // A final `None` flushes the unfinished lines.
+    let records = records.map_ok(Some).chain(stream::iter([Ok(None)]));
     let mut partial = Partial::default();
-    let lines = client
-        .docker
-        .logs(&id.0, Some(query.build()))
-        .map_err(move |error| translate(&error))
-        .map_ok(Some)
-        .chain(stream::iter([Ok(None)]))
-        .map_ok(move |record| stream::iter(partial.join(record)).map(Ok))
-        .try_flatten()
-        // The engine filters only by whole seconds.
-        .try_filter(move |line| future::ready(since.is_none_or(|since| line.at >= since)));
+    let lines =
+        records.map_ok(move |record| stream::iter(partial.join(record)).map(Ok)).try_flatten();
+
+    // The engine filters only by whole seconds.
+    let since = options.since;
+    let lines =
+        lines.try_filter(move |line| future::ready(since.is_none_or(|since| line.at >= since)));
     Ok(lines.boxed())
 }
 
@@ -51,22 +53,30 @@ fn seconds(time: SystemTime) -> i32 {
 
 /// The unfinished line of each stream. The engine stores a long line as records of 16 KiB.
 #[derive(Default)]
-struct Partial([Option<LogLine>; 2]);
+struct Partial {
+    stdout: Option<LogLine>,
+    stderr: Option<LogLine>,
+}
 
 impl Partial {
     /// Adds a record and returns the lines that are complete. `None` ends the log.
     fn join(&mut self, record: Option<LogOutput>) -> Vec<LogLine> {
         let Some(record) = record else {
-            return self.0.iter_mut().filter_map(Option::take).collect();
+            return [self.stdout.take(), self.stderr.take()].into_iter().flatten().collect();
         };
-        let Some(mut next) = piece(record) else { return Vec::new() };
+
+        let Some(mut next) = parse_record(record) else { return Vec::new() };
         let is_last = next.bytes.ends_with(b"\n");
         if is_last {
-            next.bytes = without_end(next.bytes);
+            next.bytes = trim_newline(next.bytes);
         }
-        let begun = &mut self.0[usize::from(next.stream == OutputStream::Stderr)];
+
+        let pending = match next.stream {
+            OutputStream::Stdout => &mut self.stdout,
+            OutputStream::Stderr => &mut self.stderr,
+        };
         let mut lines = Vec::new();
-        match begun.take() {
+        match pending.take() {
             Some(line) if line.bytes.len() + next.bytes.len() > LOG_LINE_BYTES_MAX => {
                 lines.push(line)
             }
@@ -75,17 +85,18 @@ impl Partial {
             }
             None => {}
         }
+
         if is_last {
             lines.push(next)
         } else {
-            *begun = Some(next)
+            *pending = Some(next)
         }
         lines
     }
 }
 
 /// Parses an engine log record: a timestamp, a space, and a line or part of a long one.
-fn piece(record: LogOutput) -> Option<LogLine> {
+fn parse_record(record: LogOutput) -> Option<LogLine> {
     let (stream, message) = match record {
         LogOutput::StdErr { message } => (OutputStream::Stderr, message),
         LogOutput::StdOut { message } | LogOutput::Console { message } => {
@@ -98,7 +109,7 @@ fn piece(record: LogOutput) -> Option<LogLine> {
     Some(LogLine { at, stream, bytes: message.slice(space + 1..) })
 }
 
-fn without_end(line: Bytes) -> Bytes {
+fn trim_newline(line: Bytes) -> Bytes {
     let mut end = line.len();
     for byte in [b'\n', b'\r'] {
         if line[..end].last() == Some(&byte) {
@@ -109,8 +120,8 @@ fn without_end(line: Bytes) -> Bytes {
 }
 
 pub(super) fn events(client: &Client, scope: &Scope) -> BoxStream<()> {
-    let mut filters = ours(scope);
-    let wanted = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+    let mut filters = scope_filter(scope);
+    let wanted = |values: &[&str]| values.iter().map(|value| (*value).to_owned()).collect();
     filters.insert("type".to_owned(), wanted(&["container"]));
     filters.insert("event".to_owned(), wanted(&["start", "die", "oom"]));
     let query = EventsOptionsBuilder::new().filters(&filters).build();
@@ -137,6 +148,9 @@ mod tests {
     fn an_empty_line_is_a_line() {
         let message = Bytes::from_static(b"2026-11-21T05:00:00Z \n");
         assert!(Partial::default().join(Some(LogOutput::StdOut { message }))[0].bytes.is_empty());
-        assert_eq!(piece(LogOutput::StdOut { message: Bytes::from_static(b"no-time") }), None);
+        assert_eq!(
+            parse_record(LogOutput::StdOut { message: Bytes::from_static(b"no-time") }),
+            None
+        );
     }
 }

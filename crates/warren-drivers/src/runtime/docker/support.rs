@@ -5,7 +5,7 @@ use bollard::models::{SystemInfo, SystemVersion};
 const INSTALL: &str = "Install Docker Engine, and run it as root";
 
 /// Why Warren refuses this engine, and what to do about it. `None` if it's supported.
-pub(super) fn objection(version: &SystemVersion, info: &SystemInfo) -> Option<String> {
+pub(super) fn unsupported_reason(version: &SystemVersion, info: &SystemInfo) -> Option<String> {
     if version.components.iter().flatten().any(|component| component.name.contains("Podman")) {
         return Some(format!("this is Podman, which Warren doesn't support. {INSTALL}"));
     }
@@ -36,7 +36,7 @@ mod tests {
 
     fn objection_to(component: &str, info: Value) -> Option<String> {
         let version = json!({ "Components": [{ "Name": component, "Version": "1" }] });
-        objection(&from_value(version).unwrap(), &from_value(info).unwrap())
+        unsupported_reason(&from_value(version).unwrap(), &from_value(info).unwrap())
     }
 
     #[test]

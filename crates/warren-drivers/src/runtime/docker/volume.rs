@@ -2,7 +2,7 @@
 
 use crate::disk_usage::{Limits, disk_usage};
 use crate::fingerprint::fingerprint;
-use crate::runtime::docker::client::{CHANGE, Client, READ, ours};
+use crate::runtime::docker::client::{CHANGE, Client, READ, scope_filter};
 use crate::runtime::docker::container;
 use crate::runtime::{ContainerKey, Fingerprint, RuntimeError, Scope, label};
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveVolumeOptions};
@@ -44,16 +44,18 @@ async fn try_remove(client: &Client, scope: &Scope, name: &VolumeName) -> Result
     if !container::check_volume(client, name).await? {
         return Ok(());
     }
+
     // Docker counts exited containers as using a volume too. Warren only keeps them for their logs.
-    let mut filters = ours(scope);
-    let ended = ["created", "exited", "dead"].map(str::to_owned);
-    filters.insert("status".to_owned(), ended.to_vec());
+    let mut filters = scope_filter(scope);
+    let stopped = ["created", "exited", "dead"].map(str::to_owned);
+    filters.insert("status".to_owned(), stopped.to_vec());
     filters.insert("volume".to_owned(), vec![name.to_string()]);
     let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
     let listing = client.docker.list_containers(Some(query));
     for container in client.call("listing containers", READ, listing).await? {
         container::remove(client, &ContainerKey(container.id.unwrap_or_default())).await?;
     }
+
     let call = client.docker.remove_volume(name.as_str(), None::<RemoveVolumeOptions>);
     match client.call(&format!("volume {name}"), CHANGE, call).await {
         Err(RuntimeError::NotFound { .. }) => Ok(()),
@@ -75,6 +77,7 @@ pub(super) async fn find_data(
             Err(error) => return Err(error),
         }
     }
+
     let label = format!("com.docker.compose.project={project}");
     let filters = std::collections::HashMap::from([("label".to_owned(), vec![label])]);
     let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
@@ -103,11 +106,13 @@ pub(super) async fn measure(
         Err(RuntimeError::NotFound { .. }) => return Ok(None),
         found => found?,
     };
+
     // With driver options, the data lives elsewhere, for example on an NFS server that might hang.
-    let is_here = found.driver == "local" && found.options.is_empty();
-    if !is_here || !found.labels.contains_key(label::VOLUME) {
+    let is_local = found.driver == "local" && found.options.is_empty();
+    if !is_local || !found.labels.contains_key(label::VOLUME) {
         return Ok(None);
     }
+
     let Ok(permit) = Arc::clone(measuring).acquire_owned().await else { return Ok(None) };
     let path = PathBuf::from(found.mountpoint);
     let measured = tokio::task::spawn_blocking(move || {
@@ -147,7 +152,11 @@ pub(super) async fn scan_mounts(
             }
         }
         // A tmpfs has no source.
-        paths.extend(mount.source.filter(|source| !source.is_empty()).map(PathBuf::from));
+        if let Some(source) = mount.source
+            && !source.is_empty()
+        {
+            paths.push(PathBuf::from(source));
+        }
     }
 
     let scan = tokio::task::spawn_blocking(move || fingerprint(&paths, SCAN_LIMITS));
