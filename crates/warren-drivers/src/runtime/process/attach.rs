@@ -22,6 +22,7 @@ pub(super) async fn start(
             why: "it was started before".to_owned(),
         });
     }
+
     runtime.start(id).await?;
     let lines = runtime.logs(id, LogOptions { follow: true, ..LogOptions::default() }).await?;
     let output = lines.map_ok(|line| OutputChunk {

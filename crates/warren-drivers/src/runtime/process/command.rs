@@ -37,8 +37,8 @@ pub(super) fn arguments(
 }
 
 /// A command's variables, prefixed for its helper.
-pub(super) fn variables(of: BTreeMap<String, String>) -> impl Iterator<Item = (String, String)> {
-    of.into_iter().map(|(name, value)| (format!("{VARIABLE}{name}"), value))
+pub(super) fn variables(env: BTreeMap<String, String>) -> impl Iterator<Item = (String, String)> {
+    env.into_iter().map(|(name, value)| (format!("{VARIABLE}{name}"), value))
 }
 
 fn own_variables() -> impl Iterator<Item = (OsString, OsString)> {
@@ -52,11 +52,11 @@ fn own_variables() -> impl Iterator<Item = (OsString, OsString)> {
 /// tasks would inherit them. Call this before the process opens files of its own.
 pub(super) fn close_inherited() {
     let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let numbers = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
-    let inherited: Vec<RawFd> = numbers.filter(|number| *number > 2).collect();
-    for number in inherited {
+    let fds = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
+    let inherited: Vec<RawFd> = fds.filter(|fd| *fd > 2).collect();
+    for fd in inherited {
         // One of these descriptors was for the directory listing, and is already closed.
-        let _ = nix::unistd::close(number);
+        let _ = nix::unistd::close(fd);
     }
 }
 
@@ -73,26 +73,28 @@ pub(super) fn restrict() -> io::Result<()> {
 pub(super) fn exec_command(mut args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let mut next =
         || args.next().ok_or_else(|| io::Error::other("only Warren itself runs this command"));
-    let (terminal, user, dir, program) = (next()?, next()?, next()?, next()?);
+    let terminal = next()?;
+    let user = next()?;
+    let dir = next()?;
+    let program = next()?;
+
     let mut command = Command::new(&program);
     // The process changes directory as the task's user.
     command.args(args).env_clear().envs(own_variables()).current_dir(dir);
-    let ids = user.to_str().and_then(|user| user.split_once(':')).map(|(uid, gid)| {
-        let number = |text: &str| text.parse::<u32>().map_err(io::Error::other);
-        Ok::<_, io::Error>((number(uid)?, number(gid)?))
-    });
-    let ids = ids.transpose()?;
-    if let Some((uid, gid)) = ids {
+    let ids = parse_user(&user)?;
+    if let Some(UserIds { uid, gid }) = ids {
         command.uid(uid).gid(gid);
     }
-    let terminal = if terminal.is_empty() { None } else { Some(take(&terminal)?) };
+
+    let terminal = if terminal.is_empty() { None } else { Some(acquire_terminal(&terminal)?) };
     if let Some(terminal) = &terminal {
-        if let Some((uid, gid)) = ids {
+        if let Some(UserIds { uid, gid }) = ids {
             fchown(terminal, Some(uid), Some(gid))?;
         }
-        let end = || terminal.try_clone().map(Stdio::from);
-        command.stdin(end()?).stdout(end()?).stderr(end()?);
+        let stdio = || terminal.try_clone().map(Stdio::from);
+        command.stdin(stdio()?).stdout(stdio()?).stderr(stdio()?);
     }
+
     restrict()?;
     let error = command.exec();
     let text = format!("{}: {error}", program.to_string_lossy());
@@ -103,8 +105,17 @@ pub(super) fn exec_command(mut args: impl Iterator<Item = OsString>) -> io::Resu
     Err(io::Error::new(error.kind(), text))
 }
 
+/// Parses the `uid:gid` argument, which is empty if the command keeps the helper's user.
+fn parse_user(argument: &OsStr) -> io::Result<Option<UserIds>> {
+    let Some((uid, gid)) = argument.to_str().and_then(|text| text.split_once(':')) else {
+        return Ok(None);
+    };
+    let number = |text: &str| text.parse::<u32>().map_err(io::Error::other);
+    Ok(Some(UserIds { uid: number(uid)?, gid: number(gid)? }))
+}
+
 /// Starts a new session with this controlling terminal.
-fn take(terminal: &OsStr) -> io::Result<File> {
+fn acquire_terminal(terminal: &OsStr) -> io::Result<File> {
     rustix::process::setsid()?;
     // The first terminal that the leader of a new session opens becomes its controlling terminal.
     File::options().read(true).write(true).open(terminal)

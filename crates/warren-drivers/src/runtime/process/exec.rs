@@ -1,6 +1,6 @@
 //! Exec for running tasks. Commands run directly on the host, with the task's environment, user and working directory.
 
-use crate::runtime::process::files::{Root, TaskRecord, blocking, not_found, unavailable};
+use crate::runtime::process::files::{Root, TaskRecord, read_task};
 use crate::runtime::process::lifecycle::refuse;
 use crate::runtime::process::user::{self, UserIds};
 use crate::runtime::process::{ProcessOptions, command, lifecycle, tty};
@@ -39,27 +39,25 @@ pub(super) async fn exec(
     id: &ContainerKey,
     spec: ExecSpec,
 ) -> Result<ExecSession, RuntimeError> {
-    let dir = root.task(id)?;
-    let look = move || Ok(dir.record()?.map(|record| (record, dir.live())));
-    let Some((record, live)) = blocking(root, look).await? else { return Err(not_found(id)) };
-    if live.map_err(|error| unavailable(root, &error))?.is_none() {
+    let (record, live) = read_task(root, id, |dir, record| Ok((record, dir.live()?))).await?;
+    if live.is_none() {
         let why = "it is not running".to_owned();
         return Err(RuntimeError::Conflict { what: format!("container {id}"), why });
     }
     if spec.command.is_empty() {
         return Err(refuse(id, "no command was given"));
     }
-    begin(options, id, &spec, &record)
+    spawn_command(options, id, &spec, &record)
 }
 
-fn begin(
+fn spawn_command(
     options: &ProcessOptions,
     id: &ContainerKey,
     spec: &ExecSpec,
     record: &TaskRecord,
 ) -> Result<ExecSession, RuntimeError> {
-    let asked = spec.user.as_deref().map(user::named_user).transpose();
-    let user = asked.map_err(|why| refuse(id, &why))?.or(record.user);
+    let requested = spec.user.as_deref().map(user::named_user).transpose();
+    let user = requested.map_err(|why| refuse(id, &why))?.or(record.user);
     let spawned = match spec.tty {
         Some(size) => on_terminal(options, spec, record, user, size),
         None => piped(options, spec, record, user),
@@ -94,6 +92,7 @@ fn piped(
     let stdin = if spec.stdin { Stdio::piped() } else { Stdio::null() };
     helper.process_group(0).stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = helper.spawn()?;
+
     let stdin = child.stdin.take().map(|stdin| Box::pin(stdin) as Pin<Box<dyn AsyncWrite + Send>>);
     let out = child.stdout.take().map(|out| chunks(out, OutputStream::Stdout));
     let err = child.stderr.take().map(|err| chunks(err, OutputStream::Stderr));
@@ -109,16 +108,17 @@ fn on_terminal(
     user: Option<UserIds>,
     size: TtySize,
 ) -> io::Result<ExecSession> {
-    let (outer, path) = tty::open(size)?;
+    let (master, path) = tty::open(size)?;
     let mut helper = helper(options, spec, record, user, Some(&path))?;
     // The helper gives the terminal to the command. Nobody reads the helper's own output.
     let child = helper.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+
     // Tokio can treat a terminal like the two ends of a pipe.
-    let input = TerminalInput(pipe::Sender::from_owned_fd_unchecked(outer.try_clone()?)?);
+    let input = TerminalInput(pipe::Sender::from_owned_fd_unchecked(master.try_clone()?)?);
     let stdin = spec.stdin.then(|| Box::pin(input) as Pin<Box<dyn AsyncWrite + Send>>);
-    let reading = pipe::Receiver::from_owned_fd_unchecked(outer.try_clone()?)?;
+    let reading = pipe::Receiver::from_owned_fd_unchecked(master.try_clone()?)?;
     let output = chunks(reading, OutputStream::Stdout);
-    let control = Control { child: Mutex::new(child), terminal: Some(outer) };
+    let control = Control { child: Mutex::new(child), terminal: Some(master) };
     Ok(ExecSession { stdin, output, control: Box::new(control) })
 }
 

@@ -87,6 +87,7 @@ impl Root {
 
     pub(super) fn make(&self) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
+
         // Whoever owns this directory controls what runs here, and its parent may be world-writable.
         let found = std::fs::symlink_metadata(&self.0)?;
         if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
@@ -96,6 +97,7 @@ impl Root {
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
+
         for dir in [&self.0, &self.store(), &self.tasks()] {
             make_traversable(dir)?;
         }
@@ -169,6 +171,7 @@ impl TaskDir {
         if let Some(run) = self.live()? {
             return Ok(ContainerState::Running(nanos(run.since_ms)));
         }
+
         // Read this after checking the processes, to catch an exit that was recorded in between.
         let exit = match self.exit_of(&run)? {
             Some(exit) => Exit {
@@ -198,11 +201,11 @@ impl TaskDir {
                 return Ok(None);
             }
         };
-        let (id, address) = (id.clone(), Some(record.address));
+
         Ok(Some(Container {
-            id,
+            id: id.clone(),
             labels,
-            address,
+            address: Some(record.address),
             state: self.state()?,
             health: None,
             oom_kills: None,
@@ -217,6 +220,20 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Result<T, RuntimeError> {
     let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);
     done.flatten().map_err(|error| unavailable(root, &error))
+}
+
+/// Runs `read` on a task's directory and record, on the blocking thread pool. Fails if there's no such task.
+pub(super) async fn read_task<T: Send + 'static>(
+    root: &Root,
+    id: &ContainerKey,
+    read: impl FnOnce(TaskDir, TaskRecord) -> io::Result<T> + Send + 'static,
+) -> Result<T, RuntimeError> {
+    let dir = root.task(id)?;
+    let work = move || match dir.record()? {
+        Some(record) => read(dir, record).map(Some),
+        None => Ok(None),
+    };
+    blocking(root, work).await?.ok_or_else(|| not_found(id))
 }
 
 pub(super) fn unavailable(root: &Root, error: &io::Error) -> RuntimeError {

@@ -3,7 +3,7 @@
 use crate::remove::remove_tree;
 use crate::runtime::process::files::{
     Root, RunRecord, TaskDir, TaskRecord, blocking, make_traversable, not_found, private,
-    unavailable, write_json,
+    read_task, unavailable, write_json,
 };
 use crate::runtime::process::user::{self, UserIds};
 use crate::runtime::process::{ProcessOptions, store, supervise};
@@ -20,13 +20,14 @@ use tokio::process::Command;
 use warren_core::spec::{Signal, Template};
 
 /// The timeout for starting a task. Reading a large binary from a slow disk takes seconds.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a task may take to exit after SIGKILL. Any longer means that it's stuck in the kernel.
-const KILL: Duration = Duration::from_secs(15);
+const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The initial and maximum backoff when polling for a task to exit. Each poll is a few reads from `/proc`.
-const POLL_BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
+const POLL_BACKOFF_MIN: Duration = Duration::from_millis(2);
+const POLL_BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 /// Maximum length of a supervisor's reply.
 const REPLY_BYTES_MAX: u64 = 4096;
@@ -53,16 +54,18 @@ pub(super) async fn create(
     let user = user::of_task(spec.template.user.as_deref(), spec.address);
     let user = user.map_err(|why| refuse(&id, &why))?;
     store::check(root, &spec.image).await?;
+
     let dir = root.task(&id)?;
     if let Some(user) = user {
         check_access(root, &id, spec, &dir, user).await?;
     }
+
     let record = record(root, options, spec, user, &dir)?;
     let labels = spec.labels.clone();
-    let outcome = blocking(root, move || make(&dir, &record, &labels)).await?;
+    let outcome = blocking(root, move || create_dir(&dir, &record, &labels)).await?;
     match outcome {
-        Made::Ours => Ok(id),
-        Made::Foreign(path) => Err(RuntimeError::Conflict {
+        DirOwner::Ours => Ok(id),
+        DirOwner::Foreign(path) => Err(RuntimeError::Conflict {
             what: format!("container {id}"),
             why: format!("{} exists, but does not belong to this task: remove it", path.display()),
         }),
@@ -78,32 +81,38 @@ async fn check_access(
     user: UserIds,
 ) -> Result<(), RuntimeError> {
     let mut own = vec![dir.path.clone()];
-    own.extend(spec.files.as_ref().map(|files| files.dir.clone()));
-    // With a file name appended, the check includes the working directory itself.
-    let inside = spec.template.working_dir.iter().map(|dir| Path::new(dir).join("x"));
-    let working_dir: Vec<PathBuf> = inside.collect();
-    let look =
-        move || Ok((user::first_closed(&own, user)?, user::first_closed(&working_dir, user)?));
-    let uid = user.uid;
-    match blocking(root, look).await? {
-        (None, None) => Ok(()),
-        (Some(closed), _) => Err(refuse(
-            id,
-            &format!(
-                "its user {uid} cannot pass through {} to the task's directory: give the node a data directory that \
-                 every user can reach, such as /var/lib/warren (--data-dir)",
-                closed.display()
-            ),
-        )),
-        (None, Some(closed)) => Err(refuse(
-            id,
-            &format!(
-                "its user {uid} cannot pass through {} to the working directory: leave the working directory out, or \
-                 name one that every user can reach",
-                closed.display()
-            ),
-        )),
+    if let Some(files) = &spec.files {
+        own.push(files.dir.clone());
     }
+    // With a file name appended, the check includes the working directory itself.
+    let working_dir = spec.template.working_dir.as_ref().map(|dir| Path::new(dir).join("x"));
+
+    let read = move || {
+        Ok((
+            user::first_inaccessible(&own, user)?,
+            user::first_inaccessible(working_dir.as_slice(), user)?,
+        ))
+    };
+    let (own_blocker, working_dir_blocker) = blocking(root, read).await?;
+
+    let uid = user.uid;
+    if let Some(blocker) = own_blocker {
+        let why = format!(
+            "its user {uid} cannot pass through {} to the task's directory: give the node a data directory that \
+             every user can reach, such as /var/lib/warren (--data-dir)",
+            blocker.display()
+        );
+        return Err(refuse(id, &why));
+    }
+    if let Some(blocker) = working_dir_blocker {
+        let why = format!(
+            "its user {uid} cannot pass through {} to the working directory: leave the working directory out, or \
+             name one that every user can reach",
+            blocker.display()
+        );
+        return Err(refuse(id, &why));
+    }
+    Ok(())
 }
 
 pub(super) fn refuse(id: &ContainerKey, why: &str) -> RuntimeError {
@@ -138,12 +147,14 @@ fn check(id: &ContainerKey, spec: &ContainerSpec) -> Result<(), RuntimeError> {
         working_dir: _,
         files: _,
     } = &spec.template;
+
     if let Some(key) = spec.template.container_key() {
         let why = format!(
             "{key} needs a container: leave it out, or run the service on a node with Docker"
         );
         return Err(refuse(id, &why));
     }
+
     if let Some(mount) = mounts.first() {
         let why = format!(
             "processes cannot have a mount at {}: leave the mount out and use paths of the node, or \
@@ -152,6 +163,7 @@ fn check(id: &ContainerKey, spec: &ContainerSpec) -> Result<(), RuntimeError> {
         );
         return Err(refuse(id, &why));
     }
+
     if let Some(port) = ports.iter().find(|port| port.host.is_some()) {
         let why = format!(
             "processes cannot have a host port for their port {}: use the name of the service in \
@@ -160,6 +172,7 @@ fn check(id: &ContainerKey, spec: &ContainerSpec) -> Result<(), RuntimeError> {
         );
         return Err(refuse(id, &why));
     }
+
     if !spec.address.is_loopback() {
         return Err(refuse(
             id,
@@ -189,15 +202,16 @@ fn record(
     dir: &TaskDir,
 ) -> Result<TaskRecord, RuntimeError> {
     let template = &spec.template;
-    let mut words = template.command.iter().chain(&template.args).cloned();
-    let name = if template.command.is_empty() { None } else { words.next() };
+    let mut argv = template.command.iter().chain(&template.args).cloned();
+    let name = if template.command.is_empty() { None } else { argv.next() };
+
     Ok(TaskRecord {
         labels: spec.labels.to_map(),
         address: spec.address,
         program: store::path(root, &spec.image)?,
         original: template.image.as_str().into(),
         name: name.unwrap_or_else(|| template.image.to_string()),
-        args: words.collect(),
+        args: argv.collect(),
         env: environment(spec, dir),
         user,
         working_dir: template.working_dir.as_ref().map_or_else(|| dir.file("work"), PathBuf::from),
@@ -219,34 +233,38 @@ fn environment(spec: &ContainerSpec, dir: &TaskDir) -> BTreeMap<String, String> 
     environment
 }
 
-enum Made {
+/// Whose directory is at the task's path.
+enum DirOwner {
     Ours,
     Foreign(PathBuf),
 }
 
 /// Creates the directory under a temporary name, and renames it once it's complete.
-fn make(dir: &TaskDir, record: &TaskRecord, labels: &Labels) -> io::Result<Made> {
-    let new = beside(&dir.path, "new");
-    remove_tree(&new)?;
-    make_traversable(&new)?;
-    std::fs::DirBuilder::new().mode(0o700).create(new.join("work"))?;
+fn create_dir(dir: &TaskDir, record: &TaskRecord, labels: &Labels) -> io::Result<DirOwner> {
+    let staging = hidden_sibling(&dir.path, "new");
+    remove_tree(&staging)?;
+    make_traversable(&staging)?;
+    std::fs::DirBuilder::new().mode(0o700).create(staging.join("work"))?;
     if let Some(UserIds { uid, gid }) = record.user {
-        chown(new.join("work"), Some(uid), Some(gid)).map_err(|error| {
+        chown(staging.join("work"), Some(uid), Some(gid)).map_err(|error| {
             let why = format!("cannot give the directory to user {uid} of the task: {error}");
             io::Error::new(error.kind(), why)
         })?;
     }
-    write_json(&new.join("task.json"), record)?;
-    match std::fs::rename(&new, &dir.path) {
-        Ok(()) => return Ok(Made::Ours),
+    write_json(&staging.join("task.json"), record)?;
+
+    match std::fs::rename(&staging, &dir.path) {
+        Ok(()) => return Ok(DirOwner::Ours),
         Err(error) if is_occupied(&error) => {}
         Err(error) => return Err(error),
     }
-    remove_tree(&new)?;
+
+    // The directory already exists. That's fine if an earlier attempt created it for the same task.
+    remove_tree(&staging)?;
     let found = dir.record().ok().flatten();
     let found = found.and_then(|found| Labels::from_map(&found.labels.into_iter().collect()).ok());
     let is_ours = found.is_some_and(|found| found.is_same_task(labels));
-    Ok(if is_ours { Made::Ours } else { Made::Foreign(dir.path.clone()) })
+    Ok(if is_ours { DirOwner::Ours } else { DirOwner::Foreign(dir.path.clone()) })
 }
 
 fn is_occupied(error: &io::Error) -> bool {
@@ -259,7 +277,7 @@ fn is_occupied(error: &io::Error) -> bool {
 }
 
 /// A hidden sibling of `path`.
-fn beside(path: &Path, kind: &str) -> PathBuf {
+fn hidden_sibling(path: &Path, kind: &str) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{kind}-{name}"))
 }
@@ -269,15 +287,16 @@ pub(super) async fn start(
     options: &ProcessOptions,
     id: &ContainerKey,
 ) -> Result<(), RuntimeError> {
-    let late = |_| RuntimeError::Timeout { what: "starting the task".to_owned(), after: START };
+    let timed_out =
+        |_| RuntimeError::Timeout { what: "starting the task".to_owned(), after: START_TIMEOUT };
     let started = async {
         // The previous run's supervisor is still exiting, or another attempt is just starting the task.
         while !try_start(root, options, id).await? {
-            tokio::time::sleep(POLL_BACKOFF.1).await;
+            tokio::time::sleep(POLL_BACKOFF_MAX).await;
         }
         Ok(())
     };
-    tokio::time::timeout(START, started).await.map_err(late)?
+    tokio::time::timeout(START_TIMEOUT, started).await.map_err(timed_out)?
 }
 
 /// Starts a task unless it is running. Returns `false` if the task has a supervisor but is not running.
@@ -287,17 +306,19 @@ async fn try_start(
     id: &ContainerKey,
 ) -> Result<bool, RuntimeError> {
     let dir = root.task(id)?;
-    let (at, this) = (root.clone(), dir.clone());
-    let Some(ready) = blocking(root, move || ready(&at, &this)).await? else {
-        return Err(not_found(id));
+    let check = {
+        let root = root.clone();
+        let dir = dir.clone();
+        move || check_start(&root, &dir)
     };
-    match ready {
-        Ready::Runs => Ok(true),
-        Ready::Taken { by, address } => Err(RuntimeError::Conflict {
+
+    match blocking(root, check).await?.ok_or_else(|| not_found(id))? {
+        StartCheck::AlreadyRunning => Ok(true),
+        StartCheck::AddressInUse { by, address } => Err(RuntimeError::Conflict {
             what: format!("container {id}"),
             why: format!("its address {address} is in use by container {by}"),
         }),
-        Ready::Free => match supervisor(root, options, &dir).await?.as_str() {
+        StartCheck::Startable => match spawn_supervisor(root, options, &dir).await?.as_str() {
             supervise::STARTED => Ok(true),
             supervise::BUSY => Ok(false),
             "" => Err(unavailable(root, &io::Error::other("the supervisor did not respond"))),
@@ -306,29 +327,30 @@ async fn try_start(
     }
 }
 
-enum Ready {
-    Free,
-    Runs,
-    Taken { by: ContainerKey, address: Ipv4Addr },
+/// Whether a task can be started.
+enum StartCheck {
+    Startable,
+    AlreadyRunning,
+    AddressInUse { by: ContainerKey, address: Ipv4Addr },
 }
 
-fn ready(root: &Root, dir: &TaskDir) -> io::Result<Option<Ready>> {
+fn check_start(root: &Root, dir: &TaskDir) -> io::Result<Option<StartCheck>> {
     let Some(record) = dir.record()? else { return Ok(None) };
     if dir.live()?.is_some() {
-        return Ok(Some(Ready::Runs));
+        return Ok(Some(StartCheck::AlreadyRunning));
     }
     for (by, other) in root.all()? {
         let same = other.record()?.is_some_and(|other| other.address == record.address);
         if same && other.path != dir.path && other.live()?.is_some() {
-            return Ok(Some(Ready::Taken { by, address: record.address }));
+            return Ok(Some(StartCheck::AddressInUse { by, address: record.address }));
         }
     }
-    Ok(Some(Ready::Free))
+    Ok(Some(StartCheck::Startable))
 }
 
 /// Starts a supervisor and returns its first line of output, after which it runs independently. If it exits before this
 /// process, Tokio's orphan queue reaps it.
-async fn supervisor(
+async fn spawn_supervisor(
     root: &Root,
     options: &ProcessOptions,
     dir: &TaskDir,
@@ -336,6 +358,7 @@ async fn supervisor(
     let failed = |error: io::Error| unavailable(root, &error);
     let errors = dir.file("supervisor.log");
     let errors = blocking(root, move || private().append(true).open(errors)).await?;
+
     let mut child = command(options)
         .map_err(failed)?
         .args([supervise::RUN.as_ref(), dir.path.as_os_str()])
@@ -346,6 +369,7 @@ async fn supervisor(
         .stderr(errors)
         .spawn()
         .map_err(failed)?;
+
     let reply = child.stdout.take().ok_or_else(|| failed(io::Error::other("no output")))?;
     let mut line = String::new();
     let mut reply = BufReader::new(reply.take(REPLY_BYTES_MAX));
@@ -355,19 +379,17 @@ async fn supervisor(
 
 /// The supervisor's command, without its last arguments.
 pub(super) fn command(options: &ProcessOptions) -> io::Result<Command> {
-    let mut words = options.supervisor.iter();
-    let program = words.next().ok_or_else(|| io::Error::other("no supervisor command is set"))?;
+    let mut argv = options.supervisor.iter();
+    let program = argv.next().ok_or_else(|| io::Error::other("no supervisor command is set"))?;
     let mut command = Command::new(program);
     // This is what `ps` shows. The executable itself is often `/proc/self/exe`.
-    command.arg0("warren").args(words);
+    command.arg0("warren").args(argv);
     Ok(command)
 }
 
 /// The current run of an existing container. `None` if it is not running.
 async fn live(root: &Root, id: &ContainerKey) -> Result<Option<RunRecord>, RuntimeError> {
-    let dir = root.task(id)?;
-    let look = move || dir.record()?.is_some().then(|| dir.live()).transpose();
-    blocking(root, look).await?.ok_or_else(|| not_found(id))
+    read_task(root, id, |dir, _| dir.live()).await
 }
 
 pub(super) async fn stop(
@@ -379,7 +401,7 @@ pub(super) async fn stop(
     let Some(run) = live(root, id).await? else { return Ok(()) };
     let signal = signal(id, stop_signal)?;
     blocking(root, move || run.task.signal(signal)).await?;
-    match tokio::time::timeout(limit, ended(root, id)).await {
+    match tokio::time::timeout(limit, wait_for_exit(root, id)).await {
         Ok(ended) => ended,
         Err(_) => kill(root, id).await,
     }
@@ -389,17 +411,17 @@ pub(super) async fn kill(root: &Root, id: &ContainerKey) -> Result<(), RuntimeEr
     let Some(run) = live(root, id).await? else { return Ok(()) };
     blocking(root, move || run.task.kill_all()).await?;
     let what = || format!("the end of container {id}");
-    tokio::time::timeout(KILL, ended(root, id))
+    tokio::time::timeout(KILL_TIMEOUT, wait_for_exit(root, id))
         .await
-        .map_err(|_| RuntimeError::Timeout { what: what(), after: KILL })?
+        .map_err(|_| RuntimeError::Timeout { what: what(), after: KILL_TIMEOUT })?
 }
 
 /// Waits until the task has exited and that has been recorded, or until its supervisor is gone too.
-async fn ended(root: &Root, id: &ContainerKey) -> Result<(), RuntimeError> {
-    let (mut pause, longest) = POLL_BACKOFF;
+async fn wait_for_exit(root: &Root, id: &ContainerKey) -> Result<(), RuntimeError> {
+    let mut pause = POLL_BACKOFF_MIN;
     while live(root, id).await?.is_some() {
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(longest);
+        pause = (pause * 2).min(POLL_BACKOFF_MAX);
     }
     Ok(())
 }
@@ -410,10 +432,11 @@ pub(super) async fn remove(root: &Root, id: &ContainerKey) -> Result<(), Runtime
         Err(RuntimeError::NotFound { .. }) => return Ok(()),
         Err(error) => return Err(error),
     }
+
     let dir = root.task(id)?;
     blocking(root, move || {
         // Rename the directory first, so that nobody sees a half-deleted task.
-        let gone = beside(&dir.path, "gone");
+        let gone = hidden_sibling(&dir.path, "gone");
         remove_tree(&gone)?;
         std::fs::rename(&dir.path, &gone)?;
         remove_tree(&gone)

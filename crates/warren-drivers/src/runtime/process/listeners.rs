@@ -34,8 +34,9 @@ fn listeners(protocol: Protocol) -> impl Iterator<Item = Listener> {
 /// A user's processes can't be listed, or don't exit.
 pub fn end_listeners(port: u16, supervisor: &[OsString]) -> io::Result<bool> {
     let all = listeners(Protocol::Tcp).chain(listeners(Protocol::Udp));
-    let users = all.filter(|one| one.address.port() == port).map(|one| one.uid);
+    let users = all.filter(|socket| socket.address.port() == port).map(|socket| socket.uid);
     let users: BTreeSet<u32> = users.filter(|uid| UserIds::is_of_task(*uid)).collect();
+
     let [program, arguments @ ..] = supervisor else {
         return Err(io::Error::other("no supervisor command is set"));
     };
@@ -52,7 +53,7 @@ pub fn end_listeners(port: u16, supervisor: &[OsString]) -> io::Result<bool> {
 #[must_use]
 pub fn listener_at(address: SocketAddr, protocol: Protocol) -> Option<String> {
     let mut sockets = listeners(protocol);
-    let socket = sockets.find(|one| conflicts(one.address, address))?;
+    let socket = sockets.find(|socket| conflicts(socket.address, address))?;
     let pid = owner(socket.inode)?;
     let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     Some(format!("{} (process {pid})", name.trim()))
@@ -65,7 +66,7 @@ pub fn listener_at(address: SocketAddr, protocol: Protocol) -> Option<String> {
 /// A process doesn't exit.
 pub fn end_lost_listeners(dir: &Path) -> io::Result<bool> {
     let table = std::fs::read_to_string("/proc/net/unix")?;
-    let mut were_any = false;
+    let mut killed_any = false;
     for (path, inode) in table.lines().filter_map(parse_unix) {
         if !path.starts_with(dir) || path.exists() {
             continue;
@@ -74,10 +75,10 @@ pub fn end_lost_listeners(dir: &Path) -> io::Result<bool> {
         let found = process_with(inode, |process| vec![process.join("fd/0")]);
         if let Some(process) = found.and_then(|pid| proc::Process::of(pid).ok()) {
             process.end()?;
-            were_any = true;
+            killed_any = true;
         }
     }
-    Ok(were_any)
+    Ok(killed_any)
 }
 
 /// Parses a socket's path and inode from a line of `/proc/net/unix`, if it has a path.
@@ -97,7 +98,7 @@ fn owner(inode: u64) -> Option<u32> {
 /// A process that holds the socket with this inode among the descriptors that `files` selects.
 fn process_with(inode: u64, files: impl Fn(&Path) -> Vec<PathBuf>) -> Option<u32> {
     let wanted = format!("socket:[{inode}]");
-    let has_it = |process: &Path| {
+    let holds_socket = |process: &Path| {
         let files = files(process).into_iter();
         let mut links = files.filter_map(|file| std::fs::read_link(file).ok());
         links.any(|link| link.as_os_str() == wanted.as_str())
@@ -105,15 +106,15 @@ fn process_with(inode: u64, files: impl Fn(&Path) -> Vec<PathBuf>) -> Option<u32
     let mut entries = std::fs::read_dir("/proc").ok()?.flatten();
     entries.find_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
-        has_it(&entry.path()).then_some(pid)
+        holds_socket(&entry.path()).then_some(pid)
     })
 }
 
 /// Whether a socket bound to `taken` conflicts with listening at `address`. One on `[::]` is usually dual-stack.
 fn conflicts(taken: SocketAddr, address: SocketAddr) -> bool {
-    let is_everywhere = taken.ip().is_unspecified() && (taken.is_ipv6() || address.is_ipv4());
+    let is_wildcard = taken.ip().is_unspecified() && (taken.is_ipv6() || address.is_ipv4());
     taken.port() == address.port()
-        && (is_everywhere || taken.ip().to_canonical() == address.ip().to_canonical())
+        && (is_wildcard || taken.ip().to_canonical() == address.ip().to_canonical())
 }
 
 #[cfg(test)]

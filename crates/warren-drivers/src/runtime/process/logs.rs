@@ -3,7 +3,7 @@
 //! A record is `<nanoseconds since 1970> <o or e> <line>` and a newline. When `log` is full, it's rotated to `log.1`,
 //! so a reader at EOF has to check whether `log` is now a different file.
 
-use crate::runtime::process::files::{Root, TaskDir, not_found, private, unavailable};
+use crate::runtime::process::files::{Root, TaskDir, private, read_task, unavailable};
 use crate::runtime::{
     BoxStream, ContainerKey, LOG_LINE_BYTES_MAX, LogLine, LogOptions, OutputStream, RuntimeError,
 };
@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 /// How often a reader with `follow` polls for new lines.
-const FOLLOW: Duration = Duration::from_millis(100);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The size of one read.
 const CHUNK_BYTES: usize = 1 << 16;
@@ -50,12 +50,14 @@ impl Writer {
         let mut record = format!("{} {mark} ", since.as_nanos()).into_bytes();
         record.extend_from_slice(line);
         record.push(b'\n');
+
         let length = u64::try_from(record.len()).unwrap_or(u64::MAX);
         if self.size > 0 && self.size + length > self.file_bytes_max {
             std::fs::rename(self.dir.file("log"), self.dir.file("log.1"))?;
             self.file = append(&self.dir)?;
             self.size = 0;
         }
+
         // The whole record is written at once, so that a reader never waits long for the rest of a line.
         self.file.write_all(&record)?;
         self.size += length;
@@ -72,31 +74,26 @@ pub(super) async fn read(
     id: &ContainerKey,
     options: LogOptions,
 ) -> Result<BoxStream<LogLine>, RuntimeError> {
-    let dir = root.task(id)?;
-    let since = options.since;
-    let begin = move || -> io::Result<Option<(Reader, VecDeque<LogLine>)>> {
-        if dir.record()?.is_none() {
-            return Ok(None);
-        }
+    let LogOptions { follow, tail, since } = options;
+    let open = read_task(root, id, move |dir, _| {
         let mut reader = Reader::open(dir)?;
         // Without `tail`, nothing is read in advance.
-        let last = options.tail.map_or_else(|| Ok(VecDeque::new()), |n| reader.last(n))?;
-        Ok(Some((reader, last)))
-    };
-    let at = root.clone();
-    let Some((reader, last)) = super::files::blocking(root, begin).await? else {
-        return Err(not_found(id));
-    };
-    let follow = options.follow;
-    let rest = stream::try_unfold(Some(reader), move |reader| {
-        let at = at.clone();
-        async move {
-            let Some(reader) = reader else { return Ok(None) };
-            reader.next(follow).await.map_err(|error| unavailable(&at, &error))
-        }
+        let last = match tail {
+            Some(count) => reader.last(count)?,
+            None => VecDeque::new(),
+        };
+        Ok((reader, last))
     });
-    let lines = stream::iter(last.into_iter().map(Ok))
-        .chain(rest.map_ok(|lines| stream::iter(lines.into_iter().map(Ok))).try_flatten());
+    let (reader, last) = open.await?;
+
+    let root = root.clone();
+    let batches = stream::try_unfold(reader, move |reader| {
+        let root = root.clone();
+        async move { reader.next(follow).await.map_err(|error| unavailable(&root, &error)) }
+    });
+    let rest = batches.map_ok(|lines| stream::iter(lines.into_iter().map(Ok))).try_flatten();
+
+    let lines = stream::iter(last.into_iter().map(Ok)).chain(rest);
     let recent = lines
         .try_filter(move |line| futures::future::ready(since.is_none_or(|since| line.at >= since)));
     Ok(recent.boxed())
@@ -136,19 +133,19 @@ impl Reader {
 
     /// Returns the next lines, and the reader after them. The log has ended only if a read finds nothing and the task
     /// had already exited before it.
-    async fn next(mut self, follow: bool) -> io::Result<Option<(Vec<LogLine>, Option<Self>)>> {
+    async fn next(mut self, follow: bool) -> io::Result<Option<(Vec<LogLine>, Self)>> {
         loop {
-            let look = move || -> io::Result<_> {
+            let poll = move || -> io::Result<_> {
                 let live = follow && self.dir.live()?.is_some();
                 let lines = self.read()?;
                 Ok((self, lines, live))
             };
-            let looked = tokio::task::spawn_blocking(look).await.map_err(io::Error::other)??;
-            let (reader, lines, live) = looked;
+            let polled = tokio::task::spawn_blocking(poll).await.map_err(io::Error::other)??;
+            let (reader, lines, live) = polled;
             self = reader;
             match lines {
-                Some(lines) => return Ok(Some((lines, Some(self)))),
-                None if live => tokio::time::sleep(FOLLOW).await,
+                Some(lines) => return Ok(Some((lines, self))),
+                None if live => tokio::time::sleep(FOLLOW_INTERVAL).await,
                 None => return Ok(None),
             }
         }
@@ -208,6 +205,7 @@ impl Reader {
             }
             return Vec::new();
         };
+
         let rest = self.partial.split_off(end + 1);
         let whole = Bytes::from(std::mem::replace(&mut self.partial, rest));
         let records = whole[..end].split(|byte| *byte == b'\n');

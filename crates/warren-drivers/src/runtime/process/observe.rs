@@ -1,6 +1,6 @@
 //! The state, resource usage and events of tasks.
 
-use crate::runtime::process::files::{Root, blocking, not_found};
+use crate::runtime::process::files::{Root, blocking, not_found, read_task};
 use crate::runtime::process::proc;
 use crate::runtime::sockets::of_processes;
 use crate::runtime::{
@@ -15,10 +15,10 @@ use warren_core::smoke::Sockets;
 use warren_core::units::{Bytes, MilliCpu};
 
 /// How often an event listener polls for changes. Each poll is one `stat`.
-const LISTEN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The coarsest mtime resolution. If the last change is more recent than this, another one could get the same mtime.
-const COARSE: Duration = Duration::from_millis(50);
+const MTIME_RESOLUTION: Duration = Duration::from_millis(50);
 
 pub(super) fn info() -> io::Result<RuntimeInfo> {
     let name = rustix::system::uname();
@@ -38,15 +38,17 @@ pub(super) fn info() -> io::Result<RuntimeInfo> {
 }
 
 pub(super) async fn list(root: &Root, scope: &Scope) -> Result<Vec<Container>, RuntimeError> {
-    let (at, scope) = (root.clone(), scope.clone());
-    blocking(root, move || list_now(&at, &scope)).await
+    let owned_root = root.clone();
+    let scope = scope.clone();
+    blocking(root, move || list_blocking(&owned_root, &scope)).await
 }
 
-fn list_now(root: &Root, scope: &Scope) -> io::Result<Vec<Container>> {
+fn list_blocking(root: &Root, scope: &Scope) -> io::Result<Vec<Container>> {
     let mut containers = Vec::new();
     for (id, dir) in root.all()? {
         match dir.container(&id) {
-            Ok(container) => containers.extend(container.filter(|c| c.labels.is_in(scope))),
+            Ok(Some(container)) if container.labels.is_in(scope) => containers.push(container),
+            Ok(_) => {}
             // A corrupt task directory must not hide the other tasks.
             Err(error) => tracing::warn!(container = %id, %error, "cannot read a task directory"),
         }
@@ -57,38 +59,35 @@ fn list_now(root: &Root, scope: &Scope) -> io::Result<Vec<Container>> {
 
 pub(super) async fn inspect(root: &Root, id: &ContainerKey) -> Result<Container, RuntimeError> {
     let dir = root.task(id)?;
-    let this = id.clone();
-    blocking(root, move || dir.container(&this)).await?.ok_or_else(|| not_found(id))
+    let owned_id = id.clone();
+    blocking(root, move || dir.container(&owned_id)).await?.ok_or_else(|| not_found(id))
 }
 
 pub(super) async fn stats(root: &Root, id: &ContainerKey) -> Result<Stats, RuntimeError> {
-    let dir = root.task(id)?;
-    let look = move || {
-        let Some(record) = dir.record()? else { return Ok(None) };
-        let family = dir.live()?.map(|run| run.task.family()).unwrap_or_default();
-        let found: Vec<_> = family.iter().filter_map(|pid| proc::stat(*pid).ok()).collect();
+    let stats = read_task(root, id, |dir, record| {
+        let pids = dir.live()?.map(|run| run.task.process_tree()).unwrap_or_default();
+        let found: Vec<_> = pids.iter().filter_map(|pid| proc::stat(*pid).ok()).collect();
         let stats = Stats {
             cpu: found.iter().map(|stat| stat.cpu).sum(),
-            memory: Bytes(proc::memory(&family)),
+            memory: Bytes(proc::memory(&pids)),
             memory_limit: record.memory_limit.map(Bytes),
             // A task over its limit is killed as a whole, so a live run has had no OOM kills.
             oom_kills: Some(0),
         };
-        Ok(Some((!found.is_empty()).then_some(stats)))
-    };
-    let running = blocking(root, look).await?.ok_or_else(|| not_found(id))?;
-    running.ok_or_else(|| idle(id))
+        Ok((!found.is_empty()).then_some(stats))
+    });
+    stats.await?.ok_or_else(|| not_running(id))
 }
 
 pub(super) async fn processes(root: &Root, id: &ContainerKey) -> Result<Vec<u32>, RuntimeError> {
     let dir = root.task(id)?;
-    let look = move || {
+    let read = move || {
         let known = dir.record()?.is_some();
-        let processes = dir.live()?.map(|run| run.task.family()).unwrap_or_default();
+        let processes = dir.live()?.map(|run| run.task.process_tree()).unwrap_or_default();
         Ok(known.then_some(processes))
     };
-    let processes = blocking(root, look).await?.ok_or_else(|| not_found(id))?;
-    if processes.is_empty() { Err(idle(id)) } else { Ok(processes) }
+    let processes = blocking(root, read).await?.ok_or_else(|| not_found(id))?;
+    if processes.is_empty() { Err(not_running(id)) } else { Ok(processes) }
 }
 
 pub(super) async fn sockets(
@@ -100,52 +99,58 @@ pub(super) async fn sockets(
     blocking(root, move || of_processes(&pids, address).map(Some)).await
 }
 
-fn idle(id: &ContainerKey) -> RuntimeError {
-    let (what, why) = (format!("container {id}"), "it is not running".to_owned());
-    RuntimeError::Conflict { what, why }
+fn not_running(id: &ContainerKey) -> RuntimeError {
+    RuntimeError::Conflict { what: format!("container {id}"), why: "it is not running".to_owned() }
 }
 
 /// An event listener's state.
-struct Seen {
+struct Watcher {
     root: Root,
     scope: Scope,
-    /// The time of the last change, and the states of all started tasks at that time. `None` before the first poll.
-    last: Option<(SystemTime, BTreeMap<ContainerKey, ContainerState>)>,
+    /// `None` before the first poll.
+    last: Option<Snapshot>,
+}
+
+/// The states of all started tasks after the last change.
+struct Snapshot {
+    changed: SystemTime,
+    states: BTreeMap<ContainerKey, ContainerState>,
 }
 
 pub(super) fn events(root: &Root, scope: &Scope) -> BoxStream<()> {
-    let seen = Seen { root: root.clone(), scope: scope.clone(), last: None };
-    stream::try_unfold(seen, |mut seen| async move {
+    let watcher = Watcher { root: root.clone(), scope: scope.clone(), last: None };
+    stream::try_unfold(watcher, |mut watcher| async move {
         loop {
-            let root = seen.root.clone();
-            let look = blocking(&root, move || seen.look().map(|has_changed| (has_changed, seen)));
-            let (has_changed, looked) = look.await?;
-            seen = looked;
+            let root = watcher.root.clone();
+            let poll =
+                blocking(&root, move || watcher.poll().map(|has_changed| (has_changed, watcher)));
+            let (has_changed, polled) = poll.await?;
+            watcher = polled;
             if has_changed {
-                return Ok(Some(((), seen)));
+                return Ok(Some(((), watcher)));
             }
-            tokio::time::sleep(LISTEN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     })
     .boxed()
 }
 
-impl Seen {
+impl Watcher {
     /// Whether a task has started or exited since the last call.
-    fn look(&mut self) -> io::Result<bool> {
+    fn poll(&mut self) -> io::Result<bool> {
         let changed = std::fs::metadata(self.root.changed())?.modified()?;
-        let is_over = changed.elapsed().is_ok_and(|age| age > COARSE);
-        if is_over && self.last.as_ref().is_some_and(|(last, _)| *last == changed) {
+        let is_settled = changed.elapsed().is_ok_and(|age| age > MTIME_RESOLUTION);
+        if is_settled && self.last.as_ref().is_some_and(|last| last.changed == changed) {
             return Ok(false);
         }
-        let all = list_now(&self.root, &self.scope)?.into_iter();
+
+        let all = list_blocking(&self.root, &self.scope)?.into_iter();
         let started = all.filter(|task| task.state != ContainerState::Created);
-        let now: BTreeMap<_, _> = started.map(|task| (task.id, task.state)).collect();
-        let has_changed = self
-            .last
-            .as_ref()
-            .is_some_and(|(_, before)| now.iter().any(|(id, state)| before.get(id) != Some(state)));
-        self.last = Some((changed, now));
+        let states: BTreeMap<_, _> = started.map(|task| (task.id, task.state)).collect();
+        let has_changed = self.last.as_ref().is_some_and(|last| {
+            states.iter().any(|(id, state)| last.states.get(id) != Some(state))
+        });
+        self.last = Some(Snapshot { changed, states });
         Ok(has_changed)
     }
 }

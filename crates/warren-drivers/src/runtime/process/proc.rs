@@ -91,11 +91,12 @@ impl Process {
 
     /// Kills the process, all its descendants, and all members of the process group that it leads.
     pub(super) fn kill_all(self) -> io::Result<()> {
-        for pid in self.family() {
+        for pid in self.process_tree() {
             if let Ok(process) = Self::of(pid) {
                 process.signal(Signal::KILL)?;
             }
         }
+
         // A process group keeps its ID as long as it has members. So if a later process has this PID, the group is
         // gone.
         match stat(self.pid) {
@@ -105,14 +106,14 @@ impl Process {
     }
 
     /// The PIDs of the process and all its descendants. Empty if the process is gone.
-    pub(super) fn family(self) -> Vec<u32> {
-        let mut family = if self.is_alive() { vec![self.pid] } else { Vec::new() };
+    pub(super) fn process_tree(self) -> Vec<u32> {
+        let mut pids = if self.is_alive() { vec![self.pid] } else { Vec::new() };
         let mut next = 0;
-        while next < family.len() && family.len() < DESCENDANTS_MAX {
-            family.extend(children(family[next]));
+        while next < pids.len() && pids.len() < DESCENDANTS_MAX {
+            pids.extend(children(pids[next]));
             next += 1;
         }
-        family
+        pids
     }
 }
 
@@ -145,10 +146,13 @@ pub(super) fn kill_as(uid: u32) -> io::Result<()> {
     if !UserIds::is_of_task(uid) {
         return Err(io::Error::other(format!("{uid} is not the user of a task")));
     }
-    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(uid));
+
+    let user = Uid::from_raw(uid);
+    let group = Gid::from_raw(uid);
     setgroups(&[])?;
     setresgid(group, group, group)?;
     setresuid(user, user, user)?;
+
     match kill(nix::unistd::Pid::from_raw(-1), nix::sys::signal::Signal::SIGKILL) {
         // There may be no such process.
         Ok(()) | Err(nix::errno::Errno::ESRCH | nix::errno::Errno::EPERM) => Ok(()),
@@ -242,8 +246,8 @@ mod tests {
         assert!(this.is_alive() && this.handle().unwrap().is_some());
         let earlier = Process { start: this.start.wrapping_sub(1), ..this };
         assert!(!earlier.is_alive() && earlier.handle().unwrap().is_none());
-        assert!(earlier.family().is_empty());
-        assert!(this.family().contains(&this.pid));
+        assert!(earlier.process_tree().is_empty());
+        assert!(this.process_tree().contains(&this.pid));
         assert!(memory(&[this.pid]) > 0 && resident(&[this.pid]) > 0);
     }
 

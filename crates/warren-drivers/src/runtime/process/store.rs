@@ -15,7 +15,7 @@ use std::time::Duration;
 use warren_core::spec::{Image, PinnedImage};
 
 /// An unfinished copy older than this counts as abandoned. Even the slowest disk is faster.
-const COPY: Duration = Duration::from_secs(3600);
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// The chunk size for copying binaries.
 const CHUNK_BYTES: usize = 1 << 16;
@@ -25,14 +25,17 @@ pub(super) async fn resolve(root: &Root, image: &Image) -> Result<PinnedImage, R
     let name = image.as_str().to_owned();
     if name.starts_with("sha256:") {
         let pinned = PinnedImage(name);
-        return check(root, &pinned).await.map(|()| pinned);
+        check(root, &pinned).await?;
+        return Ok(pinned);
     }
+
     let path = PathBuf::from(&name);
     if !path.is_absolute() {
         let why = "this node runs programs, not images: write the absolute path of an executable, or use a node with \
                    Docker";
         return Err(RuntimeError::ImageMissing { image: name, why: why.to_owned() });
     }
+
     let store = root.store();
     let added = blocking(root, move || add(&store, &path)).await?;
     added.map_err(|why| RuntimeError::ImageMissing { image: name, why })
@@ -44,9 +47,10 @@ fn open(path: &Path) -> Result<File, String> {
     let mut options = File::options();
     let options = options.read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed());
     let program = user::as_nobody(|| options.open(path)).map_err(|error| match error.kind() {
-        io::ErrorKind::PermissionDenied => closed(path),
+        io::ErrorKind::PermissionDenied => inaccessible(path),
         _ => format!("{error}: put the executable there on every node that runs the service"),
     })?;
+
     let found = program.metadata().map_err(|error| error.to_string())?;
     let mode = found.permissions().mode();
     if !found.is_file() {
@@ -56,13 +60,13 @@ fn open(path: &Path) -> Result<File, String> {
         return Err(format!("it is not executable: chmod +x {}", path.display()));
     }
     if mode & 0o001 == 0 && geteuid().is_root() {
-        return Err(closed(path));
+        return Err(inaccessible(path));
     }
     Ok(program)
 }
 
-fn closed(path: &Path) -> String {
-    let first = user::closed_to_others(path).ok().flatten();
+fn inaccessible(path: &Path) -> String {
+    let first = user::inaccessible_to_others(path).ok().flatten();
     format!(
         "tasks run as unprivileged users, who cannot access {}: put the program where every user can run it, as in \
          /usr/local/bin",
@@ -76,15 +80,17 @@ fn add(store: &Path, path: &Path) -> io::Result<Result<PinnedImage, String>> {
         Ok(source) => source,
         Err(why) => return Ok(Err(why)),
     };
+
+    // The final name is the digest, which is only known after copying.
     let copy = store.join(format!(".new-{}-{}", std::process::id(), unique()));
-    let made = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&copy);
-    let outcome = made.and_then(|mut target| {
-        let digits = copy_and_hash(&mut source, &mut target)?;
+    let created = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&copy);
+    let outcome = created.and_then(|mut target| {
+        let digest = copy_and_hash(&mut source, &mut target)?;
         // This sets the mode regardless of the umask.
         target.set_permissions(std::fs::Permissions::from_mode(0o755))?;
         target.sync_all()?;
-        std::fs::rename(&copy, store.join(&digits))?;
-        Ok(Ok(PinnedImage(format!("sha256:{digits}"))))
+        std::fs::rename(&copy, store.join(&digest))?;
+        Ok(Ok(PinnedImage(format!("sha256:{digest}"))))
     });
     if outcome.is_err() {
         let _ = std::fs::remove_file(&copy);
@@ -99,7 +105,8 @@ pub(super) fn digest_of(path: &Path) -> io::Result<String> {
 
 /// Returns the SHA-256 digest of what was copied, in hexadecimal.
 fn copy_and_hash(source: &mut File, target: &mut impl Write) -> io::Result<String> {
-    let (mut hash, mut chunk) = (Sha256::new(), vec![0; CHUNK_BYTES]);
+    let mut hash = Sha256::new();
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
@@ -122,21 +129,21 @@ pub(super) async fn pull(
     image: &PinnedImage,
     name: &Image,
 ) -> Result<(), RuntimeError> {
-    let missing = match check(root, image).await {
-        Err(RuntimeError::ImageMissing { .. }) => resolve(root, name).await,
+    match check(root, image).await {
+        Err(RuntimeError::ImageMissing { .. }) => {}
         checked => return checked,
-    };
-    match missing {
-        Ok(found) if found == *image => Ok(()),
-        Ok(_) => Err(RuntimeError::ImageMissing {
-            image: image.to_string(),
-            why: format!(
-                "{name} has changed on this node: restore the earlier program, or update the \
-                 service"
-            ),
-        }),
-        Err(error) => Err(error),
     }
+
+    // There's no registry to pull from, but the original path may still have the same content.
+    if resolve(root, name).await? == *image {
+        return Ok(());
+    }
+    Err(RuntimeError::ImageMissing {
+        image: image.to_string(),
+        why: format!(
+            "{name} has changed on this node: restore the earlier program, or update the service"
+        ),
+    })
 }
 
 /// Checks that the store has the binary.
@@ -153,14 +160,14 @@ pub(super) async fn check(root: &Root, image: &PinnedImage) -> Result<(), Runtim
 
 /// The binary's path in the store, whether or not it exists.
 pub(super) fn path(root: &Root, image: &PinnedImage) -> Result<PathBuf, RuntimeError> {
-    let digits = image.0.strip_prefix("sha256:").filter(|digits| {
-        digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
+    let digest = image.0.strip_prefix("sha256:").filter(|digest| {
+        digest.len() == 64 && digest.bytes().all(|digit| digit.is_ascii_hexdigit())
     });
-    let digits = digits.ok_or_else(|| RuntimeError::ImageMissing {
+    let digest = digest.ok_or_else(|| RuntimeError::ImageMissing {
         image: image.to_string(),
         why: "it is in a registry, which the process runtime does not support".to_owned(),
     })?;
-    Ok(root.store().join(digits))
+    Ok(root.store().join(digest))
 }
 
 pub(super) async fn cleanup(
@@ -168,28 +175,34 @@ pub(super) async fn cleanup(
     keep: &[PinnedImage],
 ) -> Result<Vec<PinnedImage>, RuntimeError> {
     let keep: BTreeSet<PinnedImage> = keep.iter().cloned().collect();
-    let at = root.clone();
-    blocking(root, move || remove_unused(&at, &keep)).await
+    let owned_root = root.clone();
+    blocking(root, move || remove_unused(&owned_root, &keep)).await
 }
 
 fn remove_unused(root: &Root, keep: &BTreeSet<PinnedImage>) -> io::Result<Vec<PinnedImage>> {
     let mut used = BTreeSet::new();
     for (_, dir) in root.all()? {
-        used.extend(dir.record()?.map(|record| record.program));
+        if let Some(record) = dir.record()? {
+            used.insert(record.program);
+        }
     }
+
     let mut removed = Vec::new();
     for entry in std::fs::read_dir(root.store())? {
         let entry = entry?;
         let path = entry.path();
-        let digits = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let image = PinnedImage(format!("sha256:{digits}"));
-        if digits.starts_with('.') {
-            let made = entry.metadata()?.modified()?;
-            if made.elapsed().is_ok_and(|age| age > COPY) {
+        let digest = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let image = PinnedImage(format!("sha256:{digest}"));
+
+        // Hidden files are unfinished copies.
+        if digest.starts_with('.') {
+            let modified = entry.metadata()?.modified()?;
+            if modified.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
                 std::fs::remove_file(&path)?;
             }
             continue;
         }
+
         if keep.contains(&image) || used.contains(&path) {
             continue;
         }

@@ -33,7 +33,7 @@ pub(super) const STARTED: &str = "started";
 pub(super) const BUSY: &str = "busy";
 
 /// How often the supervisor checks the task's memory.
-const WATCH: Duration = Duration::from_millis(250);
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the supervisor waits for remaining output after the task has exited. A daemon that the task left behind may
 /// keep the pipe open.
@@ -51,7 +51,8 @@ pub fn supervise_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     umask(Mode::from_bits_truncate(0o022));
     let mut args = args.into_iter();
     command::close_inherited();
-    let done = match args.next().as_ref().and_then(|arg| arg.to_str()) {
+
+    let result = match args.next().as_ref().and_then(|arg| arg.to_str()) {
         Some(RUN) => args.next().ok_or_else(|| io::Error::other("no directory")).and_then(run),
         Some(command::COMMAND) => command::exec_command(args),
         Some(proc::KILL) => {
@@ -60,7 +61,8 @@ pub fn supervise_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Some(_) | None => Err(io::Error::other("only Warren itself runs this command")),
     };
-    match done {
+
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(io::stderr(), "{error}");
@@ -75,20 +77,26 @@ fn run(dir: OsString) -> io::Result<()> {
     rustix::process::setsid()?;
     let lock = private().append(true).open(dir.file("lock"))?;
     let Ok(_lock) = Flock::lock(lock, FlockArg::LockExclusiveNonblock) else {
-        return say(BUSY);
+        return reply(BUSY);
     };
-    let Some(record) = dir.record()? else { return say("there is no such task") };
+
+    let Some(record) = dir.record()? else { return reply("there is no such task") };
     let number = dir.run()?.map_or(1, |run| run.number.saturating_add(1));
     let log = Writer::open(&dir, record.log_bytes_max)?;
+
     // An earlier task with the same user may have left processes, if its supervisor was killed.
-    if own_user(&record).map(proc::has_processes).transpose()? == Some(true) {
+    if let Some(uid) = own_user(&record)
+        && proc::has_processes(uid)?
+    {
         kill_user_processes(&record)?;
     }
+
     command::restrict()?;
     let mut child = match spawn(&record) {
         Ok(child) => child,
-        Err(error) => return say(&format!("{}: {error}", record.name)),
+        Err(error) => return reply(&format!("{}: {error}", record.name)),
     };
+
     let run = RunRecord {
         number,
         boot: proc::boot()?,
@@ -103,15 +111,16 @@ fn run(dir: OsString) -> io::Result<()> {
         return Err(error);
     }
     let _ = touch(&dir);
-    let _ = say(STARTED);
+    let _ = reply(STARTED);
+
     let (status, oom) = wait_for_exit(&mut child, run.task, log, &record)?;
     write_json(&dir.file("exit.json"), &exit(number, status, oom))?;
     touch(&dir)
 }
 
-fn say(word: &str) -> io::Result<()> {
+fn reply(message: &str) -> io::Result<()> {
     let mut out = io::stdout();
-    writeln!(out, "{word}")?;
+    writeln!(out, "{message}")?;
     out.flush()
 }
 
@@ -140,12 +149,14 @@ fn spawn(record: &TaskRecord) -> io::Result<Child> {
 fn in_place(record: &TaskRecord) -> Option<PathBuf> {
     let original = user::as_nobody(|| record.original.canonicalize()).ok();
     let original = original.filter(|path| record.original.is_absolute() && path.is_file())?;
+
     let mount =
         |from: &Path, to: &Path, flags| mount(Some(from), to, None::<&str>, flags, None::<&str>);
     let root = Path::new("/");
     let mounted = unshare(CloneFlags::CLONE_NEWNS)
         .and_then(|()| mount(root, root, MsFlags::MS_REC | MsFlags::MS_SLAVE))
         .and_then(|()| mount(&record.program, &original, MsFlags::MS_BIND));
+
     let is_same = || store::digest_of(&original).is_ok_and(|hex| record.program.ends_with(hex));
     (mounted.is_ok() || is_same()).then_some(original)
 }
@@ -165,6 +176,7 @@ fn spawn_at(program: &Path, record: &TaskRecord) -> io::Result<Child> {
     if let Some(user) = record.user {
         command.uid(user.uid).gid(user.gid);
     }
+
     for _ in 0..BUSY_TRIES {
         match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
@@ -182,7 +194,7 @@ fn kill_user_processes(record: &TaskRecord) -> io::Result<()> {
     let Some(uid) = own_user(record) else { return Ok(()) };
     // The helper is this same binary with the same arguments, up to the one that selects its mode.
     let mut helper = Command::new("/proc/self/exe");
-    helper.args(std::env::args_os().skip(1).take_while(|word| word != RUN));
+    helper.args(std::env::args_os().skip(1).take_while(|arg| arg != RUN));
     proc::kill_user(uid, helper)
 }
 
@@ -208,19 +220,22 @@ fn wait_for_exit(
         pump(err, OutputStream::Stderr, log, pumping.clone());
     }
     drop(pumping);
+
     let oom = Arc::new(AtomicBool::new(false));
-    let (ended, end) = channel();
+    let (stop_watching, stopped) = channel();
     if let Some(limit) = record.memory_limit {
         let oom = Arc::clone(&oom);
-        std::thread::spawn(move || watch_memory(task, limit, &end, &oom));
+        std::thread::spawn(move || watch_memory(task, limit, &stopped, &oom));
     }
+
     let status = child.wait()?;
-    drop(ended);
+    drop(stop_watching);
     proc::kill_group(task.pid)?;
     if let Err(error) = kill_user_processes(record) {
         // The task has exited regardless. The next task with this user tries again before it starts.
         let _ = writeln!(io::stderr(), "{error}");
     }
+
     // This returns once both output threads have finished, or after the timeout.
     let _ = pumped.recv_timeout(OUTPUT_TIMEOUT);
     Ok((status, oom.load(Ordering::SeqCst)))
@@ -237,6 +252,7 @@ fn pump(
         let _done = done;
         let mut lines = Lines::default();
         let mut chunk = vec![0; LOG_LINE_BYTES_MAX];
+
         loop {
             let read = match from.read(&mut chunk) {
                 Ok(0) => break,
@@ -244,10 +260,12 @@ fn pump(
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(_) => break,
             };
+
             let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
             // If the disk is full, log lines are lost, but the task continues.
             lines.add(&chunk[..read], |line| drop(log.write(stream, line)));
         }
+
         let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
         lines.end(|line| drop(log.write(stream, line)));
     });
@@ -256,43 +274,44 @@ fn pump(
 /// Splits output into lines of limited length.
 #[derive(Default)]
 struct Lines {
-    begun: Vec<u8>,
+    pending: Vec<u8>,
 }
 
 impl Lines {
     fn add(&mut self, mut bytes: &[u8], mut line: impl FnMut(&[u8])) {
         while !bytes.is_empty() {
-            let room = LOG_LINE_BYTES_MAX - self.begun.len();
-            let reach = &bytes[..bytes.len().min(room + 1)];
-            if let Some(end) = reach.iter().position(|byte| *byte == b'\n') {
-                self.begun.extend_from_slice(&bytes[..end]);
+            let room = LOG_LINE_BYTES_MAX - self.pending.len();
+            let window = &bytes[..bytes.len().min(room + 1)];
+            if let Some(end) = window.iter().position(|byte| *byte == b'\n') {
+                self.pending.extend_from_slice(&bytes[..end]);
                 bytes = &bytes[end + 1..];
             } else if bytes.len() > room {
-                self.begun.extend_from_slice(&bytes[..room]);
+                self.pending.extend_from_slice(&bytes[..room]);
                 bytes = &bytes[room..];
             } else {
-                self.begun.extend_from_slice(bytes);
+                self.pending.extend_from_slice(bytes);
                 return;
             }
-            let whole = self.begun.strip_suffix(b"\r").unwrap_or(&self.begun);
+
+            let whole = self.pending.strip_suffix(b"\r").unwrap_or(&self.pending);
             line(whole);
-            self.begun.clear();
+            self.pending.clear();
         }
     }
 
     fn end(&mut self, mut line: impl FnMut(&[u8])) {
-        if !self.begun.is_empty() {
-            line(&self.begun);
+        if !self.pending.is_empty() {
+            line(&self.pending);
         }
     }
 }
 
-/// Watches the task's memory until `end` is closed, and kills the task if it uses more than `limit`.
-fn watch_memory(task: proc::Process, limit: u64, end: &Receiver<()>, oom: &AtomicBool) {
-    while end.recv_timeout(WATCH) == Err(RecvTimeoutError::Timeout) {
-        let family = task.family();
+/// Watches the task's memory until `stopped` is closed, and kills the task if it uses more than `limit`.
+fn watch_memory(task: proc::Process, limit: u64, stopped: &Receiver<()>, oom: &AtomicBool) {
+    while stopped.recv_timeout(MEMORY_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let pids = task.process_tree();
         // PSS is expensive to read, so only read it if RSS, which is never lower, is over the limit.
-        if proc::resident(&family) > limit && proc::memory(&family) > limit {
+        if proc::resident(&pids) > limit && proc::memory(&pids) > limit {
             oom.store(true, Ordering::SeqCst);
             let _ = task.kill_all();
         }

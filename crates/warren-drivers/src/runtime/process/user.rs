@@ -74,11 +74,13 @@ pub(super) fn named_user(text: &str) -> Result<UserIds, String> {
         Some((user, group)) => (user, Some(group)),
         None => (text, None),
     };
+
     let found = match user.parse::<u32>() {
         Ok(uid) => User::from_uid(uid.into()).ok().flatten(),
         Err(_) => Some(User::from_name(user).ok().flatten().ok_or_else(unknown)?),
     };
     let uid = found.as_ref().map(|user| user.uid.as_raw()).or_else(|| user.parse().ok());
+
     let gid = match group {
         // A user without an entry in the user database has no group either. It gets its own ID as the group, as group 0
         // belongs to root.
@@ -89,6 +91,7 @@ pub(super) fn named_user(text: &str) -> Result<UserIds, String> {
             .or_else(|| Group::from_name(group).ok().flatten().map(|group| group.gid.as_raw())),
     };
     let (Some(uid), Some(gid)) = (uid, gid) else { return Err(unknown()) };
+
     if uid != geteuid().as_raw() && !geteuid().is_root() {
         return Err("only root can run a task as another user: start Warren as root".to_owned());
     }
@@ -96,11 +99,11 @@ pub(super) fn named_user(text: &str) -> Result<UserIds, String> {
 }
 
 /// The first ancestor directory of any of `paths` that the user can't traverse.
-pub(super) fn first_closed(paths: &[PathBuf], user: UserIds) -> io::Result<Option<PathBuf>> {
+pub(super) fn first_inaccessible(paths: &[PathBuf], user: UserIds) -> io::Result<Option<PathBuf>> {
     for path in paths {
         for dir in path.ancestors().skip(1).filter(|dir| !dir.as_os_str().is_empty()) {
             match std::fs::metadata(dir) {
-                Ok(found) if !passes(&found, user) => return Ok(Some(dir.to_owned())),
+                Ok(found) if !can_traverse(&found, user) => return Ok(Some(dir.to_owned())),
                 Ok(_) => {}
                 // Starting the task will report this error.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -111,7 +114,7 @@ pub(super) fn first_closed(paths: &[PathBuf], user: UserIds) -> io::Result<Optio
     Ok(None)
 }
 
-fn passes(dir: &std::fs::Metadata, user: UserIds) -> bool {
+fn can_traverse(dir: &std::fs::Metadata, user: UserIds) -> bool {
     match user {
         UserIds { uid: 0, .. } => true,
         UserIds { uid, .. } if uid == dir.uid() => dir.mode() & 0o100 != 0,
@@ -121,10 +124,12 @@ fn passes(dir: &std::fs::Metadata, user: UserIds) -> bool {
 }
 
 /// The path that keeps other users from running the binary at `path`: the binary itself or one of its ancestors.
-pub(super) fn closed_to_others(path: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn inaccessible_to_others(path: &Path) -> io::Result<Option<PathBuf>> {
     let path = path.canonicalize()?;
-    let is_closed = |above: &&Path| std::fs::metadata(above).is_ok_and(|at| at.mode() & 0o001 == 0);
-    Ok(path.ancestors().find(is_closed).map(Path::to_owned))
+    let is_inaccessible = |ancestor: &&Path| {
+        std::fs::metadata(ancestor).is_ok_and(|metadata| metadata.mode() & 0o001 == 0)
+    };
+    Ok(path.ancestors().find(is_inaccessible).map(Path::to_owned))
 }
 
 /// Runs `work` on a separate thread as the user `nobody`. Without root, it runs as Warren's own user, as tasks do.
@@ -132,6 +137,7 @@ pub(super) fn as_nobody<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) ->
     if !geteuid().is_root() {
         return work();
     }
+
     let drop_privileges = || {
         set_thread_groups(&[])?;
         set_thread_res_gid(None, Gid::from_raw(NOBODY), None)?;
