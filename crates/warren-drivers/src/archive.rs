@@ -23,49 +23,55 @@ pub fn pack(directory: &Path, files: &[PathBuf], directories: &[PathBuf]) -> io:
     let mut archive = Builder::new(GzEncoder::new(Vec::new(), Compression::best()));
     archive.mode(HeaderMode::Deterministic);
     archive.follow_symlinks(false);
-    let mut room = BYTES_MAX;
+
+    let mut budget = BYTES_MAX;
     for file in files {
         let path = directory.join(file);
-        let found = path.symlink_metadata()?;
-        if found.is_symlink() && !stays_inside(file, &path.read_link()?) {
+        let metadata = path.symlink_metadata()?;
+        if metadata.is_symlink() && !stays_inside(file, &path.read_link()?) {
             return Err(invalid(format!("{} is a link that leaves the directory", file.display())));
         }
-        if found.is_symlink() || found.is_file() {
-            room = take(room, found.len())?;
+        if metadata.is_symlink() || metadata.is_file() {
+            budget = charge(budget, metadata.len())?;
             archive.append_path_with_name(&path, file)?;
         }
     }
-    directories.iter().try_for_each(|empty| archive.append_dir(empty, directory))?;
+
+    for empty in directories {
+        archive.append_dir(empty, directory)?;
+    }
     archive.into_inner()?.finish()
 }
 
 /// Unpacks an untrusted archive into the new directory `to`. Everybody may read its files, and nobody may write them.
 pub(crate) fn unpack(content: &[u8], to: &Path) -> io::Result<()> {
-    let make_directory = |path: &Path| {
-        fs::create_dir(path).and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o755)))
-    };
     make_directory(to)?;
+
     // The limit also bounds long names and extended headers, which the library reads into memory.
-    let (mut archive, mut room) =
-        (Archive::new(GzDecoder::new(content).take(BYTES_MAX)), BYTES_MAX);
+    let mut archive = Archive::new(GzDecoder::new(content).take(BYTES_MAX));
+    let mut budget = BYTES_MAX;
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let (kind, name, mut path) =
-            (entry.header().entry_type(), entry.path()?.into_owned(), to.to_owned());
+        let kind = entry.header().entry_type();
+        let name = entry.path()?.into_owned();
+
+        let mut path = to.to_owned();
         let mut parts = name.components().filter(|part| *part != Component::CurDir).peekable();
         while let Some(part) = parts.next() {
             let Component::Normal(part) = part else {
                 return Err(invalid(format!("{} isn't inside the archive", name.display())));
             };
             path.push(part);
+
             // Never write through a link: this runs as root.
             let is_directory = parts.peek().is_some() || kind == EntryType::Directory;
-            if is_directory && !path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-                room = take(room, 0)?;
+            if is_directory && !path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+                budget = charge(budget, 0)?;
                 make_directory(&path)?;
             }
         }
-        room = take(room, entry.size())?;
+
+        budget = charge(budget, entry.size())?;
         match (kind, entry.link_name()?.map(std::borrow::Cow::into_owned)) {
             (EntryType::Directory, _) => {}
             (EntryType::Regular, _) => {
@@ -82,8 +88,14 @@ pub(crate) fn unpack(content: &[u8], to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn take(room: u64, bytes: u64) -> io::Result<u64> {
-    let left = room.checked_sub(bytes.saturating_add(ENTRY_BYTES));
+fn make_directory(path: &Path) -> io::Result<()> {
+    fs::create_dir(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o755))
+}
+
+/// Charges an entry of this size to `budget`, and returns what's left.
+fn charge(budget: u64, bytes: u64) -> io::Result<u64> {
+    let left = budget.checked_sub(bytes.saturating_add(ENTRY_BYTES));
     left.ok_or_else(|| invalid(format!("the directory has more than {} MiB", BYTES_MAX >> 20)))
 }
 

@@ -33,13 +33,13 @@ pub(crate) struct Limits {
 /// Something in the directory can't be read.
 pub(crate) fn disk_usage(path: &Path, limits: Limits) -> io::Result<VolumeSize> {
     let dir = open(CWD, path)?;
-    let found = statx(&dir, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
+    let stat = statx(&dir, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
     let mut count = Count {
-        begun: Instant::now(),
+        started_at: Instant::now(),
         limits,
-        device: device(&found),
+        device: device(&stat),
         entries: 0,
-        blocks: found.stx_blocks,
+        blocks: stat.stx_blocks,
         links: BTreeSet::new(),
         is_partial: false,
     };
@@ -50,7 +50,7 @@ pub(crate) fn disk_usage(path: &Path, limits: Limits) -> io::Result<VolumeSize> 
 
 /// What has been counted so far.
 struct Count {
-    begun: Instant,
+    started_at: Instant,
     limits: Limits,
     device: (u32, u32),
     entries: u64,
@@ -65,31 +65,37 @@ impl Count {
     /// Counts a directory's contents, which tasks may be modifying concurrently.
     fn dir(&mut self, dir: &OwnedFd, depth: usize) -> io::Result<()> {
         for entry in Dir::read_from(dir)? {
-            if self.entries >= self.limits.entries || self.begun.elapsed() >= self.limits.time {
+            if self.entries >= self.limits.entries || self.started_at.elapsed() >= self.limits.time
+            {
                 self.is_partial = true;
                 return Ok(());
             }
+
             let entry = entry?;
             let name = entry.file_name();
             if matches!(name.to_bytes(), b"." | b"..") {
                 continue;
             }
+
             let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
-            let found = match statx(dir, name, flags, StatxFlags::BASIC_STATS) {
+            let stat = match statx(dir, name, flags, StatxFlags::BASIC_STATS) {
                 Err(Errno::NOENT) => continue,
-                found => found?,
+                stat => stat?,
             };
             self.entries += 1;
-            if FileType::from_raw_mode(found.stx_mode.into()) != FileType::Directory {
-                self.file(&found);
+
+            if FileType::from_raw_mode(stat.stx_mode.into()) != FileType::Directory {
+                self.file(&stat);
                 continue;
             }
+
             // Skip mount points. Only directories are checked, because files on an overlay can report a different
             // device than their directory.
-            if device(&found) != self.device {
+            if device(&stat) != self.device {
                 continue;
             }
-            self.blocks = self.blocks.saturating_add(found.stx_blocks);
+            self.blocks = self.blocks.saturating_add(stat.stx_blocks);
+
             if depth == DEPTH_MAX {
                 self.is_partial = true;
                 continue;
@@ -104,23 +110,23 @@ impl Count {
         Ok(())
     }
 
-    fn file(&mut self, found: &Statx) {
-        if found.stx_nlink > 1 {
-            if self.links.contains(&found.stx_ino) {
+    fn file(&mut self, stat: &Statx) {
+        if stat.stx_nlink > 1 {
+            if self.links.contains(&stat.stx_ino) {
                 return;
             }
             if self.links.len() >= LINKS_MAX {
                 self.is_partial = true;
                 return;
             }
-            self.links.insert(found.stx_ino);
+            self.links.insert(stat.stx_ino);
         }
-        self.blocks = self.blocks.saturating_add(found.stx_blocks);
+        self.blocks = self.blocks.saturating_add(stat.stx_blocks);
     }
 }
 
-fn device(found: &Statx) -> (u32, u32) {
-    (found.stx_dev_major, found.stx_dev_minor)
+fn device(stat: &Statx) -> (u32, u32) {
+    (stat.stx_dev_major, stat.stx_dev_minor)
 }
 
 #[cfg(test)]

@@ -96,8 +96,8 @@ impl FileStore {
     /// path as in the task.
     #[must_use]
     pub fn find(&self, task: TaskId) -> Option<PathBuf> {
-        let places = [MEMORY, DISK].map(|place| self.directory.join(place).join(task.to_string()));
-        places.into_iter().find(|path| path.is_dir())
+        let paths = [MEMORY, DISK].map(|subdir| self.directory.join(subdir).join(task.to_string()));
+        paths.into_iter().find(|path| path.is_dir())
     }
 
     /// Writes a task's files, all or nothing, replacing any earlier ones. If `secret` is set, they all go on the tmpfs.
@@ -113,31 +113,34 @@ impl FileStore {
         owner: Option<(u32, u32)>,
         files: &[TaskFile],
     ) -> Result<PathBuf, FileError> {
-        let place = self.directory.join(if secret { MEMORY } else { DISK });
-        let path = place.join(task.to_string());
+        let subdir = self.directory.join(if secret { MEMORY } else { DISK });
+        let path = subdir.join(task.to_string());
         let failed = |source| FileError::Write { task, path: path.clone(), source };
+
         // Tasks start concurrently. If two of them mounted a tmpfs, one mount would shadow the other and outlive the
         // node.
         let mut fresh = self.fresh();
-        self.make(&place).map_err(failed)?;
+        self.create_subdir(&subdir).map_err(failed)?;
         if secret {
-            mounted(&place, self.mode).map_err(|error| FileError::NoMemory {
-                path: place.clone(),
+            ensure_tmpfs(&subdir, self.mode).map_err(|error| FileError::NoMemory {
+                path: subdir.clone(),
                 why: error.desc().to_owned(),
             })?;
         }
+
         fresh.insert(task);
-        let new = place.join(format!(".new-{task}"));
-        let written = write_all(&new, owner, files).and_then(|()| {
+        let staging = subdir.join(format!(".new-{task}"));
+        let written = write_all(&staging, owner, files).and_then(|()| {
             remove_tree(&path)?;
-            std::fs::rename(&new, &path)
+            std::fs::rename(&staging, &path)
         });
         drop(fresh);
+
         match written {
             Ok(()) => Ok(path),
             Err(source) => {
                 // An incomplete set is useless. If this fails, a sweep deletes it.
-                let _ = remove_tree(&new);
+                let _ = remove_tree(&staging);
                 Err(FileError::Write { task, path, source })
             }
         }
@@ -147,9 +150,9 @@ impl FileStore {
         self.fresh.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn make(&self, place: &Path) -> io::Result<()> {
+    fn create_subdir(&self, subdir: &Path) -> io::Result<()> {
         private::directory(&self.directory, self.mode)?;
-        private::directory(place, self.mode)
+        private::directory(subdir, self.mode)
     }
 
     /// Deletes the files of all tasks, except those in `keep` and those written since the previous sweep. Returns
@@ -160,8 +163,8 @@ impl FileStore {
     pub fn sweep(&self, keep: &BTreeSet<TaskId>) -> io::Result<bool> {
         let mut fresh = self.fresh();
         let spared = std::mem::take(&mut *fresh);
-        for place in [MEMORY, DISK] {
-            let entries = match std::fs::read_dir(self.directory.join(place)) {
+        for subdir in [MEMORY, DISK] {
+            let entries = match std::fs::read_dir(self.directory.join(subdir)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 entries => entries?,
             };
@@ -194,13 +197,13 @@ impl FileStore {
 
 /// Whether `path` itself is a tmpfs mount point. Merely being inside a tmpfs doesn't count.
 fn is_mounted(path: &Path) -> Result<bool, Errno> {
-    let above = path.parent().ok_or(Errno::ENOENT)?;
+    let parent = path.parent().ok_or(Errno::ENOENT)?;
     let is_memory = statfs(path)?.filesystem_type() == TMPFS_MAGIC;
-    Ok(is_memory && stat(path)?.st_dev != stat(above)?.st_dev)
+    Ok(is_memory && stat(path)?.st_dev != stat(parent)?.st_dev)
 }
 
 /// Mounts a tmpfs at `path` unless there already is one.
-fn mounted(path: &Path, mode: u32) -> Result<(), Errno> {
+fn ensure_tmpfs(path: &Path, mode: u32) -> Result<(), Errno> {
     if is_mounted(path)? {
         return Ok(());
     }
@@ -208,15 +211,16 @@ fn mounted(path: &Path, mode: u32) -> Result<(), Errno> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = format!("size={MEMORY_BYTES_MAX},mode={mode:o}");
     // Linux 6.4 and later can keep a tmpfs from being swapped out.
-    let kept = format!("{options},noswap");
-    let mounted = |options: &str| mount(Some("warren"), path, Some("tmpfs"), flags, Some(options));
-    mounted(&kept).or_else(|_| mounted(&options))
+    let unswappable = format!("{options},noswap");
+    let mount_with =
+        |options: &str| mount(Some("warren"), path, Some("tmpfs"), flags, Some(options));
+    mount_with(&unswappable).or_else(|_| mount_with(&options))
 }
 
 fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) -> io::Result<()> {
     remove_tree(directory)?;
     private::directory(directory, private::OWN)?;
-    let (uid, gid) = (owner.map(|(uid, _)| uid), owner.map(|(_, gid)| gid));
+    let (uid, gid) = owner.unzip();
 
     // An archive comes before the files inside it, which hide its own as a mount would.
     let mut files: Vec<_> = files.iter().collect();
@@ -224,8 +228,8 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
 
     for file in files {
         let path = directory.join(file.target.trim_start_matches('/'));
-        if let Some(above) = path.parent() {
-            create_dirs(directory, above)?;
+        if let Some(parent) = path.parent() {
+            create_dirs(directory, parent)?;
         }
         match path.symlink_metadata() {
             Ok(found) if found.is_dir() => remove_tree(&path)?,
@@ -237,13 +241,15 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
             archive::unpack(&file.content, &path)?;
             continue;
         }
-        let mut options = OpenOptions::new();
-        let mut open = options.write(true).create_new(true).mode(0o600).open(&path)?;
-        open.write_all(&file.content)?;
-        let (uid, gid) = (file.uid.or(uid), file.gid.or(gid));
+
+        let mut output = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+        output.write_all(&file.content)?;
+        let uid = file.uid.or(uid);
+        let gid = file.gid.or(gid);
         if uid.is_some() || gid.is_some() {
             chown(&path, uid, gid)?;
         }
+
         // Make the file read-only, since its content belongs to the cluster.
         let mode = u32::from(file.mode) & !0o222;
         std::fs::set_permissions(&path, Permissions::from_mode(mode))?;
@@ -256,8 +262,8 @@ fn create_dirs(top: &Path, path: &Path) -> io::Result<()> {
     if path == top {
         return Ok(());
     }
-    if let Some(above) = path.parent() {
-        create_dirs(top, above)?;
+    if let Some(parent) = path.parent() {
+        create_dirs(top, parent)?;
     }
 
     // Never follow a link from an archive: this runs as root.

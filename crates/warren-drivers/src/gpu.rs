@@ -86,10 +86,12 @@ async fn query_smi(program: &str, query: &str) -> Result<String, String> {
         }
         Err(error) => return Err(format!("cannot run {program}: {error}")),
     };
+
     let response = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
         return Ok(response);
     }
+
     // `nvidia-smi` prints most of its errors to stdout.
     let text = response + &String::from_utf8_lossy(&output.stderr);
     let why = text.lines().find(|line| !line.trim().is_empty()).unwrap_or("it does not say why");
@@ -102,10 +104,12 @@ async fn run(mut command: Command, limit: Duration) -> io::Result<Output> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.process_group(0).kill_on_drop(true).spawn()?;
     let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+
     let mut output = pin!(output_of(child));
     if let Ok(output) = timeout(limit, output.as_mut()).await {
         return output;
     }
+
     if let Some(group) = group {
         // If this fails, the processes are waited for as if they were stuck.
         let _ = kill_process_group(group, Signal::KILL);
@@ -116,7 +120,8 @@ async fn run(mut command: Command, limit: Duration) -> io::Result<Output> {
 
 /// Reads a process's output and waits for it to exit.
 async fn output_of(mut child: Child) -> io::Result<Output> {
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let (stdout, stderr) = tokio::join!(read_pipe(stdout), read_pipe(stderr));
     // This must come last. Once the child is reaped, its PID can be reused, and `run` could kill the wrong group.
     let status = child.wait().await?;
@@ -142,11 +147,13 @@ fn parse(gpus: &str, processes: &str) -> Result<Vec<GpuUse>, String> {
         Some((uuid.trim(), pid.trim().parse::<u32>().ok()?))
     });
     let processes: Vec<(&str, u32)> = processes.collect();
+
     let gpu = |line: &str| {
         let fields: Vec<&str> = line.split(',').map(str::trim).collect();
         let [uuid, busy, used, memory] = fields[..] else {
             return Err(format!("cannot read the output of nvidia-smi: {line}"));
         };
+
         // Some GPUs report `[N/A]`.
         let number = |text: &str| text.parse::<f64>().ok();
         let pids = processes.iter().filter(|(gpu, _)| *gpu == uuid).map(|(_, pid)| *pid);

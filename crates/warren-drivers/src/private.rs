@@ -17,7 +17,7 @@ pub fn directory(path: &Path, mode: u32) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         made => made?,
     }
-    set(path, mode)
+    set_mode(path, mode)
 }
 
 /// Replaces the file at `path` atomically and durably, and gives it exactly this mode. After a crash, it has the old or
@@ -26,21 +26,30 @@ pub fn directory(path: &Path, mode: u32) -> io::Result<()> {
 /// # Errors
 /// The file cannot be written. The old one still exists.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".new");
-    let draft = Path::new(&draft);
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+    let temporary = Path::new(&temporary);
     // A temporary file left by an interrupted attempt may have different permissions.
-    let _ = std::fs::remove_file(draft);
-    let written = || -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(draft)?;
+    let _ = std::fs::remove_file(temporary);
+
+    let write = || -> io::Result<()> {
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
         file.set_permissions(Permissions::from_mode(mode))?;
         file.write_all(content)?;
         file.sync_all()?;
-        std::fs::rename(draft, path)?;
+        std::fs::rename(temporary, path)?;
+
+        // The rename is only durable once its directory is synced.
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         File::open(dir.unwrap_or_else(|| Path::new(".")))?.sync_all()
     };
-    written().inspect_err(|_| drop(std::fs::remove_file(draft)))
+
+    let result = write();
+    if result.is_err() {
+        let _ = std::fs::remove_file(temporary);
+    }
+    result
 }
 
 /// Recursively removes group and other permissions from `path`. Symlinks aren't followed.
@@ -48,16 +57,17 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// # Errors
 /// Something can't be read or changed. A file that disappears concurrently isn't an error.
 pub fn close(path: &Path) -> io::Result<()> {
-    let found = match std::fs::symlink_metadata(path) {
+    let metadata = match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found?,
+        metadata => metadata?,
     };
-    if found.is_symlink() {
+    if metadata.is_symlink() {
         return Ok(());
     }
-    let mode = found.permissions().mode() & 0o7777;
-    set(path, mode & OWN)?;
-    if found.is_dir() {
+
+    let mode = metadata.permissions().mode() & 0o7777;
+    set_mode(path, mode & OWN)?;
+    if metadata.is_dir() {
         for entry in std::fs::read_dir(path)? {
             close(&entry?.path())?;
         }
@@ -67,7 +77,7 @@ pub fn close(path: &Path) -> io::Result<()> {
 
 /// Changes a mode only if it differs, so that a process that may not change it can still use a directory that's already
 /// right.
-fn set(path: &Path, mode: u32) -> io::Result<()> {
+fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     let changed = match std::fs::metadata(path) {
         Ok(found) if found.permissions().mode() & 0o7777 == mode => Ok(()),
         Ok(_) => std::fs::set_permissions(path, Permissions::from_mode(mode)),

@@ -19,18 +19,20 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         Err(Errno::NOENT) => return Ok(()),
         opened => opened?,
     };
+
     let mut moved = 0_u64;
     loop {
         let mut is_empty = true;
         for entry in Dir::read_from(&top)? {
             let entry = entry?;
             let name = entry.file_name();
-            if is_link_to_self(name) || unlink(&top, name)? {
+            if is_dot_entry(name) || unlink(&top, name)? {
                 continue;
             }
             is_empty = false;
             flatten(&top, name, &mut moved)?;
         }
+
         if is_empty {
             return Ok(rustix::fs::rmdir(path)?);
         }
@@ -43,9 +45,10 @@ fn flatten(top: &OwnedFd, name: &CStr, moved: &mut u64) -> io::Result<()> {
     for entry in Dir::read_from(&dir)? {
         let entry = entry?;
         let inner = entry.file_name();
-        if is_link_to_self(inner) || unlink(&dir, inner)? {
+        if is_dot_entry(inner) || unlink(&dir, inner)? {
             continue;
         }
+
         loop {
             *moved += 1;
             match renameat(&dir, inner, top, format!("moved-{moved}")) {
@@ -56,6 +59,7 @@ fn flatten(top: &OwnedFd, name: &CStr, moved: &mut u64) -> io::Result<()> {
             }
         }
     }
+
     match unlinkat(top, name, AtFlags::REMOVEDIR) {
         // Reading a directory while it changes may skip an entry. The next pass finds it.
         Ok(()) | Err(Errno::EXIST | Errno::NOTEMPTY) => Ok(()),
@@ -79,7 +83,7 @@ pub(crate) fn open(at: impl AsFd, path: impl rustix::path::Arg) -> Result<OwnedF
     openat(at, path, flags, Mode::empty())
 }
 
-fn is_link_to_self(name: &CStr) -> bool {
+fn is_dot_entry(name: &CStr) -> bool {
     matches!(name.to_bytes(), b"." | b"..")
 }
 

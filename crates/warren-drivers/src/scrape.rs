@@ -34,13 +34,14 @@ pub async fn scrape(
         .header(CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("{path:?} is not a valid path: {error}"))?;
+
     let scraped = timeout(TIMEOUT, async {
         let stream = tcp::connect(address).await?;
         let read = |response| async move { Ok(read_page(response, read).await) };
         exchange_with(stream, request, read).await.map_err(|error| with_causes(&error))?
     });
-    let late = |_| Err(format!("no complete response within {}s", TIMEOUT.as_secs()));
-    scraped.await.unwrap_or_else(late)
+    let timed_out = |_| Err(format!("no complete response within {}s", TIMEOUT.as_secs()));
+    scraped.await.unwrap_or_else(timed_out)
 }
 
 async fn read_page(
@@ -50,15 +51,17 @@ async fn read_page(
     if response.status() != StatusCode::OK {
         return Err(format!("the response is {}", response.status()));
     }
-    let (mut body, mut bytes) = (response.into_body(), 0);
+
+    let mut body = response.into_body();
+    let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| with_causes(&error))?;
-        let Ok(piece) = frame.into_data() else { continue };
-        bytes += piece.len();
+        let Ok(chunk) = frame.into_data() else { continue };
+        bytes += chunk.len();
         if bytes > PAGE_BYTES_MAX {
             return Err(format!("the page is larger than {} MB", PAGE_BYTES_MAX >> 20));
         }
-        read(&piece)?;
+        read(&chunk)?;
     }
     Ok(())
 }

@@ -8,20 +8,22 @@ pub(super) async fn check(target: Target<'_>, command: &[String]) -> Result<(), 
     let spec = ExecSpec { command: command.to_vec(), ..ExecSpec::default() };
     let session =
         target.runtime.exec(target.container, spec).await.map_err(|error| error.to_string())?;
+
     let mut output = session.output;
-    let mut said = Vec::new();
+    let mut excerpt = Vec::new();
     while let Some(chunk) = output.next().await {
         let chunk = chunk.map_err(|error| error.to_string())?;
-        let room = REASON_BYTES_MAX.saturating_sub(said.len());
-        said.extend_from_slice(&chunk.bytes[..room.min(chunk.bytes.len())]);
+        let room = REASON_BYTES_MAX.saturating_sub(excerpt.len());
+        excerpt.extend_from_slice(&chunk.bytes[..room.min(chunk.bytes.len())]);
     }
+
     match session.control.wait().await.map_err(|error| error.to_string())? {
         0 => Ok(()),
         code => {
-            let said = String::from_utf8_lossy(&said);
-            let said = said.trim();
-            let colon = if said.is_empty() { "" } else { ": " };
-            Err(format!("the command exited with {code}{colon}{said}"))
+            let excerpt = String::from_utf8_lossy(&excerpt);
+            let excerpt = excerpt.trim();
+            let colon = if excerpt.is_empty() { "" } else { ": " };
+            Err(format!("the command exited with {code}{colon}{excerpt}"))
         }
     }
 }

@@ -24,14 +24,16 @@ pub(super) async fn check(
         .body(Empty::<Bytes>::new())
         .map_err(|error| format!("{path:?} is not a valid path: {error}"))?;
     for (name, value) in headers {
-        let refuse = |error: &dyn std::fmt::Display| format!("header {name:?}: {error}");
-        let value = HeaderValue::from_str(value).map_err(|error| refuse(&error))?;
-        let name = HeaderName::try_from(name).map_err(|error| refuse(&error))?;
+        let invalid = |error: &dyn std::fmt::Display| format!("header {name:?}: {error}");
+        let value = HeaderValue::from_str(value).map_err(|error| invalid(&error))?;
+        let name = HeaderName::try_from(name).map_err(|error| invalid(&error))?;
         request.headers_mut().insert(name, value);
     }
+
     let stream = tcp::connect(target).await?;
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| with_causes(&error))?;
+
     // The connection only makes progress while it is polled. Its errors are also returned by the request.
     let drive = async {
         let _ = connection.await;
@@ -42,6 +44,7 @@ pub(super) async fn check(
         response = sender.send_request(request) => response.map_err(|error| with_causes(&error))?,
         () = drive => return Err("the connection was closed".to_owned()),
     };
+
     let status = response.status();
     if (200..400).contains(&status.as_u16()) {
         return Ok(());

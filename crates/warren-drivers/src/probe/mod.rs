@@ -63,7 +63,7 @@ impl Target<'_> {
 
 /// Runs a probe once. It fails if it takes longer than `timeout`.
 pub async fn probe(probe: &Probe, timeout: Duration, target: Target<'_>) -> ProbeOutcome {
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let check = async {
         match probe {
             Probe::Http { port, path, headers } => {
@@ -75,16 +75,18 @@ pub async fn probe(probe: &Probe, timeout: Duration, target: Target<'_>) -> Prob
             Probe::None => Ok(()),
         }
     };
+
     let outcome = match tokio::time::timeout(timeout, check).await {
         Ok(Ok(())) => ProbeOutcome::Pass,
-        Ok(Err(reason)) => ProbeOutcome::Fail(cut(reason)),
+        Ok(Err(reason)) => ProbeOutcome::Fail(truncate(reason)),
         Err(_) => ProbeOutcome::Fail(format!(
             "no response within {}",
             humantime::format_duration(timeout)
         )),
     };
+
     let result = if outcome.passed() { "pass" } else { "fail" };
-    warren_probe_seconds(kind(probe), result).record(begin.elapsed());
+    warren_probe_seconds(kind(probe), result).record(started_at.elapsed());
     outcome
 }
 
@@ -98,7 +100,7 @@ const fn kind(probe: &Probe) -> &'static str {
     }
 }
 
-fn cut(mut reason: String) -> String {
+fn truncate(mut reason: String) -> String {
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     reason
 }

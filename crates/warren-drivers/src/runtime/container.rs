@@ -106,7 +106,7 @@ impl ContainerSpec {
     #[must_use]
     pub fn environment(&self) -> BTreeMap<String, String> {
         let labels = &self.labels;
-        let told = [
+        let builtin = [
             ("WARREN_ADDRESS", self.address.to_string()),
             ("WARREN_SERVICE", labels.service.to_string()),
             ("WARREN_SLOT", labels.slot.to_string()),
@@ -115,7 +115,7 @@ impl ContainerSpec {
             ("WARREN_NODE", labels.node.to_string()),
         ];
         let mut environment = self.template.env.clone();
-        environment.extend(told.map(|(name, value)| (name.to_owned(), value)));
+        environment.extend(builtin.map(|(name, value)| (name.to_owned(), value)));
         environment
     }
 }

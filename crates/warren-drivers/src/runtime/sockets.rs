@@ -14,7 +14,7 @@ const DESCRIPTORS_MAX: usize = 10_000;
 const DOCKER_DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// The `/proc/net` states of a listening TCP socket and of an unconnected UDP socket.
-const WAITING: [&str; 2] = ["0A", "07"];
+const LISTENING_STATES: [&str; 2] = ["0A", "07"];
 
 /// A listening socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,7 +79,7 @@ pub(super) fn parse(table: &str) -> Vec<Listener> {
     let listener = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local, _, state, _, _, _, uid, _, inode, ..] = fields[..] else { return None };
-        if !WAITING.contains(&state) {
+        if !LISTENING_STATES.contains(&state) {
             return None;
         }
         let (ip, port) = local.split_once(':')?;

@@ -55,7 +55,9 @@ pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
                 add(&mut document.styles, link("href"))
             }
             b"link" if attribute("rel").is_some_and(|rel| OWN_ADDRESS.contains(&rel)) => {
-                origins.extend(link("href").map(|link| link.origin()));
+                if let Some(link) = link("href") {
+                    origins.push(link.origin());
+                }
                 origins.truncate(1 + OWN_ADDRESS.len());
             }
             _ => {}
@@ -72,7 +74,9 @@ pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
 }
 
 fn add(list: &mut Vec<Url>, link: Option<Url>) {
-    if list.len() < LINKS_MAX {
-        list.extend(link);
+    if let Some(link) = link
+        && list.len() < LINKS_MAX
+    {
+        list.push(link);
     }
 }

@@ -108,7 +108,8 @@ pub async fn logs_cut_long_lines_and_keep_bytes(fixture: &dyn Fixture) -> Checke
 
 async fn talk(session: ExecSession) -> Result<(String, String, i32), Broken> {
     let mut output = session.output;
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     while let Some(chunk) = within("the end of the output", output.next()).await? {
         let chunk = chunk?;
         match chunk.stream {
@@ -184,7 +185,8 @@ pub async fn exec_input_has_backpressure(fixture: &dyn Fixture) -> Checked {
     let spec = ExecSpec { stdin: true, ..bench.command(&["copy"]) };
     let mut session = bench.runtime.exec(&id, spec).await?;
     let mut stdin = session.stdin.take().ok_or_else(|| Broken::new("there is no input"))?;
-    let (piece, mut taken) = (vec![b'x'; PIECE], 0);
+    let piece = vec![b'x'; PIECE];
+    let mut taken = 0;
     // Nobody reads the command's output, so it stops reading its input.
     while let Ok(written) = tokio::time::timeout(BLOCKED_AFTER, stdin.write(&piece)).await {
         taken += written?;
