@@ -1,8 +1,10 @@
-//! Each crate inherits the workspace's lints, a crate with its own bans repeats the root's, and each dependency is
-//! justified.
+//! Each crate inherits the workspace's lints, a crate with its own bans repeats the root's, each dependency is
+//! justified, and test support stays out of the product.
 
+use cargo_metadata::DependencyKind;
 use warren_test::tree;
 
+use super::layers::packages;
 use super::refuse;
 
 #[test]
@@ -57,4 +59,37 @@ fn every_dependency_has_a_reason() {
         .map(|name| format!("{name} is in no row of docs/reference/dependencies.md"))
         .collect();
     refuse("a dependency came without a reason", "add one row: what it does for us", &offences);
+}
+
+#[test]
+fn no_product_crate_enables_the_testing_feature() {
+    let is_testing = |feature: &String| feature == "testing" || feature.ends_with("/testing");
+    let mut offences = Vec::new();
+    for package in packages() {
+        let name = package.name.as_str();
+        if name == "warren-test" {
+            continue;
+        }
+
+        for dependency in &package.dependencies {
+            if dependency.kind != DependencyKind::Development
+                && dependency.features.iter().any(is_testing)
+            {
+                offences.push(format!("{name} enables it in {}", dependency.name));
+            }
+        }
+
+        // Another feature, such as `default`, could turn it on too.
+        for (feature, implied) in &package.features {
+            if feature != "testing" && implied.iter().any(is_testing) {
+                offences.push(format!("{name} enables it through its feature `{feature}`"));
+            }
+        }
+    }
+
+    refuse(
+        "the feature `testing` would compile fakes and contract tests into the product",
+        "enable it under [dev-dependencies] instead",
+        &offences,
+    );
 }

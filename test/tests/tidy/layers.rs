@@ -137,7 +137,7 @@ const QUARANTINED: &[(&str, &[&str])] = &[
     ("expect-test", &[]),
 ];
 
-fn packages() -> Vec<Package> {
+pub(super) fn packages() -> Vec<Package> {
     MetadataCommand::new()
         .manifest_path(tree::root().join("Cargo.toml"))
         .no_deps()

@@ -10,9 +10,11 @@
 //! keeps no record of them.
 
 mod change;
+#[cfg(any(test, feature = "testing"))]
 pub mod contract;
 mod desired;
 mod error;
+#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 pub mod kernel;
 mod key;

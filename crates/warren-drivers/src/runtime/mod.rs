@@ -5,6 +5,7 @@
 //! [`Labels`].
 
 mod container;
+#[cfg(any(test, feature = "testing"))]
 pub mod contract;
 pub mod docker;
 mod error;

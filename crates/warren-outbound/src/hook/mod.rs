@@ -1,5 +1,6 @@
 //! Calls hooks: external services that are notified of a rollout or asked to approve it. Each call is a single attempt.
 
+#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 mod http;
 mod mask;

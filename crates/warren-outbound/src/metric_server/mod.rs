@@ -3,6 +3,7 @@
 //! Users choose the URLs, so the same SSRF rules apply as for hooks. Only the Prometheus server in the managers'
 //! configuration is exempt.
 
+#[cfg(any(test, feature = "testing"))]
 pub mod fake;
 mod http;
 mod prometheus;
