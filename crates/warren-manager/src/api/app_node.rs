@@ -15,10 +15,10 @@ use warren_wire::status::{ApiError, Code};
 pub(super) fn pin_to_node(
     state: &State,
     app: &AppName,
-    asked: &str,
+    requested: &str,
     members: &mut [Member],
 ) -> Result<Option<HostName>, ApiError> {
-    let mut node = match asked {
+    let mut node = match requested {
         "" => state.app(app).ok().and_then(|app| app.node.clone()),
         text => Some(lookup::node(state, text)?.facts.hostname.clone()),
     };
@@ -40,11 +40,8 @@ pub(super) fn pin_to_node(
     if let Some(node) = &node {
         check_move(state, app, node)?;
         for member in members {
-            member
-                .spec
-                .placement
-                .constraints
-                .push(text("node_id", &format!("node.hostname=={node}"))?);
+            let constraint = text("node_id", &format!("node.hostname=={node}"))?;
+            member.spec.placement.constraints.push(constraint);
         }
     }
     Ok(node)

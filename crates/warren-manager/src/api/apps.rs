@@ -19,10 +19,10 @@ impl Apps for Api {
         request: Request<v1::ReleaseRequest>,
     ) -> RpcResult<v1::PlanReleaseResponse> {
         let principal = principal(&request);
-        let work =
-            Box::pin(
-                async move { plan(self.prepare(request.into_inner(), &principal, None).await?) },
-            );
+        let work = Box::pin(async move {
+            let prepared = self.prepare(request.into_inner(), &principal, None).await?;
+            plan(prepared)
+        });
         self.call("PlanRelease", RESOLVE_CALL_TIMEOUT, work).await
     }
 
@@ -32,7 +32,8 @@ impl Apps for Api {
     ) -> RpcResult<v1::ReleaseResponse> {
         let make = |asked, author: Author| async move {
             let prepared = Box::pin(self.prepare(asked, &author.principal, None)).await?;
-            self.commit(&author, self.store_uploads(prepared, &author.principal).await?).await
+            let release = self.store_uploads(prepared, &author.principal).await?;
+            self.commit(&author, release).await
         };
         let show = |written: &Written| Ok(response(&written.applied));
         self.write("ApplyRelease", RESOLVE_CALL_TIMEOUT, request, make, show).await
@@ -43,7 +44,8 @@ impl Apps for Api {
         request: Request<v1::RollbackAppRequest>,
     ) -> RpcResult<v1::ReleaseResponse> {
         let make = |asked: v1::RollbackAppRequest, author: Author| async move {
-            let (name, by) = (self.app_named(&asked.app).await?, author.by.clone());
+            let name = self.app_named(&asked.app).await?;
+            let by = author.by.clone();
             let change = AppChange::Rollback { to: asked.to, force: asked.force };
             let command = Command::ChangeApp { name: name.clone(), change, by };
             self.check_rollback(&author.principal, &name, &command)?;
@@ -76,10 +78,11 @@ impl Apps for Api {
         request: Request<v1::DeleteAppRequest>,
     ) -> RpcResult<v1::DeleteAppResponse> {
         let make = |asked: v1::DeleteAppRequest, author: Author| async move {
-            let (name, by) = (self.app_named(&asked.app).await?, author.by.clone());
-            self.state()
-                .services_of(&name)
-                .try_for_each(|it| self.may_change(&author.principal, it))?;
+            let name = self.app_named(&asked.app).await?;
+            let by = author.by.clone();
+            for service in self.state().services_of(&name) {
+                self.may_change(&author.principal, service)?;
+            }
             self.commit(&author, Command::ChangeApp { name, change: AppChange::Remove, by }).await
         };
         let show = |_: &Written| Ok(v1::DeleteAppResponse {});
@@ -123,26 +126,30 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
             old: before.service_named(name).map(|service| spec::redacted(&service.spec, true)),
             new: new.map(|new| spec::redacted(new, true)),
         };
+
     let mut services = Vec::new();
-    if let Some(release) = state.app(&app)?.releases.last().filter(|_| result.changed) {
+    if let Some(release) = state.app(&app)?.releases.last()
+        && result.changed
+    {
         for step in &release.steps {
             let name = &step.member.spec.name;
-            let is_begun = step.progress != Progress::Pending;
-            let new = state
-                .service_named(name)
-                .filter(|_| is_begun)
-                .map_or(&step.member.spec, |it| &it.spec);
+            let has_begun = step.progress != Progress::Pending;
+            let new = match state.service_named(name) {
+                Some(service) if has_begun => &service.spec,
+                _ => &step.member.spec,
+            };
             let action = match before.service_named(name).filter(|service| !service.deleting) {
                 None => "create",
-                Some(old) if old.spec == *new && is_begun => "none",
+                Some(old) if old.spec == *new && has_begun => "none",
                 Some(old) if old.spec == *new && step.member.runs => "run",
                 Some(old) if old.spec == *new && step.is_restart => "restart",
-                Some(old) if is_begun && old.is_settled() && new.advance != Advance::Finished => {
+                Some(old) if has_begun && old.is_settled() && new.advance != Advance::Finished => {
                     "advance-later"
                 }
                 Some(_) => "update",
             };
-            warnings.extend(hidden_clients(step, state.nodes().count()));
+
+            warnings.extend(client_address_warning(step, state.nodes().count()));
             services.push(planned(name, action, Some(new)));
         }
         services.extend(release.removed.iter().map(|name| planned(name, "remove", None)));
@@ -162,7 +169,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
 }
 
 /// Warns about the first new plain port of a step, whose tasks may trust private addresses.
-fn hidden_clients(step: &Step, nodes: usize) -> Option<String> {
+fn client_address_warning(step: &Step, nodes: usize) -> Option<String> {
     let spec = &step.member.spec;
     let port = spec.publish.iter().find(|port| {
         let is_new = step.before.as_ref().is_none_or(|old| !old.publish.contains(port));
@@ -179,7 +186,6 @@ fn hidden_clients(step: &Step, nodes: usize) -> Option<String> {
              `mode: host`"
         ));
     }
-    port.address
-        .is_none_or(|address| address.is_ipv6())
-        .then(|| format!("{warning} use IPv6, as under Compose"))
+    let accepts_ipv6 = port.address.is_none_or(|address| address.is_ipv6());
+    accepts_ipv6.then(|| format!("{warning} use IPv6, as under Compose"))
 }

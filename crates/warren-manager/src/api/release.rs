@@ -52,76 +52,92 @@ pub(super) struct Prepared {
     pub(super) warnings: Vec<String>,
 }
 
+/// The commit that a source is releasing.
+pub(super) struct SourceCommit {
+    pub(super) seq: u64,
+    pub(super) declaration: Declaration,
+    pub(super) is_confirmed: bool,
+}
+
+/// The version of each uploaded file that has the uploaded content.
 type Versions = BTreeMap<(FileKind, FileName), FileVersion>;
 
 impl Api {
-    /// `commit` is set if a source asks: its `seq`, what it declares, and whether deletions are confirmed.
+    /// Validates and authorizes a release, and tries it on a copy of the state. `commit` is set if it comes from a
+    /// source.
     pub(super) async fn prepare(
         &self,
         request: v1::ReleaseRequest,
         principal: &Principal,
-        commit: Option<(u64, Declaration, bool)>,
+        commit: Option<SourceCommit>,
     ) -> Result<Prepared, ApiError> {
-        let app: AppName = text("app", &request.app)?;
-        super::rollouts::bounded("reason", &request.reason)?;
-        words("project", &request.project, 256)?;
-        Rejection::limit("services in an app", request.members.len(), MEMBERS_MAX)?;
-        Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;
-        let is_own = principal.scope().is_none_or(|scope| scope.has_app(app.as_str()));
-        scoped::require(is_own, format_args!("deploy {app}"))?;
+        let app = check_request(&request, principal)?;
         let look = self.look().await?;
         let before = self.state();
         let mut state = State::clone(&before);
-        let (mut uploads, mut versions) = (Vec::new(), Versions::new());
+
+        // Files come first, because the members refer to their versions.
+        let mut uploads = Vec::new();
+        let mut versions = Versions::new();
         for upload in request.uploads {
-            commit.iter().try_for_each(|_| check_owner(&state, &app, &upload))?;
-            uploads.extend(self.upload(principal, &mut state, &app, &upload, &mut versions)?);
+            if commit.is_some() {
+                check_owner(&state, &app, &upload)?;
+            }
+            if let Some(command) =
+                self.stage_upload(principal, &mut state, &app, &upload, &mut versions)?
+            {
+                uploads.push(command);
+            }
         }
-        let mut members = all(request.members.iter().map(|member| parse(member, &versions)))?;
+
+        let mut members = parse_members(&request.members, &versions)?;
         if commit.is_some() {
-            members.iter_mut().for_each(|member| keep_pins(&state, &mut member.spec));
+            for member in &mut members {
+                keep_pins(&state, &mut member.spec);
+            }
         }
         let node = pin_to_node(&state, &app, &request.node_id, &mut members)?;
+
         let origin = if commit.is_some() { Origin::Commit(&app) } else { Origin::Release(&app) };
-        all(members.iter_mut().map(|member| {
-            let checked = self.check_member(principal, &state, origin, &app, &mut member.spec);
-            checked.map_err(|error| of_member(member.spec.name.as_str(), error))
-        }))?;
-        state.services_of(&app).try_for_each(|service| self.may_change(principal, service))?;
+        self.check_members(principal, &state, origin, &app, &mut members)?;
+
+        // Signatures are for digests, so the images must be resolved before the policy is checked.
         self.resolve_all(&mut members).await?;
         for Member { spec, .. } in &members {
             self.check_policy_on(&mut state, spec)
                 .await
-                .map_err(|error| of_member(spec.name.as_str(), error))?;
+                .map_err(|error| with_context(spec.name.as_str(), error))?;
         }
+
         if let Some(once) = &request.once {
             for Member { spec, .. } in &mut members {
-                spec.update.once =
-                    Some(safety_checks(spec, once).map_err(|error| error.within("once"))?);
+                let checks = safety_checks(spec, once).map_err(|error| error.within("once"))?;
+                spec.update.once = Some(checks);
             }
         }
+
         let warnings = self.check_data(principal, &state, &app, &request.project, &members).await?;
         choose_homes(&state, look.sources().observed, &mut members);
 
-        let (prune, reason) = (request.prune, request.reason);
-        let (name, by) = (app.clone(), principal.actor());
+        let name = app.clone();
+        let by = principal.actor();
         let release = match commit {
-            None => Command::ChangeApp {
-                name,
-                change: AppChange::Release { members, node, prune, reason },
-                by,
-            },
-            Some((seq, declaration, is_confirmed)) => {
-                let change = SourceChange::Sync {
-                    seq,
-                    declaration,
-                    members: Some(members),
+            None => {
+                let change = AppChange::Release {
+                    members,
                     node,
-                    is_confirmed,
+                    prune: request.prune,
+                    reason: request.reason,
                 };
+                Command::ChangeApp { name, change, by }
+            }
+            Some(SourceCommit { seq, declaration, is_confirmed }) => {
+                let members = Some(members);
+                let change = SourceChange::Sync { seq, declaration, members, node, is_confirmed };
                 Command::ChangeSource { name, change: Box::new(change), by }
             }
         };
+
         let result = response(&try_on(&mut state, release.clone())?);
         Ok(Prepared { app, uploads, release, before, state, result, warnings })
     }
@@ -132,12 +148,16 @@ impl Api {
         prepared: Prepared,
         principal: &Principal,
     ) -> Result<Command, ApiError> {
-        let steps = prepared.state.app(&prepared.app)?.live().into_iter().flat_map(|it| &it.steps);
-        for spec in steps.map(|step| &step.member.spec).collect::<Vec<_>>() {
-            let current = prepared.before.service_named(&spec.name).map(|service| &service.spec);
-            self.send_new_secrets(principal, &prepared.state, current, spec).await?;
+        let Prepared { app, before, state, .. } = &prepared;
+        if let Some(release) = state.app(app)?.live() {
+            for step in &release.steps {
+                let spec = &step.member.spec;
+                let current = before.service_named(&spec.name).map(|service| &service.spec);
+                self.send_new_secrets(principal, state, current, spec).await?;
+            }
         }
         self.record_release_platforms(&prepared).await?;
+
         for upload in prepared.uploads {
             self.agree(upload).await?;
         }
@@ -160,7 +180,8 @@ impl Api {
         }
 
         let recorded: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
-        all(recorded.into_iter()).map(drop)
+        collect_all(recorded)?;
+        Ok(())
     }
 
     /// Checks the images of a spec, and also records the results in a copy of the state.
@@ -171,7 +192,10 @@ impl Api {
     ) -> Result<(), ApiError> {
         let service = state.service_named(&spec.name).cloned();
         let records = self.check_policy(service.as_deref(), &spec.template).await?;
-        Ok(records.into_iter().try_for_each(|record| try_on(state, record).map(drop))?)
+        for record in records {
+            try_on(state, record)?;
+        }
+        Ok(())
     }
 
     /// Refuses a rollback that does what the caller couldn't do with a release. The old specs may have access to nodes,
@@ -186,6 +210,7 @@ impl Api {
         let mut after = State::clone(&before);
         try_on(&mut after, rollback.clone())?;
         let Some(release) = after.app(app)?.live() else { return Ok(()) };
+
         let current = |name| {
             before.service_named(name).filter(|service| !service.deleting).map(AsRef::as_ref)
         };
@@ -193,17 +218,17 @@ impl Api {
             let spec = &step.member.spec;
             let allowed =
                 self.admit(principal, &before, Origin::Rollback, current(&spec.name), spec);
-            allowed.map_err(|error| of_member(spec.name.as_str(), error))?;
+            allowed.map_err(|error| with_context(spec.name.as_str(), error))?;
         }
-        release
-            .removed
-            .iter()
-            .filter_map(current)
-            .try_for_each(|gone| self.may_change(principal, gone))
+
+        for removed in release.removed.iter().filter_map(current) {
+            self.may_change(principal, removed)?;
+        }
+        Ok(())
     }
 
     /// Finds the version of a file that has this content, or returns the command that creates it.
-    fn upload(
+    fn stage_upload(
         &self,
         principal: &Principal,
         state: &mut State,
@@ -211,37 +236,62 @@ impl Api {
         upload: &v1::Upload,
         versions: &mut Versions,
     ) -> Result<Option<Command>, ApiError> {
-        let (kind, name) = (
-            file::kind("uploads.kind", upload.kind)?,
-            text::<FileName>("uploads.name", &upload.name)?,
-        );
+        let kind = file::kind("uploads.kind", upload.kind)?;
+        let name = text::<FileName>("uploads.name", &upload.name)?;
         let is_own = principal.scope().is_none_or(|scope| scope.has_object(name.as_str()));
         scoped::require(is_own, format_args!("store {name}, only APP_NAME"))?;
         // This comes first, or the comparison below would let anybody test guesses.
         self.may_change_file(principal, state, kind, &name)?;
-        let (secrets, known) = (&self.manager.secrets, state.item(kind, &name).cloned());
-        for (version, old) in known.iter().flat_map(|known| known.versions.iter().rev()) {
-            if *secrets.open(kind, &name, *version, &old.body)? == upload.content {
-                versions.insert((kind, name), *version);
-                return Ok(None);
+
+        let secrets = &self.manager.secrets;
+        let existing = state.item(kind, &name).cloned();
+        if let Some(existing) = &existing {
+            for (version, stored) in existing.versions.iter().rev() {
+                if *secrets.open(kind, &name, *version, &stored.body)? == upload.content {
+                    versions.insert((kind, name), *version);
+                    return Ok(None);
+                }
             }
         }
+
         super::certificates::check_secret(state, kind, &name, &upload.content)?;
         let version =
-            FileVersion(known.as_ref().map_or(1, |known| known.newest.0.saturating_add(1)));
-        let (body, by) = (secrets.close(kind, &name, version, &upload.content)?, principal.actor());
+            FileVersion(existing.as_ref().map_or(1, |file| file.newest.0.saturating_add(1)));
+        let body = secrets.close(kind, &name, version, &upload.content)?;
         let bytes = u32::try_from(upload.content.len()).unwrap_or(u32::MAX);
-        let file = NewVersion { kind, name: name.clone(), body, bytes, by };
-        let command = match known {
+        let file = NewVersion { kind, name: name.clone(), body, bytes, by: principal.actor() };
+        let command = match existing {
             Some(_) => Command::UpdateFile { file, version },
             None => Command::CreateFile {
                 file,
                 labels: [(text("label", APP_LABEL)?, app.to_string())].into(),
             },
         };
-        try_on(state, command.clone()).map_err(|why| of_member(name.as_str(), why.into()))?;
+        try_on(state, command.clone()).map_err(|why| with_context(name.as_str(), why.into()))?;
         versions.insert((kind, name), version);
         Ok(Some(command))
+    }
+
+    /// Checks every member, reporting all their errors at once, and that the caller may change the app's services.
+    fn check_members(
+        &self,
+        principal: &Principal,
+        state: &State,
+        origin: Origin<'_>,
+        app: &AppName,
+        members: &mut [Member],
+    ) -> Result<(), ApiError> {
+        let mut results = Vec::new();
+        for Member { spec, .. } in members {
+            let result = self.check_member(principal, state, origin, app, spec);
+            results.push(result.map_err(|error| with_context(spec.name.as_str(), error)));
+        }
+        collect_all(results)?;
+
+        for service in state.services_of(app) {
+            self.may_change(principal, service)?;
+        }
+        Ok(())
     }
 
     fn check_member(
@@ -255,42 +305,52 @@ impl Api {
         if spec.name.is_dashboard() {
             dashboard::refuse(principal, "changing it")?;
         }
-        let current = state.service_named(&spec.name).filter(|it| it.app.as_ref() == Some(app));
+        let current =
+            state.service_named(&spec.name).filter(|service| service.app.as_ref() == Some(app));
         self.admit(principal, state, origin, current.map(AsRef::as_ref), spec)?;
+
         check_capabilities(state, spec)?;
         check_runtime(state, spec)?;
         check_constraints(spec, &state.nodes().map(AsRef::as_ref).collect::<Vec<_>>())?;
         state.check_mounts(spec)?;
         state.check_ports_in(app, spec)?;
         self.check_route_secrets(state, spec)?;
+
         files::pin(state, &mut spec.template)
     }
 
     /// Resolves every image that isn't pinned yet, because a tag may have moved.
     async fn resolve_all(&self, members: &mut [Member]) -> Result<(), ApiError> {
         let mut wanted = Vec::new();
-        for template in
-            members.iter().map(|member| &member.spec.template).filter(|it| it.pinned.is_none())
-        {
+        for member in members.iter() {
+            let template = &member.spec.template;
+            if template.pinned.is_some() {
+                continue;
+            }
             let key = (template.image.clone(), template.pull);
-            wanted.extend((!wanted.contains(&key)).then_some(key));
+            if !wanted.contains(&key) {
+                wanted.push(key);
+            }
         }
-        let lookups = wanted
-            .clone()
-            .into_iter()
-            .map(|(image, pull)| async move { self.resolve("", &image, pull).await });
-        let found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
-        for ((image, pull), pinned) in wanted.into_iter().zip(all(found.into_iter())?) {
-            let templates = members.iter_mut().map(|member| &mut member.spec.template);
-            let same = templates.filter(|template| {
-                template.pinned.is_none() && template.image == image && template.pull == pull
-            });
-            same.for_each(|template| template.pinned = Some(pinned.clone()));
+
+        let mut lookups = Vec::new();
+        for (image, pull) in &wanted {
+            lookups.push(self.resolve("", image, *pull));
+        }
+        let results: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
+
+        for ((image, pull), pinned) in wanted.iter().zip(collect_all(results)?) {
+            for member in members.iter_mut() {
+                let template = &mut member.spec.template;
+                if template.pinned.is_none() && template.image == *image && template.pull == *pull {
+                    template.pinned = Some(pinned.clone());
+                }
+            }
         }
 
         for Member { spec, .. } in members {
             let resolved = self.resolve_steps(&mut spec.template).await;
-            resolved.map_err(|error| of_member(spec.name.as_str(), error))?;
+            resolved.map_err(|error| with_context(spec.name.as_str(), error))?;
         }
         Ok(())
     }
@@ -305,28 +365,26 @@ impl Api {
         project: &str,
         members: &[Member],
     ) -> Result<Vec<String>, ApiError> {
-        let mounts = members.iter().flat_map(|member| &member.spec.template.mounts);
-        let named = mounts.filter_map(|mount| {
-            if let MountKind::Volume(name) = &mount.kind { Some(name) } else { None }
-        });
-        let new: BTreeSet<_> =
-            named.filter(|name| state.volume(name).is_none()).map(ToString::to_string).collect();
+        let volumes = new_volumes(state, members);
+        // Only an app's first release looks for the containers of its compose project.
         let project = if state.app(app).is_ok() { "" } else { project };
-        if new.is_empty() && project.is_empty() {
+        if volumes.is_empty() && project.is_empty() {
             return Ok(Vec::new());
         }
-        let ask =
-            internal::FindData { volumes: new.into_iter().collect(), project: project.to_owned() };
-        let (ask, relay) = (&internal::relay::Request::FindData(ask), &self.manager.relay());
+
+        let query = internal::FindData { volumes, project: project.to_owned() };
+        let request = &internal::relay::Request::FindData(query);
+        let relay = &self.manager.relay();
         let nodes: Vec<_> =
             state.nodes().filter(|node| node.facts.has_containers()).map(|node| node.id).collect();
         let lookups = nodes.into_iter().map(|node| async move {
-            (node, tokio::time::timeout(FIND_TIMEOUT, relay.texts(node, ask.clone())).await)
+            (node, tokio::time::timeout(FIND_TIMEOUT, relay.texts(node, request.clone())).await)
         });
-        let (mut warnings, mut problems) = (Vec::new(), Vec::new());
-        for (node, found) in
-            stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect::<Vec<_>>().await
-        {
+        let responses: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
+
+        let mut warnings = Vec::new();
+        let mut problems = Vec::new();
+        for (node, found) in responses {
             let node = state.host(node);
             let Ok(Ok(found)) = found else {
                 warnings.push(format!("{node} didn't say whether it has data of {app} already"));
@@ -345,12 +403,26 @@ impl Api {
                 problems.push(advice_on_data(&node, item));
             }
         }
+
         if problems.is_empty() {
             Ok(warnings)
         } else {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
         }
     }
+}
+
+/// The volumes that `members` mount but the cluster doesn't have yet, sorted by name.
+fn new_volumes(state: &State, members: &[Member]) -> Vec<String> {
+    let mut names = BTreeSet::new();
+    for mount in members.iter().flat_map(|member| &member.spec.template.mounts) {
+        if let MountKind::Volume(name) = &mount.kind
+            && state.volume(name).is_none()
+        {
+            names.insert(name.to_string());
+        }
+    }
+    names.into_iter().collect()
 }
 
 /// `found` is `volume NAME` or `container NAME`.
@@ -365,6 +437,19 @@ fn advice_on_data(node: &str, found: &str) -> String {
              anonymous volume into a named one, then run `docker compose down` there"
         ),
     }
+}
+
+/// Checks the request's limits and the caller's scope, and returns the app's name.
+fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<AppName, ApiError> {
+    let app: AppName = text("app", &request.app)?;
+    super::rollouts::bounded("reason", &request.reason)?;
+    words("project", &request.project, 256)?;
+    Rejection::limit("services in an app", request.members.len(), MEMBERS_MAX)?;
+    Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;
+
+    let is_own = principal.scope().is_none_or(|scope| scope.has_app(app.as_str()));
+    scoped::require(is_own, format_args!("deploy {app}"))?;
+    Ok(app)
 }
 
 /// Refuses what a cluster would accept, but then never start.
@@ -384,8 +469,8 @@ fn check_runtime(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
 
 /// A source only changes its own app, so it can't replace a secret or a config that came from elsewhere.
 fn check_owner(state: &State, app: &AppName, upload: &v1::Upload) -> Result<(), ApiError> {
-    let (kind, name) =
-        (file::kind("uploads.kind", upload.kind)?, text("uploads.name", &upload.name)?);
+    let kind = file::kind("uploads.kind", upload.kind)?;
+    let name = text("uploads.name", &upload.name)?;
     if state.item(kind, &name).is_none_or(|file| file.belongs_to(app)) {
         return Ok(());
     }
@@ -402,36 +487,43 @@ pub(super) fn response(applied: &Applied) -> v1::ReleaseResponse {
     v1::ReleaseResponse { number, changed }
 }
 
-fn parse(member: &v1::Member, versions: &Versions) -> Result<Member, ApiError> {
-    let given = member.spec.clone().unwrap_or_default();
-    let parsed = || -> Result<Member, ApiError> {
-        let mut spec = update::parse(&given)?;
-        for file in &mut spec.template.files {
-            file.version =
-                file.version.or_else(|| versions.get(&(file.kind, file.name.clone())).copied());
-        }
-        if member.runs && spec.mode != Mode::Job {
-            return Err(ApiError::field("runs", "only a job can run"));
-        }
-        let after = member
-            .after
-            .iter()
-            .map(|(name, when)| Ok((text("after", name)?, text("after", when)?)));
-        let after = after.collect::<Result<_, ApiError>>()?;
-        let external_volumes = parse_external_volumes(&member.external_volumes)?;
-        Ok(Member {
-            spec,
-            after,
-            external_volumes,
-            added_routes: parse_list("added_routes", &member.added_routes, ROUTES_MAX)?,
-            optional: parse_list("optional", &member.optional, MEMBERS_MAX)?,
-            restarts_with: parse_list("restarts_with", &member.restarts_with, MEMBERS_MAX)?,
-            home: None,
-            runs: member.runs,
-            keeps_replicas: given.replicas.is_none(),
-        })
-    };
-    parsed().map_err(|error| of_member(&given.name, error))
+fn parse_members(members: &[v1::Member], versions: &Versions) -> Result<Vec<Member>, ApiError> {
+    collect_all(members.iter().map(|member| {
+        let given = member.spec.clone().unwrap_or_default();
+        parse_member(member, &given, versions).map_err(|error| with_context(&given.name, error))
+    }))
+}
+
+fn parse_member(
+    member: &v1::Member,
+    given: &v1::ServiceSpec,
+    versions: &Versions,
+) -> Result<Member, ApiError> {
+    let mut spec = update::parse(given)?;
+    for file in &mut spec.template.files {
+        file.version =
+            file.version.or_else(|| versions.get(&(file.kind, file.name.clone())).copied());
+    }
+    if member.runs && spec.mode != Mode::Job {
+        return Err(ApiError::field("runs", "only a job can run"));
+    }
+
+    let after =
+        member.after.iter().map(|(name, when)| Ok((text("after", name)?, text("after", when)?)));
+    let after = after.collect::<Result<_, ApiError>>()?;
+    let external_volumes = parse_external_volumes(&member.external_volumes)?;
+
+    Ok(Member {
+        spec,
+        after,
+        external_volumes,
+        added_routes: parse_list("added_routes", &member.added_routes, ROUTES_MAX)?,
+        optional: parse_list("optional", &member.optional, MEMBERS_MAX)?,
+        restarts_with: parse_list("restarts_with", &member.restarts_with, MEMBERS_MAX)?,
+        home: None,
+        runs: member.runs,
+        keeps_replicas: given.replicas.is_none(),
+    })
 }
 
 pub(super) fn parse_list<T: FromStr<Err: Display>>(
@@ -464,10 +556,9 @@ fn keep_pins(state: &State, spec: &mut ServiceSpec) {
     let is_same = |old: &&Template| {
         let mut new = spec.template.clone();
         new.copy_pins(old);
-        new.files
-            .iter_mut()
-            .zip(&old.files)
-            .for_each(|(new, old)| new.version = new.version.or(old.version));
+        for (file, old_file) in new.files.iter_mut().zip(&old.files) {
+            file.version = file.version.or(old_file.version);
+        }
         new == **old
     };
     if let Some(old) = [&service.spec.template].into_iter().chain(kept).find(is_same) {
@@ -475,11 +566,13 @@ fn keep_pins(state: &State, spec: &mut ServiceSpec) {
     }
 }
 
+/// Applies a command to a copy of the state, as a dry run.
 fn try_on(state: &mut State, command: Command) -> Result<Applied, Rejection> {
     state.apply(Entry { index: state.applied(), at: state.time(), wall: wall_now(), command })
 }
 
-fn of_member(name: &str, error: ApiError) -> ApiError {
+/// Prefixes an error's message with the name of the member or file, and the field, that it's about.
+fn with_context(name: &str, error: ApiError) -> ApiError {
     let field = error.field.as_deref().map(|field| field.trim_start_matches("spec."));
     let field = field.filter(|field| !field.is_empty()).map(|field| format!("{field}: "));
     let message = format!("{name:.63}: {}{}", field.unwrap_or_default(), error.message);
@@ -487,8 +580,11 @@ fn of_member(name: &str, error: ApiError) -> ApiError {
 }
 
 /// Collects all values, or all errors as one.
-fn all<T>(results: impl Iterator<Item = Result<T, ApiError>>) -> Result<Vec<T>, ApiError> {
-    let (mut values, mut failure) = (Vec::new(), None::<ApiError>);
+fn collect_all<T>(
+    results: impl IntoIterator<Item = Result<T, ApiError>>,
+) -> Result<Vec<T>, ApiError> {
+    let mut values = Vec::new();
+    let mut failure: Option<ApiError> = None;
     for result in results {
         match (result, &mut failure) {
             (Ok(value), _) => values.push(value),

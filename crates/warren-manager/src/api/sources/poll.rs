@@ -3,7 +3,7 @@
 use super::render::{Loaded, Tree};
 use crate::access::Principal;
 use crate::api::Api;
-use crate::api::release::Prepared;
+use crate::api::release::{Prepared, SourceCommit};
 use crate::leader::polls::Poll;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use sha2::{Digest as _, Sha256};
@@ -138,7 +138,7 @@ impl Api {
         let prepared = Box::pin(self.prepare(
             request,
             &principal,
-            Some((seq, declaration, !confirm.is_empty())),
+            Some(SourceCommit { seq, declaration, is_confirmed: !confirm.is_empty() }),
         ))
         .await?;
         let release = self.store_uploads(prepared, &principal).await?;
@@ -154,8 +154,12 @@ impl Api {
         if let Some((service, why)) = source.holds(&declaration) {
             return Err(failed(super::held(&source.name, service, why)));
         }
-        Box::pin(self.prepare(request, &principal(source), Some((source.seq, declaration, false))))
-            .await
+        Box::pin(self.prepare(
+            request,
+            &principal(source),
+            Some(SourceCommit { seq: source.seq, declaration, is_confirmed: false }),
+        ))
+        .await
     }
 
     /// The config of an image. One that the app has kept is taken as it was pinned, so a tag that has moved
