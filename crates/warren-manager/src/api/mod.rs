@@ -17,6 +17,7 @@ mod dashboard;
 mod errors;
 mod events;
 mod exec;
+mod existing_data;
 mod explain;
 mod files;
 mod health;

@@ -1,0 +1,101 @@
+//! Looks for data that nodes already have for a release, such as the volumes of a compose project.
+
+use super::Api;
+use super::release::LOOKUPS_AT_ONCE;
+use crate::access::{Permission, Principal};
+use futures::{StreamExt as _, stream};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use warren_core::State;
+use warren_core::objects::app::Member;
+use warren_core::spec::{AppName, MountKind};
+use warren_wire::internal;
+use warren_wire::status::{ApiError, Code};
+
+/// How long a node may take to say which data it has.
+const FIND_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Api {
+    /// Refuses to start with empty volumes while a node has data that the user may expect to find in them. Returns a
+    /// warning for each node that couldn't be asked.
+    pub(super) async fn check_data(
+        &self,
+        principal: &Principal,
+        state: &State,
+        app: &AppName,
+        project: &str,
+        members: &[Member],
+    ) -> Result<Vec<String>, ApiError> {
+        let volumes = new_volumes(state, members);
+        // Only an app's first release looks for the containers of its compose project.
+        let project = if state.app(app).is_ok() { "" } else { project };
+        if volumes.is_empty() && project.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let query = internal::FindData { volumes, project: project.to_owned() };
+        let request = &internal::relay::Request::FindData(query);
+        let relay = &self.manager.relay();
+        let nodes: Vec<_> =
+            state.nodes().filter(|node| node.facts.has_containers()).map(|node| node.id).collect();
+        let lookups = nodes.into_iter().map(|node| async move {
+            (node, tokio::time::timeout(FIND_TIMEOUT, relay.texts(node, request.clone())).await)
+        });
+        let responses: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
+
+        let mut warnings = Vec::new();
+        let mut problems = Vec::new();
+        for (node, found) in responses {
+            let node = state.host(node);
+            let Ok(Ok(found)) = found else {
+                warnings.push(format!("{node} didn't say whether it has data of {app} already"));
+                continue;
+            };
+            for item in &found {
+                if item.starts_with("volume ") && !principal.may(Permission::Host) {
+                    // Advice to stop Compose would take the site down, with no way for this caller to bring it up.
+                    let message = format!(
+                        "{node} already has a {item}, and adopting it needs the role `host`"
+                    );
+                    let hint =
+                        "leave everything running, and ask an administrator to do this deploy";
+                    return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
+                }
+                problems.push(advice_on_data(&node, item));
+            }
+        }
+
+        if problems.is_empty() {
+            Ok(warnings)
+        } else {
+            Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
+        }
+    }
+}
+
+/// The volumes that `members` mount but the cluster doesn't have yet, sorted by name.
+fn new_volumes(state: &State, members: &[Member]) -> Vec<String> {
+    let mut names = BTreeSet::new();
+    for mount in members.iter().flat_map(|member| &member.spec.template.mounts) {
+        if let MountKind::Volume(name) = &mount.kind
+            && state.volume(name).is_none()
+        {
+            names.insert(name.to_string());
+        }
+    }
+    names.into_iter().collect()
+}
+
+/// `found` is `volume NAME` or `container NAME`.
+fn advice_on_data(node: &str, found: &str) -> String {
+    match found.strip_prefix("volume ") {
+        Some(name) => format!(
+            "{node} already has a volume {name}. To use its data, run \
+             `warren volume create {name} --node {node} --adopt`"
+        ),
+        None => format!(
+            "{node} still has the {found} of this project, with data. Move anything that's in an \
+             anonymous volume into a named one, then run `docker compose down` there"
+        ),
+    }
+}
