@@ -24,25 +24,44 @@ use warren_wire::v1;
 /// How many images one call checks at once. Each may hold 64 MiB.
 const CHECKS_AT_ONCE: usize = 4;
 
-/// Images by their keys, each with the services that run it.
-type Images = BTreeMap<String, (Image, Option<PinnedImage>, Vec<String>)>;
+/// The images to verify, by their [keys](Subject::key).
+type Images = BTreeMap<String, Candidate>;
+
+/// An image to verify.
+struct Candidate {
+    image: Image,
+    pinned: Option<PinnedImage>,
+    /// The services that run it.
+    services: Vec<String>,
+}
+
+/// The outcome of checking one image against the policy.
+struct Verification {
+    /// A summary of why the image passes, or why it doesn't.
+    result: Result<String, Failure>,
+    /// The matching rule and what was found in the registry. Empty if the policy decided without a signature.
+    details: Vec<String>,
+}
 
 impl ImagePolicies for Api {
     async fn set_image_policy(
         &self,
         request: Request<v1::SetImagePolicyRequest>,
     ) -> RpcResult<v1::VerifyImagesResponse> {
-        let (by, asked) = (principal(&request).actor(), request.into_inner());
+        let by = principal(&request).actor();
+        let asked = request.into_inner();
         let work = Box::pin(async move {
             let policy = asked.policy.as_ref().map(parse).transpose()?;
             self.look().await?;
+
             if !asked.dry_run {
-                self.agree(Command::ChangePolicy(Box::new(PolicyChange::Set(policy.clone(), by))))
-                    .await?;
+                let change = PolicyChange::Set(policy.clone(), by);
+                self.agree(Command::ChangePolicy(Box::new(change))).await?;
             }
+
             let state = self.state();
             let Some(policy) = policy else { return Ok(v1::VerifyImagesResponse::default()) };
-            self.verify_all(&state, &policy, running(&state)).await
+            self.verify_all(&state, &policy, images_in_use(&state)).await
         });
         self.call("SetImagePolicy", RESOLVE_CALL_TIMEOUT, work).await
     }
@@ -52,9 +71,8 @@ impl ImagePolicies for Api {
         request: Request<v1::GetImagePolicyRequest>,
     ) -> RpcResult<v1::GetImagePolicyResponse> {
         self.read("GetImagePolicy", request, |look, _| {
-            Ok(v1::GetImagePolicyResponse {
-                policy: look.state.image_policy().map(|(it, _)| spec::render(it)),
-            })
+            let policy = look.state.image_policy().map(|(policy, _)| spec::render(policy));
+            Ok(v1::GetImagePolicyResponse { policy })
         })
         .await
     }
@@ -78,108 +96,118 @@ impl Api {
         service: Option<&Service>,
         template: &Template,
     ) -> Result<Vec<Command>, ApiError> {
-        let (state, mut commands) = (self.state(), Vec::new());
+        let state = self.state();
+        let Some((policy, generation)) = state.image_policy() else { return Ok(Vec::new()) };
         let is_rollback = service.is_some_and(|service| service.has_kept(template));
-        let Some((policy, generation)) = state.image_policy().filter(|_| !is_rollback) else {
-            return Ok(commands);
-        };
+        if is_rollback {
+            return Ok(Vec::new());
+        }
+
+        let mut commands = Vec::new();
         for subject in Subject::all(template) {
-            let kept = service.iter().flat_map(|service| service.revisions.values());
-            let is_kept =
-                kept.flat_map(|it| Subject::all(&it.template)).any(|it| it.key() == subject.key());
-            let is_known = state.verified(&subject.key()).is_some_and(|it| {
-                it.is_exempt(wall_now().0)
-                    || (is_kept && !it.is_warning && it.exempted_by.is_none())
-            });
-            if is_known || policy.demand(subject) == Ok(None) {
+            if is_already_admitted(&state, service, subject) || policy.demand(subject) == Ok(None) {
                 continue;
             }
-            let (result, image) = (self.check(&state, policy, subject).await.0, subject.image);
-            let hint = format!(
-                "`warren image verify {image}` shows what was found; an admin can add --exempt REASON"
-            );
-            match result {
-                Err(Failure::Violation(why)) if !policy.warn => {
-                    let message = format!("{image} doesn't pass the image policy: {why}");
-                    return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
-                }
-                Err(Failure::CannotCheck(why)) if !policy.warn => {
-                    let message = format!("cannot check the signature of {image}: {why}");
-                    return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
-                }
-                result => commands
-                    .extend(self.record(&state, verified(subject, generation, &result)).await?),
+
+            let result = self.verify(&state, policy, subject).await.result;
+            if let Err(failure) = &result
+                && !policy.warn
+            {
+                return Err(policy_error(subject.image, failure));
+            }
+
+            let record = to_record(subject, generation, &result);
+            if let Some(command) = self.record_verification(&state, record).await? {
+                commands.push(command);
             }
         }
         Ok(commands)
     }
 
     /// Commits a result unless the state has an equal one, so that repeated checks write nothing.
-    async fn record(&self, state: &State, result: Verified) -> Result<Option<Command>, ApiError> {
-        if result.exempted_by.is_none()
-            && state.verified(&result.image).is_some_and(|it| it.summary == result.summary)
-        {
+    async fn record_verification(
+        &self,
+        state: &State,
+        record: Verified,
+    ) -> Result<Option<Command>, ApiError> {
+        let is_unchanged =
+            state.verified(&record.image).is_some_and(|stored| stored.summary == record.summary);
+        if is_unchanged && record.exempted_by.is_none() {
             return Ok(None);
         }
-        let command = Command::ChangePolicy(Box::new(PolicyChange::Record(result)));
-        self.agree(command.clone()).await.map(|()| Some(command))
+
+        let command = Command::ChangePolicy(Box::new(PolicyChange::Record(record)));
+        self.agree(command.clone()).await?;
+        Ok(Some(command))
     }
 
-    async fn check(
+    /// Checks one image against `policy`, fetching its signatures if a rule demands them.
+    async fn verify(
         &self,
         state: &State,
         policy: &ImagePolicy,
         subject: Subject<'_>,
-    ) -> (Result<String, Failure>, Vec<String>) {
+    ) -> Verification {
         let rule = match policy.demand(subject) {
             Ok(Some(rule)) => rule,
-            Ok(None) => return (Ok("allowed without a signature".to_owned()), Vec::new()),
-            Err(why) => return (Err(Failure::Violation(why)), Vec::new()),
+            Ok(None) => {
+                let result = Ok("allowed without a signature".to_owned());
+                return Verification { result, details: Vec::new() };
+            }
+            Err(why) => {
+                return Verification { result: Err(Failure::Violation(why)), details: Vec::new() };
+            }
         };
+
+        // If the login can't be decrypted, the registry is tried anonymously.
+        let sealed = state.login_for(subject.image);
+        let credentials = sealed.and_then(|login| self.manager.secrets.credentials(login).ok());
         let login =
-            state.login_for(subject.image).and_then(|it| self.manager.secrets.credentials(it).ok());
-        let login = login.as_ref().map(|it| (it.username.as_str(), it.password.as_str()));
-        let image = (&*full_name(subject.image), subject.digest().unwrap_or_default());
+            credentials.as_ref().map(|login| (login.username.as_str(), login.password.as_str()));
+
+        let name = full_name(subject.image);
+        let digest = subject.digest().unwrap_or_default();
         let (result, mut details) =
-            Box::pin(signature::verify(image, rule, login, wall_now())).await;
+            Box::pin(signature::verify((&*name, digest), rule, login, wall_now())).await;
         details.insert(0, format!("rule {}", rule.pattern));
-        (result, details)
+        Verification { result, details }
     }
 
+    /// Verifies or exempts the image that a request names. Without one, verifies all images in use.
     async fn verify_named(
         &self,
         asked: v1::VerifyImagesRequest,
         principal: &Principal,
     ) -> Result<v1::VerifyImagesResponse, ApiError> {
         let state = self.look().await?.state;
-        let (policy, generation) = state.image_policy().ok_or_else(|| {
-            ApiError::new(
-                Code::FailedPrecondition,
-                "there is no image policy, so every image may run",
-            )
-            .hint("set one with `warren image policy apply`")
-        })?;
+        let Some((policy, generation)) = state.image_policy() else {
+            let message = "there is no image policy, so every image may run";
+            let hint = "set one with `warren image policy apply`";
+            return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
+        };
         if asked.image.is_empty() {
-            return self.verify_all(&state, policy, running(&state)).await;
+            return self.verify_all(&state, policy, images_in_use(&state)).await;
         }
+
         let image: Image = text("image", &asked.image)?;
         let pinned = Some(self.resolve("image", &image, PullPolicy::Missing).await?);
         let subject = Subject { image: &image, pinned: pinned.as_ref() };
         if asked.exempt_reason.is_empty() {
-            return self
-                .verify_all(&state, policy, [(subject.key(), (image, pinned, Vec::new()))].into())
-                .await;
-        } else if !principal.may(Permission::Admin) {
-            return Err(ApiError::new(
-                Code::PermissionDenied,
-                "an exemption needs the permission `admin`",
-            ));
+            let key = subject.key();
+            let images = Images::from([(key, Candidate { image, pinned, services: Vec::new() })]);
+            return self.verify_all(&state, policy, images).await;
+        }
+
+        if !principal.may(Permission::Admin) {
+            let message = "an exemption needs the permission `admin`";
+            return Err(ApiError::new(Code::PermissionDenied, message));
         }
         bounded("exempt_reason", &asked.exempt_reason)?;
+
         let result = Ok(format!("exempted by {}: {}", principal.actor(), asked.exempt_reason));
         let exempted_by = Some(principal.actor());
-        self.record(&state, Verified { exempted_by, ..verified(subject, generation, &result) })
-            .await?;
+        let exemption = Verified { exempted_by, ..to_record(subject, generation, &result) };
+        self.record_verification(&state, exemption).await?;
         Ok(v1::VerifyImagesResponse { verdicts: vec![verdict(subject.key(), result)] })
     }
 
@@ -191,22 +219,28 @@ impl Api {
         images: Images,
     ) -> Result<v1::VerifyImagesResponse, ApiError> {
         let current = state.image_policy().filter(|(current, _)| ***current == *policy);
-        let checks = images.into_iter().map(|(key, (image, pinned, services))| async move {
+        let checks = images.into_iter().map(|(key, candidate)| async move {
+            let Candidate { image, pinned, services } = candidate;
             let subject = Subject { image: &image, pinned: pinned.as_ref() };
-            let (result, details) = self.check(state, policy, subject).await;
+            let Verification { result, details } = self.verify(state, policy, subject).await;
+
             // A violation replaces an earlier pass, but an outage doesn't.
-            let is_news = match &result {
+            let should_record = match &result {
                 Ok(_) => !details.is_empty(),
                 Err(Failure::Violation(_)) => {
-                    state.verified(&key).is_some_and(|it| !it.is_exempt(wall_now().0))
+                    state.verified(&key).is_some_and(|stored| !stored.is_exempt(wall_now().0))
                 }
                 Err(Failure::CannotCheck(_)) => false,
             };
-            if let Some((_, generation)) = current.filter(|_| is_news) {
-                self.record(state, verified(subject, generation, &result)).await?;
+            if let Some((_, generation)) = current
+                && should_record
+            {
+                self.record_verification(state, to_record(subject, generation, &result)).await?;
             }
+
             Ok(v1::ImageVerdict { services, details, ..verdict(key, result) })
         });
+
         let verdicts: Vec<Result<_, ApiError>> =
             stream::iter(checks).buffered(CHECKS_AT_ONCE).collect().await;
         Ok(v1::VerifyImagesResponse { verdicts: verdicts.into_iter().collect::<Result<_, _>>()? })
@@ -216,45 +250,73 @@ impl Api {
 impl Look {
     /// A line for each service, or just for `of`, whose image isn't known to pass the policy.
     pub(super) fn violations(&self, of: Option<ServiceId>) -> impl Iterator<Item = v1::Wait> {
-        self.state.services().filter(move |it| of.is_none_or(|id| id == it.id)).filter_map(
-            |service| {
-                let (subject, reason) =
-                    (service.spec.name.to_string(), self.state.violation(&service.spec.template)?);
-                Some(v1::Wait { subject, reason, ..v1::Wait::default() })
-            },
-        )
+        let services =
+            self.state.services().filter(move |service| of.is_none_or(|id| id == service.id));
+        services.filter_map(|service| {
+            let reason = self.state.violation(&service.spec.template)?;
+            Some(v1::Wait { subject: service.spec.name.to_string(), reason, ..v1::Wait::default() })
+        })
     }
+}
+
+/// Whether a stored result makes a new check unnecessary. An exemption counts for every service while it lasts, but a
+/// pass only counts for a service that has a revision with this image.
+fn is_already_admitted(state: &State, service: Option<&Service>, subject: Subject<'_>) -> bool {
+    let key = subject.key();
+    let Some(stored) = state.verified(&key) else { return false };
+    if stored.is_exempt(wall_now().0) {
+        return true;
+    }
+
+    let Some(service) = service else { return false };
+    let has_passed = !stored.is_warning && stored.exempted_by.is_none();
+    let mut kept = service.revisions.values().flat_map(|revision| Subject::all(&revision.template));
+    has_passed && kept.any(|image| image.key() == key)
+}
+
+fn policy_error(image: &Image, failure: &Failure) -> ApiError {
+    let message = match failure {
+        Failure::Violation(why) => format!("{image} doesn't pass the image policy: {why}"),
+        Failure::CannotCheck(why) => format!("cannot check the signature of {image}: {why}"),
+    };
+    let hint = format!(
+        "`warren image verify {image}` shows what was found; an admin can add --exempt REASON"
+    );
+    ApiError::new(Code::FailedPrecondition, message).hint(hint)
 }
 
 fn parse(message: &v1::ImagePolicy) -> Result<ImagePolicy, ApiError> {
     let policy: ImagePolicy =
         spec::read(message).map_err(|error| ApiError::field("policy", error.problem))?;
     policy.check()?;
+
     for (i, rule) in policy.rules.iter().enumerate() {
-        let mut keys = rule.keys.iter().enumerate();
-        keys.try_for_each(|(j, pem)| {
-            Key::parse(pem)
-                .map(drop)
-                .map_err(|why| ApiError::field(format!("rules[{i}].keys[{j}]"), why))
-        })?;
+        for (j, pem) in rule.keys.iter().enumerate() {
+            Key::parse(pem).map_err(|why| ApiError::field(format!("rules[{i}].keys[{j}]"), why))?;
+        }
     }
     Ok(policy)
 }
 
-fn running(state: &State) -> Images {
+/// The images of all services, including those of queued updates.
+fn images_in_use(state: &State) -> Images {
     let mut images = Images::new();
     for service in state.services() {
-        let specs =
-            std::iter::once(&service.spec).chain(service.queued.as_ref().map(|it| &it.spec));
+        let queued = service.queued.as_ref().map(|queued| &queued.spec);
+        let specs = std::iter::once(&service.spec).chain(queued);
         for subject in specs.flat_map(|spec| Subject::all(&spec.template)) {
-            let new = || (subject.image.clone(), subject.pinned.cloned(), Vec::new());
-            images.entry(subject.key()).or_insert_with(new).2.push(service.spec.name.to_string());
+            let candidate = images.entry(subject.key()).or_insert_with(|| Candidate {
+                image: subject.image.clone(),
+                pinned: subject.pinned.cloned(),
+                services: Vec::new(),
+            });
+            candidate.services.push(service.spec.name.to_string());
         }
     }
     images
 }
 
-fn verified(subject: Subject<'_>, generation: u64, result: &Result<String, Failure>) -> Verified {
+fn to_record(subject: Subject<'_>, generation: u64, result: &Result<String, Failure>) -> Verified {
     let summary = match result {
         Ok(summary) => summary.clone(),
         Err(Failure::Violation(why) | Failure::CannotCheck(why)) => format!("failed: {why}"),
