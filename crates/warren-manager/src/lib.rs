@@ -24,6 +24,7 @@ pub mod metrics;
 mod options;
 mod relay;
 mod secrets;
+mod sources;
 mod wall_clock;
 
 pub use crate::dispatcher::metric_client::MetricClient;

@@ -1,7 +1,6 @@
 //! Calls that add, steer and show sources.
 
 mod poll;
-mod render;
 
 use super::actor::principal;
 use super::rollouts::bounded;

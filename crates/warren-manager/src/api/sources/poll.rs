@@ -1,10 +1,10 @@
 //! Polls sources, and turns their commits into releases.
 
-use super::render::{Loaded, Tree};
 use crate::access::Principal;
 use crate::api::Api;
 use crate::api::release::{Prepared, SourceCommit};
-use crate::leader::polls::Poll;
+use crate::sources::polls::Poll;
+use crate::sources::render::{Loaded, Tree};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use sha2::{Digest as _, Sha256};
 use std::collections::{BTreeMap, BTreeSet};

@@ -100,7 +100,7 @@ impl Cluster {
             secrets: Secrets::default(),
             metric_client: MetricClient::new(Arc::new(metric_servers.clone()), Secrets::default()),
             requests: Requests::default(),
-            polls: crate::leader::polls::Polls::default(),
+            polls: crate::sources::polls::Polls::default(),
             attached: crate::leader::jobs::Attached::default(),
             watched: watched.clone(),
             known_certificates: crate::KnownCertificates::default(),

@@ -26,7 +26,7 @@ const COMPOSE_FILES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// The fetched commit, and the runtime that its processes run on.
-pub(super) struct Tree<'r> {
+pub(crate) struct Tree<'r> {
     repository: &'r Repository,
     runtime: Handle,
     /// How often `git` has run.
@@ -37,13 +37,13 @@ pub(super) struct Tree<'r> {
 }
 
 /// What a commit declares, before the facts about its images are known.
-pub(super) enum Loaded {
+pub(crate) enum Loaded {
     Compose(Box<Project>),
     Manifests(Vec<v1::Member>),
 }
 
 impl<'r> Tree<'r> {
-    pub(super) fn new(repository: &'r Repository) -> Self {
+    pub(crate) fn new(repository: &'r Repository) -> Self {
         Self {
             repository,
             runtime: Handle::current(),
@@ -53,7 +53,7 @@ impl<'r> Tree<'r> {
         }
     }
 
-    pub(super) fn load(&self, source: &Source) -> Result<Loaded, String> {
+    pub(crate) fn load(&self, source: &Source) -> Result<Loaded, String> {
         let path: PathBuf = Path::new(ROOT).join(&source.settings.path).components().collect();
         let shown = |error: io::Error| format!("./{}: {error}", source.settings.path);
         let is_file = path != Path::new(ROOT) && !self.entry(&path).map_err(shown)?.is_directory();
@@ -95,7 +95,7 @@ impl<'r> Tree<'r> {
     }
 
     /// Converts a compose project, given the configs of its images.
-    pub(super) fn release(
+    pub(crate) fn release(
         &self,
         project: &Project,
         images: &ImageConfigs,

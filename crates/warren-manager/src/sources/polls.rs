@@ -47,7 +47,7 @@ impl Polls {
         self.all().retain(|name, _| keeps(name));
     }
 
-    pub(super) fn set_gauges(&self) {
+    pub(crate) fn set_gauges(&self) {
         for (name, (poll, _, seen)) in &*self.all() {
             let age = poll.good_at.unwrap_or(*seen).elapsed();
             metrics::warren_source_poll_age_seconds(name.to_string()).set(age);
