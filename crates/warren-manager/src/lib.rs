@@ -7,6 +7,8 @@
 //! *rollout counter* counts and logs rollout events. *Certificates* orders routes' certificates and distributes them to
 //! entry points. *Volume sizes* polls nodes for their volumes' sizes. A follower runs none of these loops.
 //!
+//! The [`SourcePoller`] runs beside them. On the leader, it polls Git branches and releases commits through the API.
+//!
 //! # What manager must not know
 //! Docker, DNS packets, files and the command line. It decides nothing that core can decide: core's functions choose,
 //! and the loops here receive, propose and send.
@@ -42,6 +44,7 @@ pub use managers::{known_managers, raft_peers};
 pub use options::Options;
 pub use relay::{Input, NodeAccess, Relay, Replies};
 pub use secrets::Secrets;
+pub use sources::{ReleaseClient, SourceCommit, SourcePoller};
 
 #[cfg(test)]
 mod tests;

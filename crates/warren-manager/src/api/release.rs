@@ -6,6 +6,7 @@ use super::services::check_capabilities;
 use super::update::safety_checks;
 use super::{Api, dashboard, files, scoped, update};
 use crate::access::Principal;
+use crate::sources::SourceCommit;
 use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use warren_core::command::{Applied, Command, Entry, Rejection};
 use warren_core::id::Slot;
 use warren_core::objects::app::{APP_LABEL, AppChange, MEMBERS_MAX, Member, Progress};
 use warren_core::objects::secret::NewVersion;
-use warren_core::objects::source::{Declaration, SourceChange};
+use warren_core::objects::source::SourceChange;
 use warren_core::scheduler::{check_constraints, choose_homes};
 use warren_core::spec::{
     AppName, FileKind, FileName, FileVersion, Mode, ROUTES_MAX, ServiceSpec, Template, VolumeName,
@@ -46,13 +47,6 @@ pub(super) struct Prepared {
     /// The number of the release, and whether it's new.
     pub(super) result: v1::ReleaseResponse,
     pub(super) warnings: Vec<String>,
-}
-
-/// The commit that a source is releasing.
-pub(super) struct SourceCommit {
-    pub(super) seq: u64,
-    pub(super) declaration: Declaration,
-    pub(super) is_confirmed: bool,
 }
 
 /// The version of each uploaded file that has the uploaded content.

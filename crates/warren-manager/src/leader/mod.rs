@@ -33,7 +33,7 @@ use crate::metrics;
 use crate::options::Options;
 use crate::relay::{Relay, Requests};
 use crate::secrets::Secrets;
-use crate::sources::polls;
+use crate::sources::SourcePoller;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -86,7 +86,7 @@ pub struct ManagerHandle {
     pub(crate) blobs: Blobs,
     /// The clients of attached runs.
     pub(crate) attached: jobs::Attached,
-    pub(crate) polls: polls::Polls,
+    pub(crate) source_poller: SourcePoller,
     /// The services whose live traffic is being watched.
     pub(crate) watched: Watched,
     /// What the leader knows about the certificates of routes.
@@ -128,6 +128,9 @@ impl Manager {
         let (published, published_seen) = watch::channel(None);
         let (wedged, wedged_seen) = watch::channel(None);
         let secrets = Secrets::default();
+        let source_poller =
+            SourcePoller::new(raft.clone(), secrets.clone(), published_seen.clone());
+
         let handle = ManagerHandle {
             raft,
             term: term_seen,
@@ -138,7 +141,7 @@ impl Manager {
             requests: Requests::default(),
             blobs,
             attached: jobs::Attached::default(),
-            polls: polls::Polls::default(),
+            source_poller,
             watched: Watched::default(),
             known_certificates: KnownCertificates::default(),
         };
@@ -354,7 +357,7 @@ impl ManagerHandle {
         let published = self.published.borrow().clone();
         if let Some(published) = published {
             gauges::set_gauges(&published);
-            self.polls.set_gauges();
+            self.source_poller.set_gauges();
             rollout_metrics::set_gauges(&published.state);
             self.known_certificates.set_gauges(&published.state);
         }
@@ -370,6 +373,12 @@ impl ManagerHandle {
             requests,
             secrets: self.secrets.clone(),
         }
+    }
+
+    /// The poller of Git sources. Run it once, beside the API.
+    #[must_use]
+    pub fn source_poller(&self) -> SourcePoller {
+        self.source_poller.clone()
     }
 
     /// Whether this manager can do its work.

@@ -10,51 +10,81 @@ use warren_core::spec::AppName;
 #[derive(Clone, Default)]
 pub(crate) struct Poll {
     /// When it ended.
-    pub(crate) at: Option<Instant>,
+    pub(super) ended_at: Option<Instant>,
     /// When the last one without an error ended.
-    pub(crate) good_at: Option<Instant>,
+    pub(super) succeeded_at: Option<Instant>,
     /// The `seq` of the source when it began.
-    pub(crate) seq: u64,
+    pub(super) seq: u64,
     /// The head of the branch.
     pub(crate) head: String,
     pub(crate) error: Option<String>,
-    /// A commit that isn't worth another fetch, with the mistake in its files unless it's only held.
-    pub(crate) refused: Option<(String, Option<String>)>,
+    pub(super) skipped: Option<SkippedCommit>,
 }
 
-/// A source's last poll, the lock that keeps a second one from starting, and when this leader first saw it.
-type Entry = (Poll, Arc<tokio::sync::Mutex<()>>, Instant);
+/// A commit that isn't worth another fetch.
+#[derive(Clone)]
+pub(super) struct SkippedCommit {
+    pub(super) commit: String,
+    pub(super) reason: Skipped,
+}
+
+/// Why a commit wasn't released.
+#[derive(Clone)]
+pub(super) enum Skipped {
+    /// It declares a version that was rolled back.
+    Held,
+    /// Its files have this mistake.
+    Invalid(String),
+}
+
+impl Poll {
+    /// Remembers not to fetch the current head again.
+    pub(super) fn skip_head(&mut self, reason: Skipped) {
+        self.skipped = Some(SkippedCommit { commit: self.head.clone(), reason });
+    }
+}
+
+struct Entry {
+    last: Poll,
+    /// Held during a poll or a preview, so that a source has at most one copy of its repository on disk.
+    lock: Arc<tokio::sync::Mutex<()>>,
+    /// When this leader first saw the source.
+    first_seen: Instant,
+}
 
 /// The polls of all sources. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Polls(Arc<Mutex<BTreeMap<AppName, Entry>>>);
+pub(super) struct Polls(Arc<Mutex<BTreeMap<AppName, Entry>>>);
 
 impl Polls {
-    pub(crate) fn get(&self, name: &AppName) -> Poll {
-        self.all().get(name).map(|entry| entry.0.clone()).unwrap_or_default()
+    pub(super) fn get(&self, name: &AppName) -> Poll {
+        self.entries().get(name).map(|entry| entry.last.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn lock(&self, name: &AppName) -> Arc<tokio::sync::Mutex<()>> {
-        let new = || (Poll::default(), Arc::default(), Instant::now());
-        Arc::clone(&self.all().entry(name.clone()).or_insert_with(new).1)
+    pub(super) fn lock(&self, name: &AppName) -> Arc<tokio::sync::Mutex<()>> {
+        let new =
+            || Entry { last: Poll::default(), lock: Arc::default(), first_seen: Instant::now() };
+        Arc::clone(&self.entries().entry(name.clone()).or_insert_with(new).lock)
     }
 
-    pub(crate) fn set(&self, name: &AppName, poll: Poll) {
-        self.all().entry(name.clone()).and_modify(|entry| entry.0 = poll);
+    pub(super) fn set(&self, name: &AppName, poll: Poll) {
+        if let Some(entry) = self.entries().get_mut(name) {
+            entry.last = poll;
+        }
     }
 
-    pub(crate) fn retain(&self, keeps: impl Fn(&AppName) -> bool) {
-        self.all().retain(|name, _| keeps(name));
+    pub(super) fn retain(&self, keeps: impl Fn(&AppName) -> bool) {
+        self.entries().retain(|name, _| keeps(name));
     }
 
-    pub(crate) fn set_gauges(&self) {
-        for (name, (poll, _, seen)) in &*self.all() {
-            let age = poll.good_at.unwrap_or(*seen).elapsed();
+    pub(super) fn set_gauges(&self) {
+        for (name, entry) in &*self.entries() {
+            let age = entry.last.succeeded_at.unwrap_or(entry.first_seen).elapsed();
             metrics::warren_source_poll_age_seconds(name.to_string()).set(age);
         }
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<AppName, Entry>> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<AppName, Entry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -26,7 +26,7 @@ const COMPOSE_FILES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// The fetched commit, and the runtime that its processes run on.
-pub(crate) struct Tree<'r> {
+pub(super) struct Tree<'r> {
     repository: &'r Repository,
     runtime: Handle,
     /// How often `git` has run.
@@ -37,13 +37,13 @@ pub(crate) struct Tree<'r> {
 }
 
 /// What a commit declares, before the facts about its images are known.
-pub(crate) enum Loaded {
+pub(super) enum Loaded {
     Compose(Box<Project>),
     Manifests(Vec<v1::Member>),
 }
 
 impl<'r> Tree<'r> {
-    pub(crate) fn new(repository: &'r Repository) -> Self {
+    pub(super) fn new(repository: &'r Repository) -> Self {
         Self {
             repository,
             runtime: Handle::current(),
@@ -53,49 +53,64 @@ impl<'r> Tree<'r> {
         }
     }
 
-    pub(crate) fn load(&self, source: &Source) -> Result<Loaded, String> {
+    /// Loads what the source's path points to: a compose file, a directory with one, or a directory of manifests.
+    pub(super) fn load(&self, source: &Source) -> Result<Loaded, String> {
         let path: PathBuf = Path::new(ROOT).join(&source.settings.path).components().collect();
-        let shown = |error: io::Error| format!("./{}: {error}", source.settings.path);
-        let is_file = path != Path::new(ROOT) && !self.entry(&path).map_err(shown)?.is_directory();
-        let entries = if is_file { Rc::default() } else { self.children(&path).map_err(shown)? };
-        let is_compose = |entry: &Entry| {
-            COMPOSE_FILES.contains(&entry.path.rsplit('/').next().unwrap_or_default())
-        };
-        if is_file || entries.iter().any(is_compose) {
-            let options = Options {
-                directory: path.parent().filter(|_| is_file).unwrap_or(&path).to_owned(),
-                files: Vec::from_iter(is_file.then(|| path.clone())),
-                name: Some(source.name.to_string()),
-                environment: source.settings.env.clone(),
-                ..Options::default()
-            };
-            let read = |file: &Path| String::from_utf8(self.read(file)?).map_err(io::Error::other);
-            return Ok(Loaded::Compose(Box::new(
-                warren_compose::load(&options, &read).map_err(joined)?,
-            )));
+        let with_path = |error: io::Error| format!("./{}: {error}", source.settings.path);
+
+        let is_file =
+            path != Path::new(ROOT) && !self.entry(&path).map_err(with_path)?.is_directory();
+        if is_file {
+            let directory = path.parent().unwrap_or(&path).to_owned();
+            return self.load_compose(source, directory, vec![path]);
         }
+
+        let entries = self.children(&path).map_err(with_path)?;
+        if entries.iter().any(is_compose_file) {
+            return self.load_compose(source, path, Vec::new());
+        }
+
+        let members = self.load_manifests(&entries)?;
+        if members.is_empty() {
+            let problem = "it has neither a compose.yaml nor manifests named *.yaml";
+            return Err(with_path(io::Error::other(problem)));
+        }
+        Ok(Loaded::Manifests(members))
+    }
+
+    fn load_compose(
+        &self,
+        source: &Source,
+        directory: PathBuf,
+        files: Vec<PathBuf>,
+    ) -> Result<Loaded, String> {
+        let options = Options {
+            directory,
+            files,
+            name: Some(source.name.to_string()),
+            environment: source.settings.env.clone(),
+            ..Options::default()
+        };
+        let read = |file: &Path| String::from_utf8(self.read(file)?).map_err(io::Error::other);
+        let project = warren_compose::load(&options, &read).map_err(summarize)?;
+        Ok(Loaded::Compose(Box::new(project)))
+    }
+
+    fn load_manifests(&self, entries: &[Entry]) -> Result<Vec<v1::Member>, String> {
         let mut members = Vec::new();
-        for entry in
-            entries.iter().filter(|it| it.path.ends_with(".yaml") || it.path.ends_with(".yml"))
-        {
+        for entry in entries.iter().filter(|entry| is_yaml(entry)) {
             let bytes = self.content(entry).map_err(|error| format!("{}: {error}", entry.path))?;
             let file = ManifestFile::parse(&entry.path, &bytes).map_err(|error| error.message)?;
-            let member = |(_, spec): &(_, _)| v1::Member {
-                spec: Some(convert::spec::render(spec)),
-                ..v1::Member::default()
-            };
-            members.extend(file.services.iter().map(member));
+            for (_, spec) in &file.services {
+                let spec = Some(convert::spec::render(spec));
+                members.push(v1::Member { spec, ..v1::Member::default() });
+            }
         }
-        match members.is_empty() {
-            true => Err(shown(io::Error::other(
-                "it has neither a compose.yaml nor manifests named *.yaml",
-            ))),
-            false => Ok(Loaded::Manifests(members)),
-        }
+        Ok(members)
     }
 
     /// Converts a compose project, given the configs of its images.
-    pub(crate) fn release(
+    pub(super) fn release(
         &self,
         project: &Project,
         images: &ImageConfigs,
@@ -110,7 +125,7 @@ impl<'r> Tree<'r> {
             deployed,
             unset_replicas: UnsetReplicas::One,
         };
-        let release = warren_compose::release(project, &inputs).map_err(joined)?;
+        let release = warren_compose::release(project, &inputs).map_err(summarize)?;
 
         if release.plan.members.is_empty() {
             return Err("the compose file has no services".to_owned());
@@ -125,7 +140,7 @@ impl<'r> Tree<'r> {
     }
 
     fn entry(&self, path: &Path) -> io::Result<Entry> {
-        let wanted = inside(path)?;
+        let wanted = relative_path(path)?;
         let siblings = self.children(path.parent().unwrap_or(path))?;
         let found = siblings.iter().find(|entry| entry.path == wanted).cloned();
         found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it isn't in the commit"))
@@ -138,7 +153,7 @@ impl<'r> Tree<'r> {
 
         self.spend_read()?;
         let found: Rc<[Entry]> =
-            self.runtime.block_on(self.repository.list(&(inside(directory)? + "/")))?.into();
+            self.runtime.block_on(self.repository.list(&(relative_path(directory)? + "/")))?.into();
         self.spend_on_names(&found)?;
         self.listings.borrow_mut().insert(directory.to_owned(), Rc::clone(&found));
         Ok(found)
@@ -251,13 +266,21 @@ impl FileTree for Tree<'_> {
     }
 }
 
-fn inside(path: &Path) -> io::Result<String> {
+fn is_compose_file(entry: &Entry) -> bool {
+    COMPOSE_FILES.contains(&entry.path.rsplit('/').next().unwrap_or_default())
+}
+
+fn is_yaml(entry: &Entry) -> bool {
+    entry.path.ends_with(".yaml") || entry.path.ends_with(".yml")
+}
+
+fn relative_path(path: &Path) -> io::Result<String> {
     let inner =
         path.strip_prefix(ROOT).map_err(|_| io::Error::other("it's outside the repository"))?;
     Ok(inner.to_string_lossy().into_owned())
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it's passed to map_err")]
-fn joined(problems: Vec<Problem>) -> String {
+fn summarize(problems: Vec<Problem>) -> String {
     problems.iter().take(3).map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

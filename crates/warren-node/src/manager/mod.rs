@@ -239,7 +239,8 @@ impl ManagerServer {
         let served = router(&api).map_err(failed)?;
 
         tasks.spawn_simple(BackgroundTask::ApiHealth, |stop| served.health.run(stop));
-        tasks.spawn_simple(BackgroundTask::Sources, |stop| api.follow_sources(stop));
+        let poller = handle.source_poller();
+        tasks.spawn_simple(BackgroundTask::Sources, |stop| poller.run(api, stop));
 
         let forward = Forward::new(identity.dialer());
         let auth = AuthLayer::new(handle.raft().clone(), forward, config.calls_per_second);

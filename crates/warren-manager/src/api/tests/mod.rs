@@ -91,16 +91,18 @@ impl Cluster {
         let watched = crate::Watched::default();
         let nodes = Arc::new(FakeNodes::default());
         let metric_servers = FakeMetricServers::default();
+        let secrets = Secrets::default();
+        let source_poller = crate::SourcePoller::new(raft.clone(), secrets.clone(), seen.clone());
         let manager = ManagerHandle {
             blobs: crate::blobs::tests::none(),
             raft: raft.clone(),
             term: watch::channel(None).1,
             published: seen,
             wedged: watch::channel(None).1,
-            secrets: Secrets::default(),
+            secrets,
             metric_client: MetricClient::new(Arc::new(metric_servers.clone()), Secrets::default()),
             requests: Requests::default(),
-            polls: crate::sources::polls::Polls::default(),
+            source_poller,
             attached: crate::leader::jobs::Attached::default(),
             watched: watched.clone(),
             known_certificates: crate::KnownCertificates::default(),
