@@ -16,21 +16,26 @@ impl AnalysisTemplates for Api {
         &self,
         request: Request<v1::ApplyAnalysisTemplateRequest>,
     ) -> RpcResult<v1::ApplyAnalysisTemplateResponse> {
-        let asked = request.get_ref().template.clone().unwrap_or_default().name;
+        let name = request.get_ref().template.clone().unwrap_or_default().name;
         let make = |asked: v1::ApplyAnalysisTemplateRequest, author: Author| async move {
             let template = parse(asked.template)?;
+
             let state = self.look().await?.state;
             for user in state.users_of_template(&template.name) {
-                let service = state.service_named(&user.name);
-                service.map_or(Ok(()), |service| self.may_change(&author.principal, service))?;
+                if let Some(service) = state.service_named(&user.name) {
+                    self.may_change(&author.principal, service)?;
+                }
             }
             self.send_secrets(&author.principal, &state, &template.checks).await?;
-            let (name, by) = (template.name.clone(), author.by.clone());
+
+            let name = template.name.clone();
+            let by = author.by.clone();
             let template = Some(Box::new(template));
             self.commit(&author, Command::ChangeAnalysisTemplate { name, template, by }).await
         };
+
         let show = |written: &Written| {
-            let template = written.look.analysis_template(&text("template.name", &asked)?)?;
+            let template = written.look.analysis_template(&text("template.name", &name)?)?;
             Ok(v1::ApplyAnalysisTemplateResponse { template: Some(template) })
         };
         self.write("ApplyAnalysisTemplate", CALL_TIMEOUT, request, make, show).await
@@ -65,7 +70,8 @@ impl AnalysisTemplates for Api {
         request: Request<v1::DeleteAnalysisTemplateRequest>,
     ) -> RpcResult<v1::DeleteAnalysisTemplateResponse> {
         let make = |asked: v1::DeleteAnalysisTemplateRequest, author: Author| async move {
-            let (name, by) = (text("name", &asked.name)?, author.by.clone());
+            let name = text("name", &asked.name)?;
+            let by = author.by.clone();
             let command = Command::ChangeAnalysisTemplate { name, template: None, by };
             self.commit(&author, command).await
         };

@@ -27,6 +27,7 @@ impl Api {
         };
         let cluster = state.cluster().ok_or_else(|| missing("identity"))?;
         let trust = state.trust().ok_or_else(|| missing("authority"))?;
+
         // The key that encrypts this state. After a rotation, this manager receives the new key slightly later than the
         // state.
         let key = self.manager.secrets.keys()?.find(trust.seal_id());
@@ -36,11 +37,13 @@ impl Api {
                 "the cluster's secrets are being sealed again, which takes some seconds: try again then",
             ));
         }
+
         let failed = |why: String| ApiError::new(Code::Internal, why);
         // Encoding tens of megabytes is slow, so keep it off the async workers.
-        let read = Arc::clone(&state);
-        let encoded = tokio::task::spawn_blocking(move || encode_state(&read)).await;
+        let to_encode = Arc::clone(&state);
+        let encoded = tokio::task::spawn_blocking(move || encode_state(&to_encode)).await;
         let encoded = encoded.map_err(|error| failed(error.to_string()))?.map_err(failed)?;
+
         let status = self.manager.raft.status();
         let head = v1::BackupHead {
             cluster_id: cluster.id.to_string(),
@@ -53,14 +56,16 @@ impl Api {
             state_bytes: encoded.len() as u64,
             node_key: self.manager.secrets.node_key(),
         };
+
         let target = format!("entry {}", head.index);
         tracing::info!(by = %by.name, index = head.index, bytes = encoded.len(), "backup was read");
         let detail = String::new();
         self.witness(by, Witnessed::Backup, target, detail).await?;
+
         let first = v1::BackupPart { head: Some(head), state: Vec::new() };
-        let rest = stream::unfold((encoded, 0), |(encoded, at)| async move {
-            let part = encoded.get(at..)?.chunks(PART_BYTES).next()?.to_vec();
-            let next = at + part.len();
+        let rest = stream::unfold((encoded, 0), |(encoded, offset)| async move {
+            let part = encoded.get(offset..)?.chunks(PART_BYTES).next()?.to_vec();
+            let next = offset + part.len();
             Some((v1::BackupPart { head: None, state: part }, (encoded, next)))
         });
         Ok(stream::once(async { first }).chain(rest).map(Ok).boxed())

@@ -17,7 +17,8 @@ pub(super) fn describe(caller: &Principal) -> v1::GetCallerResponse {
         granted: caller.may(need),
         roles: roles_with(need).map(str::to_owned).collect(),
     });
-    let (name, permissions) = (caller.actor().name, permissions.into());
+    let name = caller.actor().name;
+    let permissions = permissions.into();
     v1::GetCallerResponse { name, roles, permissions, ..Default::default() }
 }
 

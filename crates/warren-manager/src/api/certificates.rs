@@ -50,17 +50,17 @@ impl Api {
         spec: &ServiceSpec,
     ) -> Result<(), ApiError> {
         for (i, route) in spec.routes.iter().enumerate() {
-            let blame = |key: &str, error: ApiError| match error.code {
+            let at_field = |key: &str, error: ApiError| match error.code {
                 Code::Unavailable => error,
                 _ => ApiError::field(format!("spec.routes[{i}].{key}"), error),
             };
             if matches!(route.tls, RouteTls::Secret(_)) {
                 open(state, &self.manager.secrets, &route.host, &route.tls)
-                    .map_err(|error| blame("tls", error))?;
+                    .map_err(|error| at_field("tls", error))?;
             }
             if let Some(name) = &route.rules.basic_auth {
                 passwords::open(state, &self.manager.secrets, name)
-                    .map_err(|error| blame("basic_auth", error))?;
+                    .map_err(|error| at_field("basic_auth", error))?;
             }
         }
         Ok(())
@@ -77,6 +77,7 @@ pub(super) fn check_secret(
     if kind == FileKind::Secret && passwords::in_use(state).any(|used| used == name) {
         htpasswd::parse(content).map_err(|why| ApiError::field("content", why))?;
     }
+
     let hosts = state.https_hosts();
     let is_source = |tls: &RouteTls| match tls {
         RouteTls::Secret(secret) => kind == FileKind::Secret && secret == name,

@@ -32,8 +32,8 @@ impl Clusters for Api {
         &self,
         _request: Request<v1::GetClusterRequest>,
     ) -> RpcResult<v1::GetClusterResponse> {
-        let shown = std::future::ready(Ok(self.cluster()));
-        self.call("GetCluster", CALL_TIMEOUT, shown).await
+        let response = std::future::ready(Ok(self.cluster()));
+        self.call("GetCluster", CALL_TIMEOUT, response).await
     }
 
     async fn get_caller(
@@ -44,8 +44,8 @@ impl Clusters for Api {
         let id = state.cluster().map(|cluster| cluster.id.to_string());
         let cluster = state.name().map(ToString::to_string).or(id).unwrap_or_default();
         let caller = v1::GetCallerResponse { cluster, ..caller::describe(&principal(&request)) };
-        let shown = std::future::ready(Ok(caller));
-        self.call("GetCaller", CALL_TIMEOUT, shown).await
+        let response = std::future::ready(Ok(caller));
+        self.call("GetCaller", CALL_TIMEOUT, response).await
     }
 
     async fn record_share(
@@ -72,7 +72,8 @@ impl Clusters for Api {
         request: Request<v1::RevokeJoinTokensRequest>,
     ) -> RpcResult<v1::RevokeJoinTokensResponse> {
         let make = |asked: v1::RevokeJoinTokensRequest, author: Author| async move {
-            let (role, by) = (text("role", &asked.role)?, author.by.clone());
+            let role = text("role", &asked.role)?;
+            let by = author.by.clone();
             self.commit(&author, Command::RevokeJoinTokens { role, by }).await
         };
         let show = |written: &Written| {
@@ -102,7 +103,8 @@ impl Clusters for Api {
         request: Request<v1::RevokeAccessTokenRequest>,
     ) -> RpcResult<v1::RevokeAccessTokenResponse> {
         let make = |asked: v1::RevokeAccessTokenRequest, author: Author| async move {
-            let (name, by) = (text("name", &asked.name)?, author.by.clone());
+            let name = text("name", &asked.name)?;
+            let by = author.by.clone();
             self.commit(&author, Command::RevokeAccessToken { name, by }).await
         };
         let show = |_: &Written| Ok(v1::RevokeAccessTokenResponse {});
@@ -132,6 +134,7 @@ impl Clusters for Api {
             self.commit(&author, Command::RaiseLevel { to, forced_by: Some(author.by.clone()) })
                 .await
         };
+
         let show = |written: &Written| {
             let state = &written.look.state;
             let feature_level = state.cluster().map_or(0, |cluster| cluster.level.0);
@@ -150,6 +153,7 @@ impl Clusters for Api {
             let state = self.look().await?.state;
             let name = asked.name.map(|name| text("name", &name)).transpose()?;
             let name = name.or_else(|| state.name().cloned());
+
             let mut proxies = ClusterProxies::clone(state.proxies());
             if let Some(given) = asked.trusted_proxies {
                 proxies.trusted = ClusterProxies::parse_trusted(&given.networks)?;
@@ -159,13 +163,12 @@ impl Clusters for Api {
                 let problem = "is only accepted from trusted proxies: name them, or turn it off";
                 return Err(ApiError::field("proxy_protocol", problem));
             }
+
             self.commit(&author, Command::UpdateCluster { name, proxies, by: author.by.clone() })
                 .await
         };
-        self.write("UpdateCluster", CALL_TIMEOUT, request, make, |_| {
-            Ok(v1::UpdateClusterResponse {})
-        })
-        .await
+        let show = |_: &Written| Ok(v1::UpdateClusterResponse {});
+        self.write("UpdateCluster", CALL_TIMEOUT, request, make, show).await
     }
 
     async fn list_audit(
@@ -190,7 +193,7 @@ impl Clusters for Api {
 impl Look {
     /// The managers that Raft knows.
     pub(super) fn managers(&self) -> Vec<v1::Manager> {
-        let shown = |(node, address): (&NodeId, &String)| {
+        let render = |(node, address): (&NodeId, &String)| {
             let silence = managers::silence(&self.raft, *node);
             let known = self.state.node(*node);
             v1::Manager {
@@ -203,7 +206,7 @@ impl Look {
                 problem: silence.unwrap_or_default(),
             }
         };
-        self.raft.voters.iter().chain(&self.raft.learners).map(shown).collect()
+        self.raft.voters.iter().chain(&self.raft.learners).map(render).collect()
     }
 }
 
@@ -213,16 +216,23 @@ impl Api {
         let sources = look.sources();
         let status = &look.raft;
         let cluster = look.state.cluster();
+
         let tasks = look.state.tasks();
-        let (mut live, mut ready) = (0_u32, 0_u32);
+        let mut live = 0_u32;
+        let mut ready = 0_u32;
         for task in tasks.filter(|task| task.is_live()) {
             live = live.saturating_add(1);
-            ready += u32::from(task.serves() && sources.observed.is_ready(task.id));
+            if task.serves() && sources.observed.is_ready(task.id) {
+                ready += 1;
+            }
         }
+
         let up = look.state.nodes().filter(|node| node.up);
         let now = wall_now();
         let join_tokens = look.state.join_tokens().filter(|token| token.expires > now);
         let outdated = look.state.nodes_holding_level_back();
+        let ca_fingerprint = look.state.trust().map(|trust| hex(&sha256(&trust.authority)));
+
         v1::GetClusterResponse {
             id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
             name: look.state.name().map(ToString::to_string).unwrap_or_default(),
@@ -245,19 +255,15 @@ impl Api {
             cluster_time_ms: look.now.as_ms(),
             dns_addresses: self.info.dns_addresses.borrow().clone(),
             managers: look.managers(),
-            join_tokens: join_tokens.map(shown_token).collect(),
+            join_tokens: join_tokens.map(render_token).collect(),
             feature_level: cluster.map_or(0, |cluster| cluster.level.0),
             level_held_back_by: outdated.map(|node| node.facts.hostname.to_string()).collect(),
-            ca_fingerprint: look
-                .state
-                .trust()
-                .map(|trust| hex(&sha256(&trust.authority)))
-                .unwrap_or_default(),
+            ca_fingerprint: ca_fingerprint.unwrap_or_default(),
         }
     }
 }
 
-fn shown_token(token: &JoinToken) -> v1::JoinTokenInfo {
+fn render_token(token: &JoinToken) -> v1::JoinTokenInfo {
     v1::JoinTokenInfo {
         role: token.role.to_string(),
         expires_unix_ms: token.expires.0,

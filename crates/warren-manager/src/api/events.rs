@@ -29,7 +29,7 @@ impl Events for Api {
         let request = request.into_inner();
         let work = Box::pin(async move {
             let state = self.look().await?.state;
-            let watch = self.place(&state, &request)?;
+            let watch = self.open_event_watch(&state, &request)?;
             let messages = stream::try_unfold(watch, |mut watch| async move {
                 Ok::<_, Status>(watch.next().await?.map(|message| (message, watch)))
             });
@@ -48,17 +48,22 @@ struct Watch {
     /// The position up to which events were read from the state.
     cursor: LogIndex,
     /// Events read but not sent yet. These are pointers, bounded by the number of events that the state retains.
-    taken: VecDeque<Arc<Event>>,
+    pending: VecDeque<Arc<Event>>,
     _open: OpenStream,
 }
 
 impl Api {
-    fn place(&self, state: &State, request: &v1::WatchEventsRequest) -> Result<Watch, ApiError> {
+    fn open_event_watch(
+        &self,
+        state: &State,
+        request: &v1::WatchEventsRequest,
+    ) -> Result<Watch, ApiError> {
         let only = if request.service_id.is_empty() {
             None
         } else {
             Some(lookup::service(state, &request.service_id)?.id)
         };
+
         let compacted = state.events_compacted();
         let cursor = request.after_revision.map_or(compacted, LogIndex);
         if cursor < compacted {
@@ -68,6 +73,7 @@ impl Api {
             let error = ApiError::new(Code::OutOfRange, message);
             return Err(error.hint("list again, then watch without a revision"));
         }
+
         // Log entries that change nothing have an index too, and the caller may have seen one as the newest revision.
         let newest = state.applied().max(self.manager.raft.status().applied);
         if cursor > newest {
@@ -77,6 +83,7 @@ impl Api {
                 error.hint("is it a revision of another cluster? Omit it to see all stored events")
             );
         }
+
         Ok(Watch {
             states: self.manager.raft.state(),
             shutdown: self.shutdown.clone(),
@@ -84,7 +91,7 @@ impl Api {
             scope: scope::current(),
             follow: request.follow,
             cursor,
-            taken: VecDeque::new(),
+            pending: VecDeque::new(),
             _open: OpenStream::new("WatchEvents"),
         })
     }
@@ -97,20 +104,20 @@ impl Watch {
             if let Some(message) = self.message() {
                 return Ok(Some(message));
             }
-            if self.take()? {
+            if self.read_new_events()? {
                 continue;
             }
             if !self.follow {
                 return Ok(None);
             }
-            self.change().await?;
+            self.wait_for_change().await?;
         }
     }
 
     fn message(&mut self) -> Option<v1::WatchEventsResponse> {
-        let index = self.taken.front()?.index;
+        let index = self.pending.front()?.index;
         let mut events = Vec::new();
-        while let Some(event) = self.taken.pop_front_if(|event| event.index == index) {
+        while let Some(event) = self.pending.pop_front_if(|event| event.index == index) {
             events.push(event);
         }
         let events: Vec<_> = events.iter().map(Arc::as_ref).collect();
@@ -118,7 +125,7 @@ impl Watch {
     }
 
     /// Reads the events since the cursor. Returns whether there is something to send.
-    fn take(&mut self) -> Result<bool, ApiError> {
+    fn read_new_events(&mut self) -> Result<bool, ApiError> {
         let state = Arc::clone(&self.states.borrow_and_update());
         let state = scope::restrict(self.scope.as_deref(), state);
         if self.cursor < state.events_compacted() {
@@ -128,16 +135,17 @@ impl Watch {
             );
             return Err(ApiError::new(Code::Aborted, message));
         }
+
         for event in state.events().rev().take_while(|event| event.index > self.cursor) {
             if self.only.is_none() || event.kind.service() == self.only {
-                self.taken.push_front(Arc::clone(event));
+                self.pending.push_front(Arc::clone(event));
             }
         }
         self.cursor = self.cursor.max(state.applied());
-        Ok(!self.taken.is_empty())
+        Ok(!self.pending.is_empty())
     }
 
-    async fn change(&mut self) -> Result<(), ApiError> {
+    async fn wait_for_change(&mut self) -> Result<(), ApiError> {
         tokio::select! {
             () = self.shutdown.cancelled() => Err(errors::stopping()),
             changed = self.states.changed() => changed.map_err(|_| errors::stopping()),

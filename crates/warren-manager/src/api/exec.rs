@@ -42,19 +42,22 @@ impl Api {
         let Some(Message::Start(mut start)) = first else {
             return Err(ApiError::field("start", "must be in the first message"));
         };
+
         let look = self.look().await?;
-        let task = match start.attach {
-            true => {
-                let task = attached(&look.state, &mut start, &principal)?;
-                // Names aren't unique: a token may be called `root`.
-                self.may_enter(&principal, &look.state, &task, "").map(|()| task)?
-            }
-            false => self.entered(&look, &start, &principal).await?,
+        let task = if start.attach {
+            let task = attached_task(&look.state, &mut start, &principal)?;
+            // Names aren't unique: a token may be called `root`.
+            self.may_enter(&principal, &look.state, &task, "")?;
+            task
+        } else {
+            self.authorize_exec(&look, &start, &principal).await?
         };
         start.task_id = task.id.to_string();
+
         let (refuse, refused) = oneshot::channel();
-        let input = checked(requests, refuse);
+        let input = validated_input(requests, refuse);
         let output = self.node_access.exec(task.node, start, input).await?;
+
         let running = Running {
             output,
             refused: refused.fuse(),
@@ -68,7 +71,7 @@ impl Api {
     }
 
     /// Chooses the task for a command, checks that the caller may enter it, and audits that.
-    async fn entered(
+    async fn authorize_exec(
         &self,
         look: &Look,
         start: &v1::ExecStart,
@@ -78,11 +81,12 @@ impl Api {
         let named = lookup::tasks(&look.state, &start.task_id)?;
         let task = named.running(&start.task_id, &look.state, look.sources().observed)?;
         self.may_enter(principal, &look.state, &task, &start.user)?;
+
         // Audit only the binary's name, because its arguments may contain secrets.
-        let program = start.command.first().cloned().unwrap_or_default();
+        let binary = start.command.first().cloned().unwrap_or_default();
         let service = look.state.service(task.service);
         let service = service.map(|service| service.spec.name.to_string()).unwrap_or_default();
-        self.witness(principal.actor(), Witnessed::Exec, task.slot.task_name(service), program)
+        self.witness(principal.actor(), Witnessed::Exec, task.slot.task_name(service), binary)
             .await?;
         Ok(task)
     }
@@ -90,7 +94,7 @@ impl Api {
 
 /// The task of the caller's own attached run, which was audited when it was created. Sets the streams in
 /// `start` to those of the run.
-fn attached(
+fn attached_task(
     state: &State,
     start: &mut v1::ExecStart,
     principal: &Principal,
@@ -105,7 +109,10 @@ fn attached(
             "is not the task of a run that waits for you to attach",
         ));
     };
-    let (tty, interactive, size) = (attach.tty, attach.stdin, start.size);
+
+    let tty = attach.tty;
+    let interactive = attach.stdin;
+    let size = start.size;
     *start = v1::ExecStart { attach: true, tty, interactive, size, ..v1::ExecStart::default() };
     Ok(Arc::clone(task))
 }
@@ -131,8 +138,9 @@ fn check(start: &v1::ExecStart) -> Result<(), ApiError> {
             "is empty: write an executable and its arguments",
         ));
     }
+
     let env = start.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
-    let bytes = start.command.iter().map(|word| word.len() + 1).sum::<usize>() + env;
+    let bytes = start.command.iter().map(|argument| argument.len() + 1).sum::<usize>() + env;
     if bytes > COMMAND_BYTES_MAX {
         let problem = format!("{bytes} bytes with the environment, {COMMAND_BYTES_MAX} at most");
         return Err(ApiError::field("start.command", problem));
@@ -142,11 +150,11 @@ fn check(start: &v1::ExecStart) -> Result<(), ApiError> {
 
 /// The caller's validated input, for the node. An invalid message ends it with an error, so that the command doesn't
 /// mistake truncated input for EOF.
-fn checked(requests: Streaming<ExecRequest>, refuse: oneshot::Sender<ApiError>) -> Input {
+fn validated_input(requests: Streaming<ExecRequest>, refuse: oneshot::Sender<ApiError>) -> Input {
     let mut refuse = Some(refuse);
-    let checked = requests.map(move |request| {
-        let checked = request.map_err(ApiError::from).and_then(check_input);
-        checked.map_err(|error| {
+    let validated_input = requests.map(move |request| {
+        let validated_input = request.map_err(ApiError::from).and_then(check_input);
+        validated_input.map_err(|error| {
             if let Some(refuse) = refuse.take() {
                 // The caller may be gone already.
                 let _ = refuse.send(error.clone());
@@ -154,7 +162,7 @@ fn checked(requests: Streaming<ExecRequest>, refuse: oneshot::Sender<ApiError>) 
             error.into()
         })
     });
-    checked.boxed()
+    validated_input.boxed()
 }
 
 fn check_input(request: ExecRequest) -> Result<ExecRequest, ApiError> {

@@ -13,9 +13,11 @@ impl Api {
         look: &Look,
         name: &str,
     ) -> Result<v1::ExplainServiceResponse, ApiError> {
-        let (state, sources) = (&look.state, look.sources());
+        let state = &look.state;
+        let sources = look.sources();
         let mut waits: Vec<_> = state.apps().flat_map(|app| sources.release_waits(app)).collect();
         waits.extend(self.source_waits(look));
+
         let app = name.parse().ok().and_then(|name| state.app(&name).ok());
         match (lookup::service(state, name), app) {
             _ if name.is_empty() => {
@@ -37,8 +39,8 @@ impl Api {
             }
             (Ok(service), _) => {
                 let app = service.app.as_ref().map(AppName::as_str);
-                waits.retain(|it| {
-                    it.subject == service.spec.name.as_str() || Some(&*it.subject) == app
+                waits.retain(|wait| {
+                    wait.subject == service.spec.name.as_str() || Some(&*wait.subject) == app
                 });
                 waits.extend(sources.waits(&service));
                 waits.extend(self.problems(look, Some(service.id)));

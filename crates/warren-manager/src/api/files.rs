@@ -28,7 +28,7 @@ impl Files for Api {
         &self,
         request: Request<v1::CreateFileRequest>,
     ) -> RpcResult<v1::CreateFileResponse> {
-        let make = |asked, author| self.make_file(asked, author);
+        let make = |asked, author| self.store_new_file(asked, author);
         let show = |written: &Written| Ok(v1::CreateFileResponse { file: Some(written.file()?) });
         self.write("CreateFile", CALL_TIMEOUT, request, make, show).await
     }
@@ -37,7 +37,7 @@ impl Files for Api {
         &self,
         request: Request<v1::UpdateFileRequest>,
     ) -> RpcResult<v1::UpdateFileResponse> {
-        let make = |asked, author| self.renew_file(asked, author);
+        let make = |asked, author| self.store_new_version(asked, author);
         let show = |written: &Written| Ok(v1::UpdateFileResponse { file: Some(written.file()?) });
         self.write("UpdateFile", CALL_TIMEOUT, request, make, show).await
     }
@@ -69,7 +69,7 @@ impl Files for Api {
         request: Request<v1::DeleteFileRequest>,
     ) -> RpcResult<v1::DeleteFileResponse> {
         let make = |asked: v1::DeleteFileRequest, author: Author| async move {
-            let (kind, name) = named(asked.kind, &asked.name)?;
+            let (kind, name) = parse_name(asked.kind, &asked.name)?;
             let by = author.by.clone();
             self.commit(&author, Command::RemoveFile { kind, name, by }).await
         };
@@ -79,15 +79,16 @@ impl Files for Api {
 }
 
 impl Api {
-    async fn make_file(
+    async fn store_new_file(
         &self,
         request: v1::CreateFileRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
         let content = Zeroizing::new(request.content);
-        let (kind, name) = named(request.kind, &request.name)?;
+        let (kind, name) = parse_name(request.kind, &request.name)?;
         let bytes = size(kind, &content)?;
         let labels = convert::labels("labels", request.labels)?;
+
         self.write_sealed(&author, || {
             let body = self.manager.secrets.close(kind, &name, FileVersion(1), &content)?;
             let file = NewVersion { kind, name: name.clone(), body, bytes, by: author.by.clone() };
@@ -96,17 +97,19 @@ impl Api {
         .await
     }
 
-    async fn renew_file(
+    async fn store_new_version(
         &self,
         request: v1::UpdateFileRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
         let content = Zeroizing::new(request.content);
-        let (kind, name) = named(request.kind, &request.name)?;
+        let (kind, name) = parse_name(request.kind, &request.name)?;
         let bytes = size(kind, &content)?;
+
         let state = self.look().await?.state;
         self.may_change_file(&author.principal, &state, kind, &name)?;
         check_secret(&state, kind, &name, &content)?;
+
         self.write_sealed(&author, || {
             let state = self.state();
             let item = state.item(kind, &name).ok_or_else(|| missing(kind, &name))?;
@@ -140,15 +143,20 @@ impl Api {
         &self,
         request: v1::GetFileRequest,
     ) -> Result<v1::GetFileResponse, ApiError> {
-        let (kind, name) = named(request.kind, &request.name)?;
+        let (kind, name) = parse_name(request.kind, &request.name)?;
         let state = self.look().await?.state;
         let item = state.item(kind, &name).ok_or_else(|| missing(kind, &name))?;
-        let asked = (request.version > 0).then_some(FileVersion(request.version));
-        let version = asked.unwrap_or(item.newest);
+
+        let version = match request.version {
+            0 => item.newest,
+            number => FileVersion(number),
+        };
         let found = item.versions.get(&version).ok_or_else(|| {
-            let (name, newest) = (name.clone(), item.newest);
+            let name = name.clone();
+            let newest = item.newest;
             ApiError::from(Rejection::NoFileVersion { kind, name, version, newest })
         })?;
+
         let content = match kind {
             FileKind::Secret => Vec::new(),
             FileKind::Config => found.body.0.clone(),
@@ -168,20 +176,20 @@ pub(super) fn pin(state: &State, template: &mut Template) -> Result<(), ApiError
     })
 }
 
-fn named(kind: i32, name: &str) -> Result<(FileKind, FileName), ApiError> {
+fn parse_name(kind: i32, name: &str) -> Result<(FileKind, FileName), ApiError> {
     Ok((file::kind("kind", kind)?, text("name", name)?))
 }
 
 /// Returns the content's size, or an error if it's out of range.
 fn size(kind: FileKind, content: &[u8]) -> Result<u32, ApiError> {
-    let most = match kind {
+    let max = match kind {
         FileKind::Secret => SECRET_BYTES_MAX,
         FileKind::Config => CONFIG_BYTES_MAX,
     };
     let bytes = content.len();
     let refused = |problem: String| Err(ApiError::field("content", problem));
-    if bytes > most {
-        return refused(format!("{bytes} bytes are above the limit of {most} for a {kind}"));
+    if bytes > max {
+        return refused(format!("{bytes} bytes are above the limit of {max} for a {kind}"));
     }
     if kind == FileKind::Secret && bytes == 0 {
         return refused("is empty: did the command before the pipe fail?".to_owned());

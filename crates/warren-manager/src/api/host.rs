@@ -16,38 +16,40 @@ use warren_core::spec::{FileKind, FileName, ServiceSpec, Template, VolumeName};
 use warren_wire::status::{ApiError, Code};
 
 /// How a caller gets the permission.
-const ASK: &str = "ask an administrator for a token with it: warren token create NAME --role deployer --role host";
+const HOST_HINT: &str = "ask an administrator for a token with it: warren token create NAME --role deployer --role host";
 
 impl Api {
-    /// Refuses a spec that needs the permission `host` if the caller does not have it. `now` is the service that the
+    /// Refuses a spec that needs the permission `host` if the caller does not have it. `current` is the service that the
     /// spec changes.
     pub(super) fn may_write(
         &self,
         principal: &Principal,
         state: &State,
-        now: Option<&Service>,
+        current: Option<&Service>,
         spec: &ServiceSpec,
     ) -> Result<(), ApiError> {
-        if let Some(now) = now {
-            self.may_change(principal, now)?;
+        if let Some(current) = current {
+            self.may_change(principal, current)?;
         }
-        let known = now.map(|now| state.secrets_of(&now.spec)).unwrap_or_default();
+        let known = current.map(|current| state.secrets_of(&current.spec)).unwrap_or_default();
         self.may_use_secrets(principal, state, state.secrets_of(spec).difference(&known))?;
+
         if principal.may(Permission::Host) {
             return Ok(());
         }
         let uses = host_access::uses(spec, &self.open_paths).into_iter();
         let uses = uses.chain(host_access::hostnames(state, spec, &self.open_paths));
         let uses = uses.chain(host_access::shared_network(&self.state(), &spec.name));
-        let Some(first) = uses.chain(host_access::volumes(state, now, spec)).next() else {
+        let Some(first) = uses.chain(host_access::volumes(state, current, spec)).next() else {
             return Ok(());
         };
+
         let HostUse { field, does, instead } = first;
         Err(ApiError {
             code: Code::PermissionDenied,
             message: format!("needs the permission `host`, because the service {does}"),
             field: Some(format!("spec.{field}")),
-            hint: Some(format!("{instead}, or {ASK}")),
+            hint: Some(format!("{instead}, or {HOST_HINT}")),
         })
     }
 
@@ -116,7 +118,7 @@ impl Api {
                      permission `host`",
                     owner.spec.name
                 );
-                Err(ApiError::new(Code::PermissionDenied, message).hint(ASK))
+                Err(ApiError::new(Code::PermissionDenied, message).hint(HOST_HINT))
             }
             Some(_) | None => Ok(()),
         }
@@ -142,9 +144,10 @@ impl Api {
         state: &State,
         names: impl IntoIterator<Item = &'n FileName>,
     ) -> Result<(), ApiError> {
-        names.into_iter().try_for_each(|name| {
-            self.may_touch_file(principal, state, FileKind::Secret, name, "using")
-        })
+        for name in names {
+            self.may_touch_file(principal, state, FileKind::Secret, name, "using")?;
+        }
+        Ok(())
     }
 
     fn may_touch_file(
@@ -155,12 +158,12 @@ impl Api {
         name: &FileName,
         verb: &str,
     ) -> Result<(), ApiError> {
-        for one in state.uses(kind, name) {
-            if one.service.is_dashboard() {
+        for usage in state.uses(kind, name) {
+            if usage.service.is_dashboard() {
                 dashboard::refuse(principal, &format!("{verb} its {kind} {name}"))?;
             }
-            if let Some(service) = state.service_named(&one.service) {
-                let uses = host_access::version_uses(service, one.revision, &self.open_paths);
+            if let Some(service) = state.service_named(&usage.service) {
+                let uses = host_access::version_uses(service, usage.revision, &self.open_paths);
                 refuse(principal, &format!("{verb} its {kind} {name}"), service, uses)?;
             }
         }
@@ -180,7 +183,7 @@ fn refuse(
             let message = format!(
                 "service {name} has access to its nodes: it {first}. So {what} needs the permission `host`"
             );
-            Err(ApiError::new(Code::PermissionDenied, message).hint(ASK))
+            Err(ApiError::new(Code::PermissionDenied, message).hint(HOST_HINT))
         }
         Some(_) | None => Ok(()),
     }

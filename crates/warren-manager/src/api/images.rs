@@ -24,6 +24,7 @@ pub(crate) fn is_valid_resolution(image: &str, pinned: &str, is_manager: bool) -
         let name = name.strip_prefix("docker.io/").unwrap_or(name);
         name.strip_prefix("library/").unwrap_or(name).to_owned()
     };
+
     let registry = image.split_once('/').map(|(host, _)| host).unwrap_or_default();
     let is_local = !registry.contains(['.', ':']) && registry != "localhost";
     (pinned.starts_with("sha256:") && (is_manager || is_local))
@@ -35,15 +36,20 @@ pub(crate) fn is_valid_resolution(image: &str, pinned: &str, is_manager: bool) -
 pub(crate) fn candidates(state: &State, observed: &Observed, image: &Image) -> Vec<NodeId> {
     let connected =
         |node: NodeId| observed.nodes.get(&node).is_some_and(|observed| observed.connected);
-    let mut having = BTreeSet::new();
+    let mut with_image = BTreeSet::new();
     for service in state.services().filter(|service| service.spec.template.image == *image) {
-        having.extend(state.tasks_of(service.id).filter(|t| t.is_live()).map(|task| task.node));
+        with_image
+            .extend(state.tasks_of(service.id).filter(|task| task.is_live()).map(|task| task.node));
     }
+
     let is_manager = |id: NodeId| state.node(id).is_some_and(|node| node.role == Role::Manager);
-    let asked = state.nodes().filter(|node| node.is_open() || is_manager(node.id));
-    let asked = asked.filter(|node| connected(node.id));
-    let mut nodes: Vec<_> = asked.map(|node| (!having.contains(&node.id), node.id)).collect();
+    let eligible = state.nodes().filter(|node| node.is_open() || is_manager(node.id));
+    let eligible = eligible.filter(|node| connected(node.id));
+    let mut nodes: Vec<_> =
+        eligible.map(|node| (!with_image.contains(&node.id), node.id)).collect();
     nodes.sort_unstable();
+
+    // Move the best manager to the front, and keep the order of the rest.
     if let Some(first) = nodes.iter().position(|(_, node)| is_manager(*node)) {
         nodes[..=first].rotate_right(1);
     }

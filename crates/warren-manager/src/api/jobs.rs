@@ -64,6 +64,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::StartRunRequest>,
     ) -> RpcResult<v1::StartRunResponse> {
+        let make = |asked, author| self.start(asked, author);
         let show = |Written { applied, look, .. }: &Written| {
             let &Applied::Run { service, number } = applied else {
                 return Err(ApiError::new(Code::Internal, "no run was created"));
@@ -71,14 +72,7 @@ impl Jobs for Api {
             let service = look.state.service(service).ok_or(Rejection::NoService(service))?;
             Ok(v1::StartRunResponse { run: Some(look.run(service, find(service, number)?)) })
         };
-        self.write(
-            "StartRun",
-            RESOLVE_CALL_TIMEOUT,
-            request,
-            |asked, author| self.start(asked, author),
-            show,
-        )
-        .await
+        self.write("StartRun", RESOLVE_CALL_TIMEOUT, request, make, show).await
     }
 
     async fn stop_run(
@@ -123,17 +117,20 @@ impl Api {
         request: v1::StartRunRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
-        let (v1::StartRunRequest { service_id, spec, attach }, by) = (request, author.by.clone());
+        let v1::StartRunRequest { service_id, spec, attach } = request;
+        let by = author.by.clone();
         let Some(spec) = spec else {
             if attach.is_some() {
                 return Err(ApiError::field("attach", "needs `spec`"));
             }
             return self.change_runs(&author, &service_id, RunChange::Start { by }).await;
         };
+
         let state = self.look().await?.state;
         let service = lookup::service(&state, &service_id)?;
         let revision = service.revision_for_runs();
         let base = service.revisions.get(&revision).ok_or(Rejection::NoService(service.id))?;
+
         let mut spec = RunSpec { pinned: None, ..read(&spec)? };
         spec.check(&base.template).map_err(|error| error.within("spec"))?;
         let attach = attach.map(|v1::Attach { tty, stdin }| Attach { tty, stdin });
@@ -164,21 +161,23 @@ fn find(service: &Service, number: u32) -> Result<&Run, Rejection> {
 impl Look {
     /// A line for each job, or just for `of`, that has failed since its last success.
     pub(super) fn failing_jobs(&self, of: Option<ServiceId>) -> impl Iterator<Item = v1::Wait> {
-        self.state.services().filter(move |it| of.is_none_or(|id| id == it.id)).filter_map(
-            |service| {
-                let (name, run) = (&service.spec.name, service.runs.failing()?);
-                let RunEnd { outcome, message, wall, .. } = run.end.as_ref()?;
-                let reason = format!(
-                    "run {} {outcome} at {wall}: {message}; see `warren job runs {name}`",
-                    run.number
-                );
-                Some(v1::Wait { subject: name.to_string(), reason, ..v1::Wait::default() })
-            },
-        )
+        let services =
+            self.state.services().filter(move |service| of.is_none_or(|id| id == service.id));
+        services.filter_map(|service| {
+            let name = &service.spec.name;
+            let run = service.runs.failing()?;
+            let RunEnd { outcome, message, wall, .. } = run.end.as_ref()?;
+            let reason = format!(
+                "run {} {outcome} at {wall}: {message}; see `warren job runs {name}`",
+                run.number
+            );
+            Some(v1::Wait { subject: name.to_string(), reason, ..v1::Wait::default() })
+        })
     }
 
     fn job(&self, service: &Service) -> v1::Job {
         let runs = &service.runs;
+        let last = runs.kept.iter().rfind(|run| run.cause.is_job());
         let success = runs.last_success().and_then(|run| run.end.as_ref());
         v1::Job {
             name: service.spec.name.to_string(),
@@ -186,11 +185,7 @@ impl Look {
             schedule: service.spec.job.schedule.as_ref().map(render),
             paused_by: runs.paused_by.as_ref().map(ToString::to_string).unwrap_or_default(),
             next_unix_ms: upcoming(service, wall_now(), 3).into_iter().map(|at| at.0).collect(),
-            last: runs
-                .kept
-                .iter()
-                .rfind(|run| run.cause.is_job())
-                .map(|run| self.run(service, run)),
+            last: last.map(|run| self.run(service, run)),
             last_success_unix_ms: success.map_or(0, |end| end.wall.0),
         }
     }
@@ -204,6 +199,11 @@ impl Look {
         let retry = service.runs.kept.iter().find(|later| {
             later.number > run.number && later.cause == run.cause && later.retry == run.retry + 1
         });
+        let retried_as = match retry {
+            Some(retry) if status == "failed" => retry.number,
+            _ => 0,
+        };
+
         v1::Run {
             service: service.spec.name.to_string(),
             number: run.number,
@@ -220,7 +220,7 @@ impl Look {
             created_unix_ms: run.created.0,
             ended_unix_ms: run.end.as_ref().map_or(0, |end| end.wall.0),
             age_ms: millis(self.now.since(run.due)),
-            retried_as: retry.filter(|_| status == "failed").map_or(0, |retry| retry.number),
+            retried_as,
             status,
         }
     }
@@ -228,12 +228,12 @@ impl Look {
     /// The status of a run in progress. It's only `running` once that is committed, because its logs need that.
     fn progress(&self, run: &Run) -> &'static str {
         let Some(task) = run.task.and_then(|task| self.state.task(task)) else { return "pending" };
-        let heard = self.sources().observed.tasks.get(&task.id);
+        let reported = self.sources().observed.tasks.get(&task.id);
         if !self.state.node(task.node).is_some_and(|node| node.up) {
             "lost"
         } else if task.phase >= TaskPhase::Running {
             "running"
-        } else if heard.is_some_and(|heard| heard.phase >= TaskPhase::Starting) {
+        } else if reported.is_some_and(|reported| reported.phase >= TaskPhase::Starting) {
             "starting"
         } else {
             "pending"

@@ -24,7 +24,7 @@ use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{self, LogsResponse};
 
 /// Timeout for a node's next backlog line. The other nodes' lines are held up meanwhile.
-const PAST_LINE_TIMEOUT: Duration = Duration::from_secs(30);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum tasks per request to a node. Agents reject more.
 const TASKS_OF_REQUEST_MAX: usize = 256;
 
@@ -48,7 +48,7 @@ struct Lines {
     /// The only node to read, if the request names one.
     node: Option<NodeId>,
     /// Timeout for a node's next backlog line.
-    patience: Duration,
+    backlog_timeout: Duration,
     /// The name of the caller.
     by: Arc<str>,
     known: BTreeSet<TaskId>,
@@ -63,26 +63,8 @@ impl Api {
         principal: Principal,
     ) -> Result<BoxStream<'static, Result<LogsResponse, Status>>, ApiError> {
         let state = self.look().await?.state;
-        let (subject, tasks) = match (request.service_id.as_str(), request.task_id.as_str()) {
-            ("", "") => {
-                return Err(ApiError::field("service_id", "is empty: write a service or a task"));
-            }
-            ("", task) => (Subject::Tasks, lookup::tasks(&state, task)?.all()),
-            (service, "") => {
-                let service = lookup::service(&state, service)?;
-                (Subject::Service(service.id), public_tasks(&state, service.id))
-            }
-            (_, _) => {
-                let problem = "is set together with service_id: set only one of them";
-                return Err(ApiError::field("task_id", problem));
-            }
-        };
-        if let (Subject::Tasks, [task]) = (&subject, tasks.as_slice())
-            && task.phase < TaskPhase::Running
-        {
-            let message = format!("{} has written nothing yet: it is {}", task.id, task.phase);
-            return Err(ApiError::new(Code::FailedPrecondition, message));
-        }
+        let (subject, tasks) = select_tasks(&state, &request)?;
+
         for task in tasks.iter().filter(|task| is_command(&state, task)) {
             if !principal.may(Permission::Deploy) {
                 let message = "the output of `warren run` needs the permission `deploy`, like the command itself";
@@ -90,6 +72,7 @@ impl Api {
             }
             self.may_enter(&principal, &state, task, "")?;
         }
+
         let node = match request.node_id.as_str() {
             "" => None,
             text => Some(lookup::node(&state, text)?.id),
@@ -100,7 +83,7 @@ impl Api {
             shutdown: self.shutdown.clone(),
             subject,
             node,
-            patience: patience(&request),
+            backlog_timeout: backlog_timeout(&request),
             request,
             by: principal.actor().name.into(),
             known: BTreeSet::new(),
@@ -109,6 +92,7 @@ impl Api {
         };
         let tail = lines.request.tail;
         lines.add(&state, &tasks, tail);
+
         let lines = stream::try_unfold(lines, |mut lines| async move {
             Ok::<_, Status>(lines.next().await?.map(|line| (line, lines)))
         });
@@ -120,7 +104,7 @@ impl Lines {
     /// The next line. `None` after the last one.
     async fn next(&mut self) -> Result<Option<LogsResponse>, ApiError> {
         loop {
-            let follows = self.request.follow && self.goes_on();
+            let follows = self.request.follow && self.expects_more_tasks();
             if self.nodes.is_empty() && !follows {
                 return Ok(None);
             }
@@ -132,7 +116,7 @@ impl Lines {
                     }
                 }
                 changed = self.states.changed(), if follows => match changed {
-                    Ok(()) => self.newcomers(),
+                    Ok(()) => self.add_new_tasks(),
                     Err(_) => return Ok(None),
                 },
             }
@@ -140,7 +124,7 @@ impl Lines {
     }
 
     /// Whether more tasks may follow.
-    fn goes_on(&self) -> bool {
+    fn expects_more_tasks(&self) -> bool {
         match self.subject {
             Subject::Tasks => false,
             Subject::Service(id) => self.states.borrow().service(id).is_some(),
@@ -148,7 +132,7 @@ impl Lines {
     }
 
     /// Adds the tasks that have started since the last call.
-    fn newcomers(&mut self) {
+    fn add_new_tasks(&mut self) {
         let Subject::Service(id) = self.subject else { return };
         let state = Arc::clone(&self.states.borrow_and_update());
         let tasks = public_tasks(&state, id);
@@ -179,6 +163,7 @@ impl Lines {
             };
             nodes.entry(task.node).or_default().push((task.id, writer));
         }
+
         let mut sources = Vec::new();
         for (node, writers) in nodes {
             for part in writers.chunks(TASKS_OF_REQUEST_MAX) {
@@ -191,7 +176,7 @@ impl Lines {
     }
 
     fn source(&self, node: NodeId, writers: Writers, tail: Option<u32>) -> Source {
-        let ask = internal::RelayLogs {
+        let request = internal::RelayLogs {
             task_ids: writers.keys().map(ToString::to_string).collect(),
             follow: self.request.follow,
             tail,
@@ -201,11 +186,40 @@ impl Lines {
             node_access: Arc::clone(&self.node_access),
             node,
             by: Arc::clone(&self.by),
-            patience: self.patience,
+            backlog_timeout: self.backlog_timeout,
             writers,
-            stage: Stage::Ask(ask),
+            stage: Stage::Request(request),
         }
     }
+}
+
+/// Finds the tasks that a request names.
+fn select_tasks(
+    state: &State,
+    request: &v1::LogsRequest,
+) -> Result<(Subject, Vec<Arc<Task>>), ApiError> {
+    let (subject, tasks) = match (request.service_id.as_str(), request.task_id.as_str()) {
+        ("", "") => {
+            return Err(ApiError::field("service_id", "is empty: write a service or a task"));
+        }
+        ("", task) => (Subject::Tasks, lookup::tasks(state, task)?.all()),
+        (service, "") => {
+            let service = lookup::service(state, service)?;
+            (Subject::Service(service.id), public_tasks(state, service.id))
+        }
+        (_, _) => {
+            let problem = "is set together with service_id: set only one of them";
+            return Err(ApiError::field("task_id", problem));
+        }
+    };
+
+    if let (Subject::Tasks, [task]) = (&subject, tasks.as_slice())
+        && task.phase < TaskPhase::Running
+    {
+        let message = format!("{} has written nothing yet: it is {}", task.id, task.phase);
+        return Err(ApiError::new(Code::FailedPrecondition, message));
+    }
+    Ok((subject, tasks))
 }
 
 /// Whether the task is somebody's `warren run`, whose output may be a database dump or a shell session.
@@ -220,10 +234,10 @@ fn public_tasks(state: &State, service: ServiceId) -> Vec<Arc<Task>> {
 }
 
 /// The timeout for a node's next backlog line.
-fn patience(request: &v1::LogsRequest) -> Duration {
+fn backlog_timeout(request: &v1::LogsRequest) -> Duration {
     match request.node_timeout_ms {
-        0 => PAST_LINE_TIMEOUT,
-        ms => PAST_LINE_TIMEOUT.min(Duration::from_millis(ms.into())),
+        0 => BACKLOG_TIMEOUT,
+        ms => BACKLOG_TIMEOUT.min(Duration::from_millis(ms.into())),
     }
 }
 
@@ -233,7 +247,7 @@ struct Merge {
     /// The nodes that have not sent a line yet.
     new: Vec<Source>,
     /// The nodes that still have a backlog, each with its next line.
-    past: Vec<(LogsResponse, Source)>,
+    backlogs: Vec<(LogsResponse, Source)>,
     live: SelectAll<BoxStream<'static, LogsResponse>>,
 }
 
@@ -252,11 +266,13 @@ impl Merge {
         for (line, source) in join_all(new).await {
             self.put(line, source);
         }
-        let times = self.past.iter().map(|(line, _)| line.at_unix_ns).enumerate();
+
+        // A k-way merge of the backlogs by time. Live lines follow once all backlogs are exhausted.
+        let times = self.backlogs.iter().map(|(line, _)| line.at_unix_ns).enumerate();
         let Some((first, _)) = times.min_by_key(|(_, at)| *at) else {
             return self.live.next().await;
         };
-        let (line, source) = self.past.swap_remove(first);
+        let (line, source) = self.backlogs.swap_remove(first);
         let (next, source) = source.step().await;
         self.put(next, source);
         Some(line)
@@ -265,7 +281,7 @@ impl Merge {
     /// Puts a node back, with its next backlog line if it has one.
     fn put(&mut self, line: Option<LogsResponse>, source: Source) {
         match line {
-            Some(line) => self.past.push((line, source)),
+            Some(line) => self.backlogs.push((line, source)),
             None => self.live.push(source.live()),
         }
     }
@@ -277,13 +293,13 @@ struct Source {
     node: NodeId,
     by: Arc<str>,
     /// Timeout for the node's next backlog line.
-    patience: Duration,
+    backlog_timeout: Duration,
     writers: Writers,
     stage: Stage,
 }
 
 enum Stage {
-    Ask(internal::RelayLogs),
+    Request(internal::RelayLogs),
     Read(Replies),
     /// The node's stream has ended. If it failed, this holds an error line for each of its tasks.
     End(VecDeque<LogsResponse>),
@@ -292,10 +308,10 @@ enum Stage {
 impl Source {
     /// The next backlog line, or `None` after the last. If the node hangs, this yields an error line for each task.
     async fn step(mut self) -> (Option<LogsResponse>, Self) {
-        let line = match timeout(self.patience, self.next()).await {
+        let line = match timeout(self.backlog_timeout, self.next()).await {
             Ok(line) => line,
             Err(_) => {
-                let seconds = self.patience.as_secs_f64();
+                let seconds = self.backlog_timeout.as_secs_f64();
                 self.stage = self.failed(&format!("the node did not respond within {seconds}s"));
                 self.next().await
             }
@@ -316,15 +332,15 @@ impl Source {
     async fn next(&mut self) -> Option<LogsResponse> {
         loop {
             match &mut self.stage {
-                Stage::Ask(ask) => {
-                    self.stage = match self.node_access.logs(self.node, ask.clone(), &self.by).await
-                    {
-                        Ok(replies) => Stage::Read(replies),
-                        Err(error) => self.failed(&error.message),
-                    };
+                Stage::Request(request) => {
+                    self.stage =
+                        match self.node_access.logs(self.node, request.clone(), &self.by).await {
+                            Ok(replies) => Stage::Read(replies),
+                            Err(error) => self.failed(&error.message),
+                        };
                 }
                 Stage::Read(replies) => match replies.next().await {
-                    Some(Ok(Reply::Log(line))) => match self.named(line) {
+                    Some(Ok(Reply::Log(line))) => match self.with_metadata(line) {
                         Some(line) => return Some(line),
                         None => self.stage = self.failed("the node responded for another task"),
                     },
@@ -339,9 +355,11 @@ impl Source {
     }
 
     /// Adds the task's metadata to a line. Returns `None` if the node wasn't asked for that task.
-    fn named(&self, line: LogsResponse) -> Option<LogsResponse> {
+    fn with_metadata(&self, line: LogsResponse) -> Option<LogsResponse> {
         let writer = self.writers.get(&line.task_id.parse().ok()?)?;
-        let (task, revision, node) = (writer.task.clone(), writer.revision, writer.node.clone());
+        let task = writer.task.clone();
+        let revision = writer.revision;
+        let node = writer.node.clone();
         Some(LogsResponse { task, revision, node, ..line })
     }
 
@@ -385,13 +403,13 @@ mod tests {
         async fn logs(
             &self,
             node: NodeId,
-            ask: internal::RelayLogs,
+            request: internal::RelayLogs,
             _: &str,
         ) -> Result<Replies, ApiError> {
             if node == NodeId(1) {
                 return Ok(stream::pending().boxed());
             }
-            let task_id = ask.task_ids.concat();
+            let task_id = request.task_ids.concat();
             let line = LogsResponse { task_id, at_unix_ns: 1, ..LogsResponse::default() };
             Ok(stream::iter([Ok(Reply::Log(line))]).boxed())
         }
@@ -407,15 +425,15 @@ mod tests {
         let source = |id: u64| {
             let task_id = TaskId(id).to_string();
             let writer = LogsResponse { task_id: task_id.clone(), ..LogsResponse::default() };
-            let ask =
+            let request =
                 internal::RelayLogs { task_ids: vec![task_id], ..internal::RelayLogs::default() };
             Source {
                 node_access: Arc::clone(&node_access),
                 node: NodeId(id),
                 by: "ann".into(),
-                patience: Duration::from_secs(2),
+                backlog_timeout: Duration::from_secs(2),
                 writers: Writers::from([(TaskId(id), writer)]),
-                stage: Stage::Ask(ask),
+                stage: Stage::Request(request),
             }
         };
         let lines: Vec<LogsResponse> = merged(vec![source(1), source(2)]).collect().await;

@@ -34,20 +34,22 @@ pub(super) fn node(state: &State, text: &str) -> Result<Arc<Node>, ApiError> {
     if text.is_empty() {
         return Err(ApiError::field("node_id", "is empty: write a node's name or id"));
     }
+
     let (id, host) = match text.strip_prefix("id:") {
         Some(id) => (id.parse::<NodeId>().ok(), None),
         None => (text.parse::<NodeId>().ok(), HostName::parse(text).ok()),
     };
-    let is_meant =
+    let is_match =
         |node: &&Arc<Node>| Some(node.id) == id || host.as_ref() == Some(&node.facts.hostname);
-    let meant: Vec<_> = state.nodes().filter(is_meant).collect();
-    match meant.as_slice() {
+    let matching: Vec<_> = state.nodes().filter(is_match).collect();
+
+    match matching.as_slice() {
         [one] => Ok(Arc::clone(one)),
         [] => Err(unknown("node", text, state.nodes().map(|node| node.facts.hostname.as_str()))),
         [first, others @ ..] => {
-            let words = |node: &Arc<Node>| format!("{} ({})", node.id, node.facts.hostname);
-            let others: Vec<_> = others.iter().map(|node| words(node)).collect();
-            let message = format!("{text} may be {} or {}", words(first), others.join(" or "));
+            let describe = |node: &Arc<Node>| format!("{} ({})", node.id, node.facts.hostname);
+            let others: Vec<_> = others.iter().map(|node| describe(node)).collect();
+            let message = format!("{text} may be {} or {}", describe(first), others.join(" or "));
             let hint = format!("name one by its id, as in id:{}", first.id);
             Err(ApiError::new(Code::FailedPrecondition, message).hint(hint))
         }
@@ -71,6 +73,7 @@ pub(super) fn tasks(state: &State, text: &str) -> Result<Tasks, ApiError> {
         let problem = "is empty: write a task's id, SERVICE.SLOT, or a service";
         return Err(ApiError::field("task_id", problem));
     }
+
     let slot = text.rsplit_once('.').and_then(|(name, slot)| Some((name, slot.parse().ok()?)));
     if let Some((name, slot)) = slot {
         let service = service(state, name)?;
@@ -81,6 +84,7 @@ pub(super) fn tasks(state: &State, text: &str) -> Result<Tasks, ApiError> {
         }
         return Ok(Tasks::Slot(tasks));
     }
+
     match service(state, text) {
         Ok(service) => Ok(Tasks::Service(newest_first(state, &service, |_| true))),
         Err(error) => match text.parse::<TaskId>() {
@@ -110,13 +114,14 @@ impl Tasks {
         observed: &Observed,
     ) -> Result<Arc<Task>, ApiError> {
         let phase = |task: &Task| {
-            let heard = observed.tasks.get(&task.id).map(|heard| heard.phase);
-            heard.map_or(task.phase, |heard| heard.max(task.phase))
+            let reported = observed.tasks.get(&task.id).map(|reported| reported.phase);
+            reported.map_or(task.phase, |reported| reported.max(task.phase))
         };
         let tasks = self.all();
         let newest = tasks.first().map(|task| phase(task));
         let mut running: Vec<_> =
             tasks.into_iter().filter(|task| phase(task) == TaskPhase::Running).collect();
+
         // After a rollback or a switch, the other version keeps running for a while without traffic.
         let has_traffic = |task: &Task| {
             let split = state.service(task.service).map(|service| &service.split);
@@ -125,6 +130,7 @@ impl Tasks {
         running.sort_by_key(|task| {
             (!task.is_wanted(), !has_traffic(task), !observed.is_ready(task.id))
         });
+
         running.into_iter().next().ok_or_else(|| {
             let message = match newest {
                 Some(phase) => format!("{text} is not running: it is {phase}"),
@@ -163,17 +169,17 @@ fn unknown<'a>(kind: &str, text: &str, names: impl Iterator<Item = &'a str>) -> 
 
 /// Returns the names that are most similar to `text`, the nearest first.
 fn near<'a>(text: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let slips_max = (text.chars().count() / 3).clamp(1, 3);
+    let distance_max = (text.chars().count() / 3).clamp(1, 3);
     let mut near: Vec<_> = names
         .filter_map(|name| {
-            let slips = strsim::osa_distance(text, name);
-            let begins = text.len() >= 2 && name.starts_with(text);
+            let distance = strsim::osa_distance(text, name);
+            let is_prefix = text.len() >= 2 && name.starts_with(text);
 
             // `db` is what the compose file calls `blog-db`.
             if name.strip_suffix(text).is_some_and(|app| app.ends_with('-')) {
                 return Some((0, name));
             }
-            (slips <= slips_max || begins).then_some((slips, name))
+            (distance <= distance_max || is_prefix).then_some((distance, name))
         })
         .collect();
     near.sort_unstable();
@@ -189,19 +195,19 @@ mod tests {
     fn ambiguous_node_name_is_rejected() {
         let names = ["n2", "vm", "vm", "w1"].iter().enumerate();
         let state = cluster_of(names.map(|(nth, name)| hello(name, format!("k{nth}"))));
-        let meant = |text: &str| node(&state, text).map(|node| node.id.to_string());
-        assert_eq!(meant("w1").unwrap(), "n4");
-        assert_eq!(meant("n3").unwrap(), "n3");
-        assert_eq!(meant("id:n2").unwrap(), "n2");
-        assert_eq!(meant("id:n1").unwrap(), "n1");
-        let error = meant("vm").unwrap_err();
+        let matching = |text: &str| node(&state, text).map(|node| node.id.to_string());
+        assert_eq!(matching("w1").unwrap(), "n4");
+        assert_eq!(matching("n3").unwrap(), "n3");
+        assert_eq!(matching("id:n2").unwrap(), "n2");
+        assert_eq!(matching("id:n1").unwrap(), "n1");
+        let error = matching("vm").unwrap_err();
         assert_eq!(error.message, "vm may be n2 (vm) or n3 (vm)");
         assert_eq!(error.hint.as_deref(), Some("name one by its id, as in id:n2"));
         // One node's hostname is another's ID.
-        let error = meant("n2").unwrap_err();
+        let error = matching("n2").unwrap_err();
         assert_eq!(error.message, "n2 may be n1 (n2) or n2 (vm)");
-        assert_eq!(meant("id:w1").unwrap_err().code, Code::NotFound);
-        assert_eq!(meant("n9").unwrap_err().code, Code::NotFound);
+        assert_eq!(matching("id:w1").unwrap_err().code, Code::NotFound);
+        assert_eq!(matching("n9").unwrap_err().code, Code::NotFound);
     }
 
     #[test]

@@ -29,12 +29,12 @@ use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
 /// The interval between two scrapes of a task. Rates are computed from the difference.
-const BETWEEN: Duration = Duration::from_secs(2);
+const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The field of an update that has the metrics.
 const FIELD: &str = "spec.analysis";
 /// What to do if only the new version knows a metric.
-const ONLY_NEW: &str = "if only the new version has this metric, add it with the next update, or write `on_error: continue` for it";
+const NEW_METRIC_HINT: &str = "if only the new version has this metric, add it with the next update, or write `on_error: continue` for it";
 
 impl Api {
     /// Refuses an update that adds a metric which cannot be measured for the stable version. Metrics that the service
@@ -45,21 +45,20 @@ impl Api {
         service: &Service,
         spec: &ServiceSpec,
     ) -> Result<(), ApiError> {
-        let Some(stable) = service.stable.filter(|_| spec.update != service.spec.update) else {
+        let Some(stable) = service.stable else { return Ok(()) };
+        if spec.update == service.spec.update {
             return Ok(());
-        };
+        }
+
         let known = rules_of(state, &service.spec).unwrap_or_default();
-        let is_known = |rule: &Rule| {
-            known.iter().any(|known| {
-                let (known, check) = (&known.check, &rule.check);
-                (&known.source, &known.query) == (&check.source, &check.query)
-            })
-        };
+        let is_known =
+            |rule: &Rule| known.iter().any(|known| is_same_metric(&known.check, &rule.check));
         let mut rules = rules_of(state, spec)?;
         // The running tasks may have no port yet.
         rules.retain(|rule| {
             !is_optional(rule, &spec.update) && !is_known(rule) && rule.is_measured(&service.spec)
         });
+
         if let Some((node, task)) = self.ready_task(state, service, stable)
             && let Some(scrapes) = scrapes(service, &rules)
         {
@@ -68,8 +67,11 @@ impl Api {
                 check_names(&rules, &read).map_err(refuse)?;
             }
         }
+
         rules.retain(|rule| rule.check.source.is_server());
-        for (rule, sample) in rules.iter().zip(self.ask(state, service, stable, &rules).await) {
+        for (rule, sample) in
+            rules.iter().zip(self.query_servers(state, service, stable, &rules).await)
+        {
             if let Sample::Error(why) = sample {
                 return Err(refuse(format!("{}: {why}", rule.check.name)));
             }
@@ -77,21 +79,23 @@ impl Api {
         Ok(())
     }
 
-    /// Authorizes and audits each secret that `spec` will send to a server that doesn't get it from `now` already.
+    /// Authorizes and audits each secret that `spec` will send to a server that doesn't get it from `current` already.
     pub(super) async fn send_new_secrets(
         &self,
         principal: &Principal,
         state: &State,
-        now: Option<&ServiceSpec>,
+        current: Option<&ServiceSpec>,
         spec: &ServiceSpec,
     ) -> Result<(), ApiError> {
         let checks = |spec: &ServiceSpec| {
             let checks = state.with_templates(spec).map(|update| update.analysis.metrics.checks);
             checks.into_iter().flatten().chain(spec.scale_check()).collect::<Vec<_>>()
         };
-        let (known, mut new) = (now.map(checks).unwrap_or_default(), checks(spec));
+
+        let known = current.map(checks).unwrap_or_default();
+        let mut new = checks(spec);
         new.retain(|new| {
-            !known.iter().any(|old| (&old.source, &old.secret) == (&new.source, &new.secret))
+            !known.iter().any(|old| old.source == new.source && old.secret == new.secret)
         });
         self.send_secrets(principal, state, &new).await
     }
@@ -106,6 +110,7 @@ impl Api {
         for check in checks {
             let Some(secret) = &check.secret else { continue };
             self.may_use_secrets(principal, state, [secret])?;
+
             // Viewers read the audit log, and the URL's path may hold a credential.
             let source = check.source.to_string();
             let origin: Vec<_> = source.split(['/', '?']).take(3).collect();
@@ -128,6 +133,7 @@ impl Api {
         let checks = template.checks_for(&TemplateUse { name: template.name.clone(), args })?;
         let settings = MetricSettings { checks, ..MetricSettings::default() };
         let rules = rules(&settings, &StepAnalysis::Off);
+
         let state = self.look().await?.state;
         let service = lookup::service(&state, &asked.service_id)?;
         let name = &service.spec.name;
@@ -135,18 +141,23 @@ impl Api {
             let why = format!("service {name} has no stable version yet, which could be measured");
             return Err(ApiError::new(Code::FailedPrecondition, why));
         };
-        let (window, read) = self.read_twice(&state, &service, stable, &rules).await?;
+
+        let (window, read) = self.scrape_twice(&state, &service, stable, &rules).await?;
         self.send_secrets(&principal, &state, &settings.checks).await?;
-        let mut responses = self.ask(&state, &service, stable, &rules).await.into_iter();
+        let mut responses = self.query_servers(&state, &service, stable, &rules).await.into_iter();
+
         let metrics = rules.iter().map(|rule| {
             let length = rule.measuring.window;
             if let Some(why) = service.spec.obstacle_to(&rule.check.source) {
-                return tested(rule, Some(&Sample::Error(format!("{} {why}", rule.check.name))));
+                return render_result(
+                    rule,
+                    Some(&Sample::Error(format!("{} {why}", rule.check.name))),
+                );
             }
             let sample = match &rule.check.source {
                 MetricSource::Prometheus(_) | MetricSource::Webhook(_) => responses.next(),
                 MetricSource::Scrape(_) => {
-                    let both = Window { until: ClusterTime::START.after(BETWEEN), length };
+                    let both = Window { until: ClusterTime::START.after(SCRAPE_INTERVAL), length };
                     let measured = || window.measure(&rule.check.query, Track::Stable, both);
                     let misspelt = read
                         .as_ref()
@@ -155,32 +166,34 @@ impl Api {
                 }
                 MetricSource::Proxy | MetricSource::Container | MetricSource::Gpu => None,
             };
-            tested(rule, sample.as_ref())
+            render_result(rule, sample.as_ref())
         });
         Ok(v1::TestAnalysisTemplateResponse { metrics: metrics.collect() })
     }
 
     /// Scrapes a stable task twice. Returns all values, and those of the last scrape.
-    async fn read_twice(
+    async fn scrape_twice(
         &self,
         state: &State,
         service: &Service,
         stable: RevisionNumber,
         rules: &[Rule],
     ) -> Result<(TaskWindow, Option<TaskMetrics>), ApiError> {
-        let (mut window, mut last) = (TaskWindow::default(), None);
+        let mut window = TaskWindow::default();
+        let mut last = None;
         let Some(scrapes) = scrapes(service, rules) else { return Ok((window, last)) };
         let (node, task) = self.ready_task(state, service, stable).ok_or_else(|| {
             let why = format!("service {} has no ready task to measure", service.spec.name);
             ApiError::new(Code::FailedPrecondition, why)
         })?;
-        let second = ClusterTime::START.after(BETWEEN);
+
+        let second = ClusterTime::START.after(SCRAPE_INTERVAL);
         for at in [ClusterTime::START, second] {
             if at == second {
-                sleep(BETWEEN).await;
+                sleep(SCRAPE_INTERVAL).await;
             }
             let read = self.node_access.read_metrics(node, task, &scrapes).await?;
-            window.add(Track::Stable, read.clone(), at, BETWEEN);
+            window.add(Track::Stable, read.clone(), at, SCRAPE_INTERVAL);
             last = Some(read);
         }
         Ok((window, last))
@@ -188,16 +201,16 @@ impl Api {
 
     /// Queries the servers of these metrics, and returns one result per metric that has a server. An error contains the
     /// server's message, which only callers who may deploy can read.
-    async fn ask(
+    async fn query_servers(
         &self,
         state: &State,
         service: &Service,
         stable: RevisionNumber,
         rules: &[Rule],
     ) -> Vec<Sample> {
-        let questions = rules.iter().filter(|rule| rule.check.source.is_server()).map(|rule| {
+        let queries = rules.iter().filter(|rule| rule.check.source.is_server()).map(|rule| {
             let Rule { check, measuring, .. } = rule;
-            let question = MetricQuery {
+            let query = MetricQuery {
                 rollout: NO_ROLLOUT,
                 service: service.spec.name.clone(),
                 revision: stable,
@@ -208,10 +221,10 @@ impl Api {
                 secret: check.secret.clone(),
                 window: measuring.window,
             };
-            self.manager.metric_client.ask(state, question)
+            self.manager.metric_client.ask(state, query)
         });
-        let questions: Vec<_> = questions.collect();
-        join_all(questions).await.into_iter().map(MetricResponse::in_full).collect()
+        let queries: Vec<_> = queries.collect();
+        join_all(queries).await.into_iter().map(MetricResponse::in_full).collect()
     }
 
     /// A ready task of the stable version, and its node.
@@ -233,12 +246,14 @@ impl Api {
 /// defaults of a profile say nothing about the metrics that a user adds.
 fn is_optional(rule: &Rule, update: &UpdateSettings) -> bool {
     let of_profile = update.profile.map(|name| profile(name).analysis.metrics.checks);
-    let is_of_profile = of_profile
-        .unwrap_or_default()
-        .iter()
-        .any(|check| (&check.source, &check.query) == (&rule.check.source, &rule.check.query));
+    let is_of_profile =
+        of_profile.unwrap_or_default().iter().any(|check| is_same_metric(check, &rule.check));
     let is_own = rule.check.measuring.on_error.is_some();
     rule.measuring.on_error == FailureAction::Continue && (is_own || is_of_profile)
+}
+
+fn is_same_metric(one: &MetricCheck, other: &MetricCheck) -> bool {
+    one.source == other.source && one.query == other.query
 }
 
 /// What rollouts of a service measure, with the metrics of its templates.
@@ -256,10 +271,10 @@ fn scrapes(service: &Service, rules: &[Rule]) -> Option<Vec<Scrape>> {
 }
 
 fn refuse(why: String) -> ApiError {
-    ApiError::field(FIELD, why).hint(ONLY_NEW)
+    ApiError::field(FIELD, why).hint(NEW_METRIC_HINT)
 }
 
-fn tested(rule: &Rule, sample: Option<&Sample>) -> v1::TestedMetric {
+fn render_result(rule: &Rule, sample: Option<&Sample>) -> v1::TestedMetric {
     let name = rule.check.name.to_string();
     let Some(sample) = sample else {
         let text = "Warren measures it itself during rollouts".to_owned();

@@ -13,7 +13,7 @@ warren_core::metrics! {
 }
 
 pub(super) fn called(method: &'static str, code: Code, took: Duration) {
-    warren_api_requests_total(method, word(code)).increment(1);
+    warren_api_requests_total(method, code_label(code)).increment(1);
     warren_api_seconds(method).record(took);
 }
 
@@ -33,7 +33,7 @@ impl Drop for OpenStream {
     }
 }
 
-const fn word(code: Code) -> &'static str {
+const fn code_label(code: Code) -> &'static str {
     match code {
         Code::Ok => "ok",
         Code::Cancelled => "cancelled",

@@ -80,6 +80,7 @@ use warren_core::State;
 use warren_core::command::{Command, Witnessed};
 use warren_core::host_access::OpenPath;
 use warren_core::id::{NodeId, ServiceId};
+use warren_core::lease::Suspect;
 use warren_core::objects::node::Node;
 use warren_core::objects::service::Actor;
 use warren_core::observed::Observed;
@@ -135,7 +136,9 @@ struct Look {
     raft: warren_raft::Status,
     published: Option<Arc<Published>>,
     watched: Watched,
-    nothing: (Observed, Report),
+    /// Stand-ins for `published` on a follower.
+    empty_observed: Observed,
+    empty_report: Report,
     now: ClusterTime,
     /// Whether the caller has permission to deploy.
     deploys: bool,
@@ -145,25 +148,32 @@ impl Look {
     fn sources(&self) -> Sources<'_> {
         let (observed, report) = match &self.published {
             Some(published) => (&published.observed, &published.report),
-            None => (&self.nothing.0, &self.nothing.1),
+            None => (&self.empty_observed, &self.empty_report),
         };
-        let (leads, deploys) = (self.published.is_some(), self.deploys);
-        Sources { state: &self.state, observed, report, now: self.now, leads, deploys }
+        Sources {
+            state: &self.state,
+            observed,
+            report,
+            now: self.now,
+            leads: self.published.is_some(),
+            deploys: self.deploys,
+        }
     }
 
     /// Describes the nodes that are silent but not down yet. With a service in `of`, includes only nodes that run its
     /// tasks.
     fn silences(&self, of: Option<ServiceId>) -> Vec<v1::Wait> {
-        let suspects = self.published.iter().flat_map(|now| &now.suspects);
         let runs = |node| {
             let mut tasks = self.state.tasks_on(node).filter(|task| task.is_live());
             of.is_none_or(|service| tasks.any(|task| task.service == service))
         };
-        let waits = suspects.filter(|suspect| runs(suspect.node)).filter_map(|suspect| {
-            let node = self.state.node(suspect.node).filter(|node| node.up)?;
-            let subject = node.facts.hostname.to_string();
-            Some(v1::Wait { subject, reason: suspect.to_string(), ..v1::Wait::default() })
-        });
+
+        let waits =
+            self.suspects().iter().filter(|suspect| runs(suspect.node)).filter_map(|suspect| {
+                let node = self.state.node(suspect.node).filter(|node| node.up)?;
+                let subject = node.facts.hostname.to_string();
+                Some(v1::Wait { subject, reason: suspect.to_string(), ..v1::Wait::default() })
+            });
         waits.collect()
     }
 
@@ -175,22 +185,23 @@ impl Look {
         let is_virtual = of.is_some_and(|spec| spec.address != AddressMode::Tasks);
         let is_own = |problem: &&String| match port_owner(problem) {
             // The caller may not see every service.
-            Some(owner) if self.state.services().all(|one| one.spec.name.as_str() != owner) => {
+            Some(owner)
+                if self.state.services().all(|service| service.spec.name.as_str() != owner) =>
+            {
                 false
             }
             Some(owner) => of.is_none_or(|spec| spec.name.as_str() == owner),
             None => (has_routes && is_of_routes(problem)) || (is_virtual && is_of_virtual(problem)),
         };
-        let nodes = self.published.iter().flat_map(|now| now.observed.nodes.iter());
-        let connected = nodes.filter(|(_, node)| node.connected);
-        let waits = connected.flat_map(|(id, node)| {
-            node.problems.iter().filter(is_own).map(move |problem| v1::Wait {
-                subject: self.state.host(*id),
-                reason: problem.clone(),
-                ..v1::Wait::default()
-            })
-        });
-        waits.collect()
+
+        let mut waits = Vec::new();
+        for (id, node) in self.sources().observed.nodes.iter().filter(|(_, node)| node.connected) {
+            for problem in node.problems.iter().filter(is_own) {
+                let subject = self.state.host(*id);
+                waits.push(v1::Wait { subject, reason: problem.clone(), ..v1::Wait::default() });
+            }
+        }
+        waits
     }
 
     /// The nodes that keep a published port of the service `of` closed because they can't reach any of its tasks.
@@ -200,35 +211,50 @@ impl Look {
         let traffic = service_traffic(&self.state, self.sources().observed, service);
         let up = self.state.nodes().filter(|node| node.up);
         let hosts: Vec<Host> = up.map(|node| Host::of(node)).collect();
+
         // Every node opens the ports of a virtual address.
         let published = traffic.published.iter().filter(|port| port.virtual_address().is_none());
         let waits = published.filter_map(|published| {
             let nodes: BTreeSet<NodeId> = published.nodes(&traffic).collect();
-            let behind = hosts.iter().filter(|host| nodes.contains(&host.node));
-            let is_closed = |me: &&Host| !behind.clone().any(|host| reaches(me, host));
+            let backends = hosts.iter().filter(|host| nodes.contains(&host.node));
+            let is_closed =
+                |entry_point: &&Host| !backends.clone().any(|host| reaches(entry_point, host));
             let closed = hosts.iter().filter(is_closed).map(|host| self.state.host(host.node));
             let closed: Vec<String> = closed.collect();
             // With no tasks at all, a different reason is reported.
             if nodes.is_empty() || closed.is_empty() {
                 return None;
             }
-            let why = match behind.clone().any(|host| host.subnet.is_some()) {
+
+            let why = match backends.clone().any(|host| host.subnet.is_some()) {
                 true => "containers, which only nodes with containers reach",
                 false => "processes, which only their own machine reaches",
             };
-            let (first, last) = (published.port.port, published.port.last());
+            let first = published.port.port;
+            let last = published.port.last();
             let port = if first == last { first.to_string() } else { format!("{first}-{last}") };
             let reason = format!("port {port} is closed: the tasks are {why}");
-            Some(v1::Wait { subject: listed(&closed), reason, ..v1::Wait::default() })
+            Some(v1::Wait { subject: abbreviate_names(&closed), reason, ..v1::Wait::default() })
         });
         waits.collect()
     }
 
     /// Describes a node that is unresponsive but not down yet.
     fn silence(&self, node: &Node) -> Option<String> {
-        let mut suspects = self.published.iter().flat_map(|now| &now.suspects);
-        let suspect = suspects.find(|suspect| suspect.node == node.id).map(ToString::to_string);
-        suspect.or_else(|| managers::silence(&self.raft, node.id)).filter(|_| node.up)
+        if !node.up {
+            return None;
+        }
+        match self.suspects().iter().find(|suspect| suspect.node == node.id) {
+            Some(suspect) => Some(suspect.to_string()),
+            None => managers::silence(&self.raft, node.id),
+        }
+    }
+
+    fn suspects(&self) -> &[Suspect] {
+        match &self.published {
+            Some(published) => &published.suspects,
+            None => &[],
+        }
     }
 
     /// Adds its traffic to a rendered service.
@@ -249,7 +275,7 @@ impl Look {
 }
 
 /// The first few names, and a count of the rest.
-fn listed(names: &[String]) -> String {
+fn abbreviate_names(names: &[String]) -> String {
     let (shown, others) = names.split_at(names.len().min(NAMES_MAX));
     match others.len() {
         0 => shown.join(", "),
@@ -301,7 +327,8 @@ impl Api {
                 format!("{method} took longer than {}s and was given up", limit.as_secs());
             Err(ApiError::new(Code::DeadlineExceeded, message))
         });
-        let result = result.map_err(|error| self.explained(error));
+        let result = result.map_err(|error| self.explain_leaderless(error));
+
         let code = result.as_ref().err().map_or(Code::Ok, |error| error.code);
         metrics::called(method, code, begun.elapsed());
         if let Err(error) = &result {
@@ -311,7 +338,7 @@ impl Api {
     }
 
     /// Adds the missing managers' names to an error if they're the reason there is no leader.
-    fn explained(&self, error: ApiError) -> ApiError {
+    fn explain_leaderless(&self, error: ApiError) -> ApiError {
         let status = self.manager.raft.status();
         if error.code != Code::Unavailable || status.leadership != Leadership::None {
             return error;
@@ -336,7 +363,8 @@ impl Api {
             raft: self.manager.raft.status(),
             published: self.manager.published.borrow().clone(),
             watched: self.manager.watched.clone(),
-            nothing: (Observed::default(), Report::default()),
+            empty_observed: Observed::default(),
+            empty_report: Report::default(),
             now: self.manager.raft.now(),
             deploys: false,
         }

@@ -83,10 +83,13 @@ impl Nodes for Api {
             if let Some(both) = remove.iter().find(|key| set.contains_key(key)) {
                 return Err(ApiError::field("remove", format!("{both} is set as well")));
             }
+
             let state = self.look().await?.state;
             let node = lookup::node(&state, &asked.node_id)?;
             check_labels(&state, &node, &set, &remove)?;
-            let (node, by) = (node.id, author.by.clone());
+
+            let node = node.id;
+            let by = author.by.clone();
             self.commit(&author, Command::LabelNode { node, set, remove, by }).await
         };
         let show = |written: &Written| Ok(v1::LabelNodeResponse { node: Some(written.node()?) });
@@ -107,9 +110,11 @@ impl Nodes for Api {
                 raft_membership::transfer_leadership_first(&self.manager.raft, node).await?;
                 let _ = departure.set(Departure { node, was_voter: self.votes(node) });
             }
+
             let by = author.by.clone();
             self.commit(&author, Command::SetRole { node, role, by }).await
         };
+
         let show = |written: &Written| {
             let node = Some(written.node()?);
             let warning = self.warning(departure.get());
@@ -219,16 +224,19 @@ fn check_labels(
     let mut changed = node.clone();
     changed.labels.retain(|key, _| !remove.contains(key));
     changed.labels.extend(set.clone());
-    let now: Vec<&Node> = state.nodes().map(AsRef::as_ref).collect();
-    let then = now.iter().map(|one| if one.id == node.id { &changed } else { *one });
-    let then: Vec<&Node> = then.collect();
+    let before: Vec<&Node> = state.nodes().map(AsRef::as_ref).collect();
+    let after = before.iter().map(|one| if one.id == node.id { &changed } else { *one });
+    let after: Vec<&Node> = after.collect();
+
     for service in state.services() {
-        let (name, constraints) = (&service.spec.name, &service.spec.placement.constraints);
+        let name = &service.spec.name;
+        let constraints = &service.spec.placement.constraints;
         let fits = |nodes: &[&Node]| scheduler::check_constraints(&service.spec, nodes).is_ok();
         let has_tasks = || state.tasks_of(service.id).any(|task| task.is_live());
-        if fits(&then) || !fits(&now) || !has_tasks() {
+        if fits(&after) || !fits(&before) || !has_tasks() {
             continue;
         }
+
         let constraints: Vec<String> = constraints.iter().map(ToString::to_string).collect();
         let message = format!(
             "{} is the last node that meets {}: without it, {name} could not keep its tasks",

@@ -25,29 +25,32 @@ impl Api {
         let state = self.look().await?.state;
         let service = lookup::service(&state, &request.service_id)?;
         check_generation(&service, request.expect_generation)?;
+
         let mut spec = self.draft(&principal, &state, &service, &request)?;
         let named = !request.image.is_empty();
-        let is_open = update::resolution(&service.spec, &spec, named).is_some();
-        if is_open {
-            spec.template.pinned = known_meaning(&service, &spec.template.image);
+        let needs_resolution = update::resolution(&service.spec, &spec, named).is_some();
+        if needs_resolution {
+            spec.template.pinned = last_known_digest(&service, &spec.template.image);
         }
+
         let overrides = update::given(&request.override_freeze).is_some();
         let rolled_out = update::as_rolled_out(&spec);
         spec.update.once = None;
         let per_second = self.per_second(&state, &service, &rolled_out).await;
         let mut preview = preview(&state, &service, &rolled_out, overrides, per_second)?;
-        if is_open && !request.skip_resolve {
+
+        if needs_resolution && !request.skip_resolve {
             let image = &spec.template.image;
             preview.notes.push(format!("the update will look up the current digest of {image}"));
         }
-        if let Some(calendar) = spec.job.schedule.as_ref().and_then(|it| it.calendar().ok()) {
-            let next: Vec<_> = calendar
-                .after(crate::wall_clock::wall_now())
-                .take(3)
-                .map(|at| at.to_string())
-                .collect();
+        if let Some(calendar) =
+            spec.job.schedule.as_ref().and_then(|schedule| schedule.calendar().ok())
+        {
+            let upcoming = calendar.after(crate::wall_clock::wall_now()).take(3);
+            let next: Vec<_> = upcoming.map(|at| at.to_string()).collect();
             preview.notes.push(format!("it will next run at {}", next.join(", ")));
         }
+
         Ok(v1::PlanUpdateResponse {
             spec: Some(convert::spec::redacted(&spec, true)),
             differs: spec != service.spec,
@@ -83,7 +86,7 @@ impl Api {
 
 /// Finds the digest of an image in the newest other revision that uses it. The current revision does not count:
 /// somebody who names its image again expects that the tag has moved.
-fn known_meaning(service: &Service, image: &Image) -> Option<PinnedImage> {
+fn last_known_digest(service: &Service, image: &Image) -> Option<PinnedImage> {
     let others = service.revisions.values().rev().filter(|one| one.number != service.current);
     let known = others.map(|revision| &revision.template).find(|one| one.image == *image);
     known.and_then(|template| template.pinned.clone())

@@ -23,12 +23,16 @@ impl Images for Api {
         request: Request<v1::FindBlobsRequest>,
     ) -> RpcResult<v1::FindBlobsResponse> {
         let work = Box::pin(async move {
-            let (digests, mut missing) = (request.into_inner().digests, Vec::new());
+            let digests = request.into_inner().digests;
+            let mut missing = Vec::new();
             Rejection::limit("digests", digests.len(), LAYERS_MAX + 1)?;
             for digest in digests {
                 let found = self.manager.blobs.find(&text("digests", &digest)?).await;
-                missing.extend(found.is_none().then_some(digest));
+                if found.is_none() {
+                    missing.push(digest);
+                }
             }
+
             let platforms = platforms(&self.look().await?.state).into_iter().collect();
             Ok(v1::FindBlobsResponse { missing, platforms })
         });
@@ -58,11 +62,13 @@ impl Images for Api {
         let make = |asked: v1::PushImageRequest, author: Author| async move {
             let name = self.writable_name(&author, &asked.name).await?;
             let image = self.describe(name, &text("config", &asked.config)?, &author).await?;
+
             let digests: Vec<_> = image.blobs().map(|blob| blob.digest.to_string()).collect();
             let managers = self.manager.blobs.replicate(&self.manager.raft, &digests).await?;
             copies.get_or_init(|| u32::try_from(managers).unwrap_or(u32::MAX));
             self.commit(&author, Command::PushImage(Box::new(image))).await
         };
+
         let show = |written: &Written| {
             let majority = u32::try_from(written.look.raft.voters.len() / 2 + 1).unwrap_or(1);
             Ok(v1::PushImageResponse { managers: copies.get().copied().unwrap_or(majority) })
@@ -99,7 +105,8 @@ impl Images for Api {
         request: Request<v1::DeleteImageRequest>,
     ) -> RpcResult<v1::DeleteImageResponse> {
         let make = |asked: v1::DeleteImageRequest, author: Author| async move {
-            let (name, by) = (self.writable_name(&author, &asked.name).await?, author.by.clone());
+            let name = self.writable_name(&author, &asked.name).await?;
+            let by = author.by.clone();
             self.commit(&author, Command::RemoveImage { name, by }).await
         };
         let show = |_: &Written| Ok(v1::DeleteImageResponse {});
@@ -110,10 +117,14 @@ impl Images for Api {
         &self,
         request: Request<v1::InspectImageRequest>,
     ) -> RpcResult<v1::InspectImageResponse> {
-        let (scope, asked) = (principal(&request).scope(), request.into_inner());
+        let scope = principal(&request).scope();
+        let asked = request.into_inner();
         let work = Box::pin(async move {
             let image: Image = text("image", &asked.image)?;
-            scope.iter().try_for_each(|scope| scoped::check_image(scope, &image))?;
+            if let Some(scope) = &scope {
+                scoped::check_image(scope, &image)?;
+            }
+
             self.look().await?;
             let pinned = self.resolve("", &image, asked.pull.parse().unwrap_or_default()).await?;
             Ok(v1::InspectImageResponse {
@@ -165,17 +176,15 @@ impl Api {
                 format!("write {PUSHED}NAME, with an optional tag"),
             ));
         }
-        author.principal.scope().iter().try_for_each(|scope| scoped::check_image(scope, &name))?;
+        if let Some(scope) = author.principal.scope() {
+            scoped::check_image(&scope, &name)?;
+        }
+
         self.look().await?;
         let (repository, tag) = name.repository_and_tag();
         // The next update of such a service would run the new image.
         for service in self.state().services() {
-            let template = &service.spec.template;
-            let mut images = template
-                .pre_start
-                .iter()
-                .filter_map(|step| step.image.as_ref())
-                .chain([&template.image]);
+            let mut images = scoped::images_of(&service.spec.template);
             if images.any(|image| image.repository_and_tag().0 == repository) {
                 self.may_change(&author.principal, service)?;
             }
@@ -192,8 +201,9 @@ impl Api {
     ) -> Result<PushedImage, ApiError> {
         let blobs = &self.manager.blobs;
         let json = blobs.read_json(id).await?;
-        let word = |key: &str| json[key].as_str().unwrap_or_default();
-        let platform = format!("{:.32}/{:.32}", word("os"), word("architecture"));
+
+        let field = |key: &str| json[key].as_str().unwrap_or_default();
+        let platform = format!("{:.32}/{:.32}", field("os"), field("architecture"));
         let known = platforms(&self.state());
         if !known.contains(&platform) {
             let message = format!("the image is for {platform:?}, which no Docker node runs");
@@ -201,6 +211,7 @@ impl Api {
             return Err(ApiError::new(Code::FailedPrecondition, message)
                 .hint(format!("build it with `docker build --platform {wanted}`")));
         }
+
         let digests = json["rootfs"]["diff_ids"].as_array().map_or(&[][..], Vec::as_slice);
         Rejection::limit("layers", digests.len(), LAYERS_MAX)?;
         let mut layers = Vec::new();
@@ -208,6 +219,7 @@ impl Api {
             let digest = text("config.rootfs.diff_ids", digest.as_str().unwrap_or_default())?;
             layers.push(blobs.find(&digest).await.ok_or_else(|| missing(&digest))?);
         }
+
         let config = blobs.find(id).await.ok_or_else(|| missing(id))?;
         Ok(PushedImage { name, config, layers, platform, by: author.by.clone(), at: WallTime(0) })
     }

@@ -14,7 +14,7 @@ use warren_wire::status::{AGE, APPLIED, ApiError, Code, STALE};
 pub(crate) const OR_OLDER: &str = "--stale shows what this manager knows, and how old that may be";
 
 /// Adds a hint about stale reads to errors caused by a missing leader.
-fn or_older(error: ApiError) -> ApiError {
+fn with_stale_hint(error: ApiError) -> ApiError {
     let leaderless = matches!(error.code, Code::Unavailable | Code::DeadlineExceeded);
     if leaderless { error.hint(OR_OLDER) } else { error }
 }
@@ -29,21 +29,26 @@ impl Api {
     ) -> RpcResult<T> {
         let is_stale = request.metadata().contains_key(STALE);
         let deploys = principal(&request).may(Permission::Deploy);
-        let asked = request.into_inner();
-        let seen = |look: Look| Look { deploys, ..look };
+        let message = request.into_inner();
+        let for_caller = |look: Look| Look { deploys, ..look };
+
         if !is_stale {
-            let work = Box::pin(async { show(&seen(self.look().await.map_err(or_older)?), asked) });
+            let work = Box::pin(async {
+                show(&for_caller(self.look().await.map_err(with_stale_hint)?), message)
+            });
             return self.call(method, CALL_TIMEOUT, work).await;
         }
+
         // Take the age before reading the state, so that anything the state lacks was acknowledged later.
         let age = self.manager.raft.age();
-        let look = seen(self.glance());
-        let shown = std::future::ready(show(&look, asked));
-        let mut response = self.call(method, CALL_TIMEOUT, shown).await?;
-        let told = response.metadata_mut();
-        told.insert(APPLIED, MetadataValue::from(look.state.applied().0));
+        let look = for_caller(self.glance());
+        let result = std::future::ready(show(&look, message));
+        let mut response = self.call(method, CALL_TIMEOUT, result).await?;
+
+        let metadata = response.metadata_mut();
+        metadata.insert(APPLIED, MetadataValue::from(look.state.applied().0));
         if let Some(age) = age {
-            told.insert(AGE, MetadataValue::from(millis(age)));
+            metadata.insert(AGE, MetadataValue::from(millis(age)));
         }
         Ok(response)
     }

@@ -30,6 +30,7 @@ impl Api {
     ) -> Result<v1::RebalancePlan, ApiError> {
         let (state, mut found) = self.find_moves(service).await?;
         let mut plan = v1::RebalancePlan::default();
+
         for (service, moves) in by_service(&found.moves) {
             let Some(expect) = state.service(service).map(|service| service.generation) else {
                 continue;
@@ -37,21 +38,23 @@ impl Api {
             let command = Command::MoveTasks { service, expect, moves, by: by.clone() };
             let outcome = self.manager.raft.write(command).await.map_err(proposed)?;
             if let Err(refused) = outcome {
-                found.moves.retain(|one| one.service != service);
+                found.moves.retain(|relocation| relocation.service != service);
                 let service = name(&state, service);
                 plan.left.push(v1::ServiceLeft { service, why: refused.to_string() });
             }
         }
-        let made = render(&state, &found);
-        plan.moves = made.moves;
-        plan.left.extend(made.left);
+
+        let rendered = render(&state, &found);
+        plan.moves = rendered.moves;
+        plan.left.extend(rendered.left);
         Ok(plan)
     }
 
     /// Finds the moves, on a blocking thread because it's slow in a large cluster.
     async fn find_moves(&self, service: &str) -> Result<(Arc<State>, Rebalance), ApiError> {
         let look = self.look().await?;
-        let (state, observed) = (Arc::clone(&look.state), look.sources().observed.clone());
+        let state = Arc::clone(&look.state);
+        let observed = look.sources().observed.clone();
         let only = match service {
             "" => None,
             name => Some(lookup::service(&state, name)?.id),
@@ -66,19 +69,19 @@ impl Api {
 
 fn by_service(moves: &[Relocation]) -> BTreeMap<ServiceId, BTreeMap<TaskId, NodeId>> {
     let mut services: BTreeMap<ServiceId, BTreeMap<TaskId, NodeId>> = BTreeMap::new();
-    for one in moves {
-        services.entry(one.service).or_default().insert(one.task, one.to);
+    for relocation in moves {
+        services.entry(relocation.service).or_default().insert(relocation.task, relocation.to);
     }
     services
 }
 
 fn render(state: &State, found: &Rebalance) -> v1::RebalancePlan {
-    let moves = found.moves.iter().map(|one| v1::TaskMove {
-        task_id: one.task.to_string(),
-        task: format!("{}.{}", name(state, one.service), one.slot),
-        from_node: state.host(one.from),
-        to_node: state.host(one.to),
-        why: one.why.to_string(),
+    let moves = found.moves.iter().map(|relocation| v1::TaskMove {
+        task_id: relocation.task.to_string(),
+        task: format!("{}.{}", name(state, relocation.service), relocation.slot),
+        from_node: state.host(relocation.from),
+        to_node: state.host(relocation.to),
+        why: relocation.why.to_string(),
     });
     let left = found.left.iter().map(|(service, why)| v1::ServiceLeft {
         service: name(state, *service),

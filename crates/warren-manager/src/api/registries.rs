@@ -30,7 +30,8 @@ impl Registries for Api {
         request: Request<v1::DeleteRegistryLoginRequest>,
     ) -> RpcResult<v1::DeleteRegistryLoginResponse> {
         let make = |asked: v1::DeleteRegistryLoginRequest, author: Author| async move {
-            let (prefix, by) = (text("prefix", &asked.prefix)?, author.by.clone());
+            let prefix = text("prefix", &asked.prefix)?;
+            let by = author.by.clone();
             let change = LoginChange::Removed;
             self.commit(&author, Command::ChangeLogin { prefix, change, by }).await
         };
@@ -43,7 +44,8 @@ impl Registries for Api {
         request: Request<v1::ListRegistryLoginsRequest>,
     ) -> RpcResult<v1::ListRegistryLoginsResponse> {
         self.read("ListRegistryLogins", request, |look, _| {
-            let logins = look.state.logins().map(|(prefix, login)| show(look, prefix, login));
+            let logins =
+                look.state.logins().map(|(prefix, login)| render_login(look, prefix, login));
             Ok(v1::ListRegistryLoginsResponse { logins: logins.collect() })
         })
         .await
@@ -65,25 +67,30 @@ impl Api {
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
             return Err(ApiError::field("password", "write 1 byte to 16 KiB"));
         }
+
         let sealed = self.manager.secrets.seal(&prefix.purpose(), password.as_bytes())?;
         if !skip_check {
-            let (host, username) = (prefix.host().to_owned(), username.clone());
+            let host = prefix.host().to_owned();
+            let username = username.clone();
             let login = internal::Credentials { host, username, password };
             self.manager.relay().check_login(login).await.map_err(|error| {
                 let hint =
                     "nothing was stored; to store the login without trying it, add --skip-check";
-                match error.message.contains(LOGIN_REJECTED) {
-                    true => ApiError::field("password", error.message),
-                    false => ApiError::new(Code::FailedPrecondition, error.message).hint(hint),
+                if error.message.contains(LOGIN_REJECTED) {
+                    ApiError::field("password", error.message)
+                } else {
+                    ApiError::new(Code::FailedPrecondition, error.message).hint(hint)
                 }
             })?;
         }
-        let (change, by) = (LoginChange::Set { username, password: sealed }, author.by.clone());
+
+        let change = LoginChange::Set { username, password: sealed };
+        let by = author.by.clone();
         self.commit(&author, Command::ChangeLogin { prefix, change, by }).await
     }
 }
 
-fn show(look: &Look, prefix: &RegistryPrefix, login: &RegistryLogin) -> v1::RegistryLogin {
+fn render_login(look: &Look, prefix: &RegistryPrefix, login: &RegistryLogin) -> v1::RegistryLogin {
     let state = &look.state;
     let was_rejected = |task: &Task| {
         task.changed >= login.since

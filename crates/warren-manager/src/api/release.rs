@@ -228,6 +228,7 @@ impl Api {
     ) -> Result<Option<Command>, ApiError> {
         let kind = file::kind("uploads.kind", upload.kind)?;
         let name = text::<FileName>("uploads.name", &upload.name)?;
+
         let is_own = principal.scope().is_none_or(|scope| scope.has_object(name.as_str()));
         scoped::require(is_own, format_args!("store {name}, only APP_NAME"))?;
         // This comes first, or the comparison below would let anybody test guesses.
@@ -257,6 +258,7 @@ impl Api {
                 labels: [(text("label", APP_LABEL)?, app.to_string())].into(),
             },
         };
+
         try_on(state, command.clone()).map_err(|why| with_context(name.as_str(), why.into()))?;
         versions.insert((kind, name), version);
         Ok(Some(command))

@@ -210,6 +210,7 @@ impl Api {
             let problem = "conflicts with now: set only one of them";
             return Err(ApiError::field("gradual", problem));
         }
+
         let service = lookup::service(&self.look().await?.state, &request.service_id)?.id;
         let command = Command::RollbackService {
             service,
@@ -232,17 +233,19 @@ impl Api {
             let problem = "is empty: give a reason, so that others know why their rollouts wait";
             return Err(ApiError::field("reason", problem));
         }
+
         let state = self.look().await?.state;
-        let (service, holds) = match request.service_id.as_str() {
+        let (service, current) = match request.service_id.as_str() {
             "" => (None, state.freeze().cloned()),
             text => {
                 let service = lookup::service(&state, text)?;
                 (Some(service.id), service.frozen.clone())
             }
         };
+
         let reason = request.frozen.then_some(request.reason);
         // A freeze by a person replaces one by a freeze window, but not one by another person.
-        let seen = holds.filter(|holds| !request.frozen || is_window(holds));
+        let seen = current.filter(|current| !request.frozen || is_window(current));
         let by = author.by.clone();
         self.commit(&author, Command::SetFreeze { service, reason, by, seen }).await
     }
@@ -290,6 +293,6 @@ fn promotion(request: &v1::PromoteRolloutRequest) -> Result<Promotion, ApiError>
 }
 
 /// Checks the length of a string that's stored with a rollout.
-pub(super) fn bounded(field: &str, words: &str) -> Result<(), ApiError> {
-    Ok(convert::words(field, words, REASON_BYTES_MAX)?)
+pub(super) fn bounded(field: &str, text: &str) -> Result<(), ApiError> {
+    Ok(convert::words(field, text, REASON_BYTES_MAX)?)
 }

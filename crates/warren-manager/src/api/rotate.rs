@@ -17,30 +17,36 @@ impl Api {
         if let Some(by) = by {
             self.replace_trust(by).await?;
         }
+
         let look = self.look().await?;
-        let (state, sources) = (&look.state, look.sources());
+        let state = &look.state;
+        let sources = look.sources();
         let ca = state.trust().map(|trust| trust.authority.as_slice()).unwrap_or_default();
-        let own = ca_key(ca).unwrap_or_default();
-        let shows_other = |node: &&Arc<Node>| {
-            let seen = sources.observed.nodes.get(&node.id);
-            seen.is_none_or(|seen| seen.signer != own)
+        let current_signer = ca_key(ca).unwrap_or_default();
+
+        let needs_renewal = |node: &&Arc<Node>| {
+            let report = sources.observed.nodes.get(&node.id);
+            report.is_none_or(|report| report.signer != current_signer)
         };
         let responds = |node: &&Arc<Node>| node.up && look.silence(node).is_none();
-        let (here, away): (Vec<_>, Vec<_>) = state.nodes().filter(shows_other).partition(responds);
+        let (responsive, unresponsive): (Vec<_>, Vec<_>) =
+            state.nodes().filter(needs_renewal).partition(responds);
         let names = |nodes: Vec<&Arc<Node>>| {
             nodes.into_iter().map(|node| node.facts.hostname.to_string()).collect()
         };
+
         let secrets = state.left_to_reseal();
         // The first CA was created with the cluster, and its seal key did not replace another one.
         let replaced = state.trust().filter(|trust| !trust.seal_key.is_empty());
-        let made = replaced.and_then(|trust| made_at(&trust.authority).ok());
-        let made = made.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let created = replaced.and_then(|trust| made_at(&trust.authority).ok());
+        let created = created.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+
         Ok(v1::RotateCaResponse {
             ca_fingerprint: hex(&sha256(ca)),
             secrets_to_reseal: u32::try_from(secrets).unwrap_or(u32::MAX),
-            nodes_to_renew: names(here),
-            replaced_unix_s: made.map_or(0, |at| at.as_secs().cast_signed()),
-            nodes_away: names(away),
+            nodes_to_renew: names(responsive),
+            replaced_unix_s: created.map_or(0, |at| at.as_secs().cast_signed()),
+            nodes_away: names(unresponsive),
         })
     }
 
@@ -49,11 +55,15 @@ impl Api {
         let (Some(cluster), Some(old)) = (state.cluster(), state.trust()) else {
             return Err(ApiError::unavailable("the cluster has no CA yet: try again shortly"));
         };
+
         let keys = self.manager.secrets.keys()?;
-        let made = new_trust(&cluster.id.to_string(), Some(keys), SystemTime::now());
-        let (trust, _) = made.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
+        let created = new_trust(&cluster.id.to_string(), Some(keys), SystemTime::now());
+        let (trust, _) =
+            created.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
+
         tracing::info!(by = by.name, "replacing the CA");
-        let (trust, replaces) = (Box::new(trust), old.authority.clone());
+        let trust = Box::new(trust);
+        let replaces = old.authority.clone();
         self.agree(Command::SetTrust { trust, replaces, by }).await
     }
 }

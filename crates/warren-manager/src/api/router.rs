@@ -94,6 +94,7 @@ pub fn router(api: &Api) -> Result<Served, tonic_reflection::server::Error> {
         TlsCertificatesServer::<Api>::NAME,
         AnalysisTemplatesServer::<Api>::NAME,
     ];
+
     let routes = Routes::new(limited!(ServicesServer, api.clone()))
         .add_service(limited!(TasksServer, api.clone()))
         .add_service(limited!(NodesServer, api.clone()))
@@ -113,6 +114,7 @@ pub fn router(api: &Api) -> Result<Served, tonic_reflection::server::Error> {
         .add_service(health)
         .add_service(reflection(&services).build_v1()?)
         .add_service(reflection(&services).build_v1alpha()?);
+
     let leadership = api.manager.raft.leadership();
     Ok(Served { routes, health: HealthReport { reporter, leadership, services } })
 }

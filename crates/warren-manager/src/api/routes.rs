@@ -29,6 +29,7 @@ pub(super) fn explain(
                 .map_err(|_| ApiError::field("client", format!("{text:?} is not an IP address")))?,
         ),
     };
+
     let view = view(look, client.is_some());
     let find = |own| {
         let routes = Routes::new(&view, own, &BTreeSet::new());
@@ -40,6 +41,7 @@ pub(super) fn explain(
         ApiError::new(Code::NotFound, format!("no service has a route for {place}"))
             .hint("`warren route ls` shows all routes")
     })?;
+
     // Not every node can reach every task, but a ready task's own node can reach at least that one.
     let home = service.endpoints.iter().find(|task| task.ready).map(|task| task.node);
     let route = home.and_then(find).unwrap_or(route);
@@ -53,6 +55,7 @@ pub(super) fn explain(
     let revisions = shares
         .into_iter()
         .map(|(revision, per_mille)| v1::RevisionWeight { revision: revision.0, per_mille });
+
     let (place, tls) = match &route.ingress {
         Some(ingress) => {
             let routes = look.state.services().flat_map(|service| &service.spec.routes);

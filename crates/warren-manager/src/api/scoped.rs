@@ -24,6 +24,7 @@ pub(super) fn parse(
         let problem = "only limits a token for some apps: name those too";
         return if routes.is_empty() { Ok(None) } else { Err(ApiError::field("routes", problem)) };
     }
+
     if let Some(role) = roles.iter().find(|role| ["admin", "host"].contains(&role.as_str())) {
         return Err(ApiError::field(
             "roles",
@@ -36,11 +37,14 @@ pub(super) fn parse(
             format!("write at most {PATTERNS_MAX}, and as many routes"),
         ));
     }
+
     for app in apps {
-        text::<AppName>(
-            "apps",
-            &app.strip_suffix('*').map_or_else(|| app.clone(), |start| format!("{start}x")),
-        )?;
+        // A pattern is valid if the names that it matches are.
+        let example = match app.strip_suffix('*') {
+            Some(prefix) => format!("{prefix}x"),
+            None => app.clone(),
+        };
+        text::<AppName>("apps", &example)?;
     }
     let hosts = routes.iter().map(|host| text("routes", host)).collect::<Result<_, _>>()?;
     Ok(Some(TokenScope { apps: apps.clone(), hosts }))
@@ -114,10 +118,12 @@ pub(super) fn check(
         address: _,
         job: _,
     } = spec;
+
     require(
         name.as_str().starts_with(&format!("{app}-")),
         format_args!("name a service other than {app}-NAME"),
     )?;
+
     let has_host_port = template.ports.iter().any(|port| port.host.is_some());
     require(publish.is_empty() && !has_host_port, "publish ports: use a route")?;
     for route in routes {
@@ -125,21 +131,20 @@ pub(super) fn check(
         require(is_own(&route.host), format_args!("route {}", route.host))?;
     }
     check_hostnames(scope, state, spec)?;
+
     require(!network.is_in_default(), "join the default network: name one of the app's own")?;
     let files = template.files.iter().map(|file| &file.name);
     let files = files.chain(routes.iter().flat_map(|route| route.secrets())).map(FileName::as_str);
     for name in files.chain(network.named().map(|name| name.as_str())) {
         require(scope.has_object(name), format_args!("use {name}, only APP_NAME"))?;
     }
+
     let metrics = &update.analysis.metrics;
     let calls_out =
         |source: &_| matches!(source, MetricSource::Prometheus(_) | MetricSource::Webhook(_));
     let scaled_by = spec.scale_check();
-    let has_server = metrics
-        .checks
-        .iter()
-        .chain(&scaled_by)
-        .any(|check| calls_out(&check.source) || check.secret.is_some());
+    let mut checks = metrics.checks.iter().chain(&scaled_by);
+    let has_server = checks.any(|check| calls_out(&check.source) || check.secret.is_some());
     require(
         !has_server && metrics.templates.is_empty(),
         "use metric servers or analysis templates",
@@ -148,8 +153,12 @@ pub(super) fn check(
         update.hooks.is_empty() && update.steps.iter().all(|step| step.run.is_none()),
         "set hooks",
     )?;
+
     check_images(scope, state, template)?;
-    template.mounts.iter().try_for_each(|mount| check_volume(state, app, &mount.kind))
+    for mount in &template.mounts {
+        check_volume(state, app, &mount.kind)?;
+    }
+    Ok(())
 }
 
 /// Refuses a route on a hostname that belongs to an app outside the scope, whose cookies it would get.

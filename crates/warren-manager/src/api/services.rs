@@ -52,7 +52,7 @@ impl Services for Api {
     ) -> RpcResult<v1::UpdateServiceResponse> {
         let planned = &OnceLock::new();
         let make = |asked, author| self.update(asked, author, planned);
-        let show = |written: &Written| updated(written, planned.get().cloned());
+        let show = |written: &Written| update_response(written, planned.get().cloned());
         self.write("UpdateService", RESOLVE_CALL_TIMEOUT, request, make, show).await
     }
 
@@ -88,7 +88,8 @@ impl Services for Api {
         let make = |asked: v1::DeleteServiceRequest, author: Author| async move {
             let service = lookup::service(&self.look().await?.state, &asked.service_id)?;
             self.may_change(&author.principal, &service)?;
-            let (service, by) = (service.id, author.by.clone());
+            let service = service.id;
+            let by = author.by.clone();
             self.commit(&author, Command::DeleteService { service, by }).await
         };
         let show = |_: &Written| Ok(v1::DeleteServiceResponse {});
@@ -119,8 +120,9 @@ impl Services for Api {
             let sources = look.sources();
             let mut services: Vec<_> = look.state.services().collect();
             services.sort_by_key(|service| &service.spec.name);
-            let services =
-                services.into_iter().map(|it| look.with_traffic(it.id, sources.service(it)));
+            let services = services
+                .into_iter()
+                .map(|service| look.with_traffic(service.id, sources.service(service)));
             Ok(v1::ListServicesResponse { services: services.collect() })
         })
         .await
@@ -203,7 +205,8 @@ impl Services for Api {
         &self,
         request: Request<v1::ValidateServicesRequest>,
     ) -> RpcResult<v1::ValidateServicesResponse> {
-        let (principal, mut last) = (principal(&request), String::new());
+        let principal = principal(&request);
+        let mut last = String::new();
         let work = Box::pin(self.validate(request.into_inner(), &principal, &mut last));
         self.call("ValidateServices", RESOLVE_CALL_TIMEOUT, work).await.map_err(|mut status| {
             if let Ok(name) = last.parse() {
@@ -259,20 +262,23 @@ impl Api {
         state: &State,
         request: v1::CreateServiceRequest,
     ) -> Result<ServiceSpec, ApiError> {
-        let mut spec =
-            update::parse(&request.spec.unwrap_or_default()).map_err(|e| e.within("spec"))?;
+        let mut spec = update::parse(&request.spec.unwrap_or_default())
+            .map_err(|error| error.within("spec"))?;
         // This is checked before a node resolves an image that would not be used.
         if let Some(service) = state.service_named(&spec.name) {
-            return Err(taken(service));
+            return Err(name_taken(service));
         }
+
         self.admit(principal, state, Origin::Service, None, &spec)?;
         check_capabilities(state, &spec)?;
         state.check_mounts(&spec).map_err(|error| error.within("spec"))?;
         state.check_ports(&spec)?;
         self.check_route_secrets(state, &spec)?;
         files::pin(state, &mut spec.template)?;
+
         if !request.skip_resolve {
-            let (image, pull) = (spec.template.image.clone(), spec.template.pull);
+            let image = spec.template.image.clone();
+            let pull = spec.template.pull;
             let field = "spec.image";
             spec.template.pinned = Some(self.resolve(field, &image, pull).await?);
             self.resolve_steps(&mut spec.template).await?;
@@ -290,7 +296,10 @@ impl Api {
         bounded("reason", &request.reason)?;
         bounded("override_freeze", &request.override_freeze)?;
         let id = lookup::service(&self.look().await?.state, &request.service_id)?.id;
-        let (mut resolved, mut is_tried) = (Resolved::default(), false);
+
+        // Unless the caller expects a generation, a conflict is retried on top of the other writer's change.
+        let is_unconditional = request.expect_generation == 0;
+        let mut resolved = None;
         let mut attempt = 1;
         loop {
             let state = self.state();
@@ -298,15 +307,18 @@ impl Api {
             let spec =
                 self.intent(&author.principal, &state, service, &request, &mut resolved).await?;
             self.check_policy(Some(service), &spec.template).await?;
-            if !std::mem::replace(&mut is_tried, true) {
+            if attempt == 1 {
                 self.send_new_secrets(&author.principal, &state, Some(&service.spec), &spec)
                     .await?;
                 self.record_platforms(&spec.template).await?;
                 self.try_new_metrics(&state, service, &spec).await?;
             }
-            let any = request.expect_generation == 0;
-            let expect =
-                if any { service.generation } else { Generation(request.expect_generation) };
+
+            let expect = if is_unconditional {
+                service.generation
+            } else {
+                Generation(request.expect_generation)
+            };
             let freeze_override = update::given(&request.override_freeze);
             let preview = preview(
                 &state,
@@ -315,6 +327,7 @@ impl Api {
                 freeze_override.is_some(),
                 None,
             );
+
             let command = Command::UpdateService {
                 service: id,
                 expect,
@@ -324,7 +337,11 @@ impl Api {
                 freeze_override,
             };
             match self.commit(&author, command).await {
-                Err(error) if error.code == Code::Aborted && any && attempt < CONFLICTS_MAX => {
+                Err(error)
+                    if error.code == Code::Aborted
+                        && is_unconditional
+                        && attempt < CONFLICTS_MAX =>
+                {
                     attempt += 1;
                 }
                 outcome => {
@@ -344,12 +361,12 @@ impl Api {
         state: &State,
         service: &Service,
         request: &v1::UpdateServiceRequest,
-        resolved: &mut Resolved,
+        resolved: &mut Option<Resolved>,
     ) -> Result<ServiceSpec, ApiError> {
         let named = !request.image.is_empty();
         let field = if named { "image" } else { "spec.image" };
         let mut spec = self.draft(principal, state, service, request)?;
-        if let Some(wanted) = update::resolution(&service.spec, &spec, named) {
+        if let Some((image, pull)) = update::resolution(&service.spec, &spec, named) {
             // A new version must not run the old version's migration under the same tag.
             for step in &mut spec.template.pre_start {
                 step.pinned = None;
@@ -357,13 +374,15 @@ impl Api {
 
             if request.skip_resolve {
                 spec.template.pinned = None;
-            } else if let Some((_, pinned)) = resolved.0.as_ref().filter(|(key, _)| *key == wanted)
+            } else if let Some(cached) = resolved.as_ref()
+                && cached.image == image
+                && cached.pull == pull
             {
-                spec.template.pinned = Some(pinned.clone());
+                spec.template.pinned = Some(cached.pinned.clone());
             } else {
-                let pinned = self.resolve(field, &wanted.0, wanted.1).await?;
+                let pinned = self.resolve(field, &image, pull).await?;
                 spec.template.pinned = Some(pinned.clone());
-                resolved.0 = Some((wanted, pinned));
+                *resolved = Some(Resolved { image, pull, pinned });
             }
         }
         if spec.template != service.spec.template && !request.skip_resolve {
@@ -371,7 +390,9 @@ impl Api {
         }
 
         // Without a rollout, one-off checks would make an unchanged spec look changed.
-        spec.update.once = spec.update.once.filter(|_| spec.template != service.spec.template);
+        if spec.template == service.spec.template {
+            spec.update.once = None;
+        }
         Ok(spec)
     }
 
@@ -385,11 +406,15 @@ impl Api {
     ) -> Result<ServiceSpec, ApiError> {
         let mut spec = update::overlay(&service.spec, request)?;
         service.adapt(&mut spec);
+
         // A spec that was read at another generation is a conflict, which the command reports.
         let is_fresh = [0, service.generation.0].contains(&request.expect_generation);
-        if let Some(seen) = request.seen.as_ref().filter(|_| is_fresh) {
+        if let Some(seen) = &request.seen
+            && is_fresh
+        {
             update::check_seen(&service.spec, seen, &spec)?;
         }
+
         self.admit(principal, state, Origin::Service, Some(service), &spec)?;
         check_capabilities(state, &spec)?;
         check_constraints(state, service, &spec)?;
@@ -398,6 +423,7 @@ impl Api {
         if spec.routes != service.spec.routes {
             self.check_route_secrets(state, &spec)?;
         }
+
         files::pin(state, &mut spec.template)?;
         Ok(spec)
     }
@@ -413,6 +439,7 @@ impl Api {
                 format!("{replicas} is above the limit of {REPLICAS_MAX} for one service");
             return Err(ApiError::field("replicas", problem));
         }
+
         let service = lookup::service(&self.look().await?.state, &request.service_id)?;
         if !matches!(service.spec.mode, Mode::Replicated { .. }) {
             return Err(Rejection::NotScalable(service.spec.name.clone()).into());
@@ -420,9 +447,11 @@ impl Api {
         // A single task has exclusive write access to its volume, which not every strategy can guarantee.
         let scaled = ServiceSpec { mode: Mode::Replicated { replicas }, ..service.spec.clone() };
         scaled.check_writers()?;
+
         let expect = (request.expect_generation != 0).then_some(request.expect_generation);
         let expect = expect.map(Generation);
-        let (service, by) = (service.id, author.by.clone());
+        let service = service.id;
+        let by = author.by.clone();
         if request.for_ms > 0 {
             let span = Duration::from_millis(request.for_ms).min(SPAN_MAX);
             let change = ScaleChange::Fixed { replicas, span, by };
@@ -454,6 +483,7 @@ impl Api {
             let pinned = self.state().image_named(image).map(|image| image.pinned());
             return pinned.ok_or_else(|| ApiError::field(field, Rejection::NoImage(image.clone())));
         }
+
         self.node_access.resolve(image, pull).await.map_err(|error| match error.code {
             // A node looked for the image and didn't find it, so the request is at fault rather than the cluster.
             Code::NotFound | Code::InvalidArgument | Code::FailedPrecondition => {
@@ -466,7 +496,7 @@ impl Api {
     }
 }
 
-fn updated(
+fn update_response(
     written: &Written,
     plan: Option<v1::PlanUpdateResponse>,
 ) -> Result<v1::UpdateServiceResponse, ApiError> {
@@ -476,6 +506,7 @@ fn updated(
         plan,
         ..v1::UpdateServiceResponse::default()
     };
+
     match &written.applied {
         Applied::Service { changed, revision, rollout, .. } => {
             response.changed = *changed;
@@ -525,7 +556,7 @@ pub(super) fn check_capabilities(state: &State, spec: &ServiceSpec) -> Result<()
     checked.map_err(|error| error.within("spec").into())
 }
 
-fn taken(service: &Service) -> ApiError {
+fn name_taken(service: &Service) -> ApiError {
     let name = service.spec.name.clone();
     if service.deleting {
         Rejection::Deleting(name).into()

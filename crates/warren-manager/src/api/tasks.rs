@@ -16,7 +16,7 @@ impl Tasks for Api {
         &self,
         request: Request<v1::ListTasksRequest>,
     ) -> RpcResult<v1::ListTasksResponse> {
-        self.read("ListTasks", request, listed).await
+        self.read("ListTasks", request, list).await
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
@@ -35,7 +35,7 @@ impl Tasks for Api {
     }
 }
 
-fn listed(look: &Look, asked: v1::ListTasksRequest) -> Result<v1::ListTasksResponse, ApiError> {
+fn list(look: &Look, asked: v1::ListTasksRequest) -> Result<v1::ListTasksResponse, ApiError> {
     let state = &look.state;
     let node = match asked.node_id.as_str() {
         "" => None,
@@ -46,13 +46,18 @@ fn listed(look: &Look, asked: v1::ListTasksRequest) -> Result<v1::ListTasksRespo
         text => vec![lookup::service(state, text)?],
     };
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+
     let sources = look.sources();
-    let node = node.map(|id| id.to_string());
-    let on_node = |task: &v1::Task| node.as_ref().is_none_or(|node| task.node_id == *node);
-    let tasks = services.iter().flat_map(|service| {
-        let runs = service.runs.kept.iter().rev().filter(|_| asked.include_runs);
-        let runs = runs.filter_map(|run| state.task(run.task?)).map(|task| sources.task(task));
-        sources.tasks_of(service).into_iter().chain(runs)
-    });
-    Ok(v1::ListTasksResponse { tasks: tasks.filter(on_node).collect() })
+    let node_id = node.map(|id| id.to_string());
+    let on_node = |task: &v1::Task| node_id.as_ref().is_none_or(|id| task.node_id == *id);
+
+    let mut tasks = Vec::new();
+    for service in &services {
+        tasks.extend(sources.tasks_of(service).into_iter().filter(on_node));
+        if asked.include_runs {
+            let of_runs = service.runs.kept.iter().rev().filter_map(|run| state.task(run.task?));
+            tasks.extend(of_runs.map(|task| sources.task(task)).filter(on_node));
+        }
+    }
+    Ok(v1::ListTasksResponse { tasks })
 }

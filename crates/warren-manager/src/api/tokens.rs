@@ -33,7 +33,7 @@ const ACCESS_LIFETIME_MAX: Duration = DAY.saturating_mul(2 * 366);
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 
 /// A new token.
-struct Fresh {
+struct NewToken {
     secret: TokenSecret,
     expires: WallTime,
     /// The SHA-256 of the CA certificate.
@@ -45,28 +45,33 @@ impl Api {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> RpcResult<v1::CreateJoinTokenResponse> {
-        let made = &OnceLock::new();
+        let issued = &OnceLock::new();
         let make = |asked: v1::CreateJoinTokenRequest, author: Author| async move {
             let role = text("role", &asked.role)?;
             let labels = node_labels("labels", asked.labels)?;
-            let fresh = self.fresh(asked.lifetime_ms, JOIN_LIFETIME, JOIN_LIFETIME_MAX).await?;
+            let new_token =
+                self.generate_token(asked.lifetime_ms, JOIN_LIFETIME, JOIN_LIFETIME_MAX).await?;
             let by = || author.by.clone();
-            let (hash, expires) = (fresh.secret.hash(), fresh.expires);
+            let hash = new_token.secret.hash();
+            let expires = new_token.expires;
             let token = JoinToken { hash, role, labels, expires, by: by() };
+
             if asked.rotate {
                 // Revocation is idempotent, so this is safe to retry.
                 let revoke = Command::RevokeJoinTokens { role, by: by() };
                 self.manager.raft.write(revoke).await.map_err(proposed)??;
             }
             let written = self.commit(&author, Command::AddJoinToken { token }).await?;
-            Ok(shown_once(written, made, fresh))
+            Ok(keep_for_response(written, issued, new_token))
         };
+
         let show = |_: &Written| {
-            let made = made.get().ok_or_else(|| lost("`warren cluster token`"))?;
-            let (authority, secret) = (made.authority, made.secret.clone());
+            let issued = issued.get().ok_or_else(|| response_lost("`warren cluster token`"))?;
+            let authority = issued.authority;
+            let secret = issued.secret.clone();
             Ok(v1::CreateJoinTokenResponse {
                 token: pki::JoinToken { authority, secret }.to_string(),
-                expires_unix_ms: made.expires.0,
+                expires_unix_ms: issued.expires.0,
                 managers: self.addresses(),
             })
         };
@@ -77,25 +82,31 @@ impl Api {
         &self,
         request: Request<v1::CreateAccessTokenRequest>,
     ) -> RpcResult<v1::CreateAccessTokenResponse> {
-        let made = &OnceLock::new();
+        let issued = &OnceLock::new();
         let make = |asked: v1::CreateAccessTokenRequest, author: Author| async move {
             let name = access_name(&asked.name)?;
             let roles = access_roles(&asked.roles)?;
             let scope = super::scoped::parse(&asked, &roles)?;
-            let fresh = self.fresh(asked.lifetime_ms, ACCESS_LIFETIME, ACCESS_LIFETIME_MAX).await?;
-            let (hash, expires) = (fresh.secret.hash(), fresh.expires);
+            let new_token = self
+                .generate_token(asked.lifetime_ms, ACCESS_LIFETIME, ACCESS_LIFETIME_MAX)
+                .await?;
+            let hash = new_token.secret.hash();
+            let expires = new_token.expires;
             let token = AccessToken { name, hash, roles, scope, expires, by: author.by.clone() };
+
             let written = self.commit(&author, Command::AddAccessToken { token }).await?;
-            Ok(shown_once(written, made, fresh))
+            Ok(keep_for_response(written, issued, new_token))
         };
+
         let name = request.get_ref().name.clone();
         let show = |_: &Written| {
             let again = format!("`warren token rm {name}` and `warren token create {name}`");
-            let made = made.get().ok_or_else(|| lost(&again))?;
-            let (authority, secret) = (made.authority, made.secret.clone());
+            let issued = issued.get().ok_or_else(|| response_lost(&again))?;
+            let authority = issued.authority;
+            let secret = issued.secret.clone();
             Ok(v1::CreateAccessTokenResponse {
                 token: pki::AccessToken { authority, secret }.to_string(),
-                expires_unix_ms: made.expires.0,
+                expires_unix_ms: issued.expires.0,
                 managers: self.addresses(),
             })
         };
@@ -103,7 +114,8 @@ impl Api {
     }
 
     pub(super) async fn access_tokens(&self) -> Result<v1::ListAccessTokensResponse, ApiError> {
-        let (state, now) = (self.look().await?.state, wall_now());
+        let state = self.look().await?.state;
+        let now = wall_now();
         let valid = state.access_tokens().filter(|token| token.expires > now);
         let tokens = valid.map(|token| v1::AccessTokenInfo {
             name: token.name.to_string(),
@@ -111,37 +123,44 @@ impl Api {
             expires_unix_ms: token.expires.0,
             by: token.by.name.clone(),
             apps: token.scope.iter().flat_map(|scope| scope.apps.clone()).collect(),
-            routes: token.scope.iter().flat_map(|it| &it.hosts).map(ToString::to_string).collect(),
+            routes: token
+                .scope
+                .iter()
+                .flat_map(|scope| &scope.hosts)
+                .map(ToString::to_string)
+                .collect(),
         });
         Ok(v1::ListAccessTokensResponse { tokens: tokens.collect() })
     }
 
-    async fn fresh(
+    async fn generate_token(
         &self,
         lifetime_ms: u64,
         default: Duration,
-        most: Duration,
-    ) -> Result<Fresh, ApiError> {
+        max: Duration,
+    ) -> Result<NewToken, ApiError> {
         let lifetime = match lifetime_ms {
             0 => default,
             ms => Duration::from_millis(ms),
         };
-        if !(LIFETIME_MIN..=most).contains(&lifetime) {
-            let days = most.as_secs() / DAY.as_secs();
+        if !(LIFETIME_MIN..=max).contains(&lifetime) {
+            let days = max.as_secs() / DAY.as_secs();
             return Err(ApiError::field(
                 "lifetime_ms",
                 format!("write from a minute to {days} days"),
             ));
         }
+
         let look = self.look().await?;
         let trust = look.state.trust().ok_or_else(|| {
             ApiError::unavailable("the cluster has no authority yet: try again shortly")
         })?;
+
         let failed = |error: TrustError| ApiError::new(Code::Internal, error.to_string());
         let secret = TokenSecret::generate().map_err(failed)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let expires = WallTime(millis(now + lifetime));
-        Ok(Fresh { secret, expires, authority: sha256(&trust.authority) })
+        Ok(NewToken { secret, expires, authority: sha256(&trust.authority) })
     }
 
     /// The managers' addresses. Those that are up come first, because users are shown the first one.
@@ -154,19 +173,23 @@ impl Api {
 }
 
 /// Keeps a new token for the response, unless a concurrent duplicate of the request created a different one.
-fn shown_once(written: Written, made: &OnceLock<Fresh>, fresh: Fresh) -> Written {
-    let hash = fresh.secret.hash();
+fn keep_for_response(
+    written: Written,
+    issued: &OnceLock<NewToken>,
+    new_token: NewToken,
+) -> Written {
+    let hash = new_token.secret.hash();
     let state = &written.look.state;
     let is_kept = state.join_tokens().any(|token| token.hash == hash)
         || state.access_tokens().any(|token| token.hash == hash);
     if is_kept {
-        let _ = made.set(fresh);
+        let _ = issued.set(new_token);
     }
     written
 }
 
 /// The error for a retried token request: the cluster only has a hash of the original token.
-fn lost(again: &str) -> ApiError {
+fn response_lost(again: &str) -> ApiError {
     let message = "the token was created, but it is shown only once, and that response was lost";
     ApiError::new(Code::FailedPrecondition, message).hint(format!("create another one: {again}"))
 }

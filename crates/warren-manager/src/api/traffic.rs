@@ -17,9 +17,9 @@ use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{GetTrafficHistoryResponse, RevisionTraffic, WatchTrafficResponse};
 
 /// The time between two messages. Nodes report as often.
-const EVERY: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(2);
 
-struct Live {
+struct TrafficWatch {
     api: Api,
     id: ServiceId,
     watcher: Watcher,
@@ -42,11 +42,12 @@ impl Api {
                 format!("publish one, as in `warren service update {name} --publish 8080:80`");
             return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
         }
-        let live = Live {
+
+        let live = TrafficWatch {
             api: self.clone(),
             id: service.id,
             watcher: self.manager.watched.watch(name)?,
-            next_at: Instant::now() + EVERY,
+            next_at: Instant::now() + INTERVAL,
             _open: OpenStream::new("WatchTraffic"),
         };
         let messages = stream::try_unfold(live, |mut live| async move {
@@ -67,7 +68,7 @@ impl Api {
     }
 }
 
-impl Live {
+impl TrafficWatch {
     /// The next message. `None` after the service was deleted.
     async fn next(&mut self) -> Result<Option<WatchTrafficResponse>, ApiError> {
         tokio::select! {
@@ -77,8 +78,9 @@ impl Live {
         if !self.api.leads() {
             return Err(errors::leadership_lost());
         }
-        self.next_at = Instant::now() + EVERY;
-        let (state, now) = (self.api.state(), self.api.manager.raft.now());
+        self.next_at = Instant::now() + INTERVAL;
+        let state = self.api.state();
+        let now = self.api.manager.raft.now();
         let service = state.service(self.id).filter(|service| !service.deleting);
         Ok(service.map(|service| render(&state, service, self.watcher.rates(now))))
     }
@@ -92,12 +94,13 @@ fn render(state: &State, service: &Service, rates: Rates) -> WatchTrafficRespons
     for revision in split.chain(serving.map(|task| task.revision)) {
         revisions.entry(revision).or_default();
     }
-    let revisions = revisions.iter().map(|(revision, rate)| one(service, *revision, rate));
+    let revisions =
+        revisions.iter().map(|(revision, rate)| render_revision(service, *revision, rate));
     let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
     WatchTrafficResponse { revisions: revisions.collect(), nodes }
 }
 
-fn one(service: &Service, revision: RevisionNumber, rate: &Rate) -> RevisionTraffic {
+fn render_revision(service: &Service, revision: RevisionNumber, rate: &Rate) -> RevisionTraffic {
     let share = service.split.weight_of(revision);
     let per_mille = share.map(|weight| weight.per_mille().into());
     RevisionTraffic { per_mille, ..revision_traffic(revision, rate) }

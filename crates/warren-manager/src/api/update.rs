@@ -12,8 +12,11 @@ use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
 /// The image that was already resolved for an update, so that a second attempt does not resolve it again.
-#[derive(Default)]
-pub(super) struct Resolved(pub(super) Option<((Image, PullPolicy), PinnedImage)>);
+pub(super) struct Resolved {
+    pub(super) image: Image,
+    pub(super) pull: PullPolicy,
+    pub(super) pinned: PinnedImage,
+}
 
 /// Applies `request` to the spec `current`. The image digest is copied from `current`; [`resolution`] says whether it
 /// is still valid.
@@ -24,20 +27,24 @@ pub(super) fn overlay(
     current: &ServiceSpec,
     request: &v1::UpdateServiceRequest,
 ) -> Result<ServiceSpec, ApiError> {
-    let nothing = request.image.is_empty()
+    let is_empty = request.image.is_empty()
         && request.strategy.is_none()
         && request.update_config.is_none()
         && request.spec.is_none();
-    if nothing {
+    if is_empty {
         let problem =
             "the request changes nothing: set an image, a strategy, update settings or a spec";
         return Err(ApiError::field("spec", problem));
     }
+
     let mut next = match &request.spec {
-        Some(spec) => patched(current, spec, &request.update_mask).map_err(|e| e.within("spec"))?,
+        Some(spec) => {
+            patched(current, spec, &request.update_mask).map_err(|error| error.within("spec"))?
+        }
         None => current.clone(),
     };
     next.template.copy_pins(&current.template);
+
     if !request.image.is_empty() {
         next.template.image = text("image", &request.image)?;
     }
@@ -47,9 +54,10 @@ pub(super) fn overlay(
     if let Some(config) = &request.update_config {
         apply_shorthand(&mut next.update, config)?;
     }
+
     let mut next = next.checked()?;
     if let Some(once) = &request.once {
-        next.update.once = Some(safety_checks(&next, once).map_err(|e| e.within("once"))?);
+        next.update.once = Some(safety_checks(&next, once).map_err(|error| error.within("once"))?);
     }
     Ok(next)
 }
@@ -130,9 +138,13 @@ fn apply_shorthand(
     config: &v1::UpdateConfig,
 ) -> Result<(), FieldError> {
     fn number<T: TryFrom<i64>>(field: &str, number: i64, max: u32) -> Result<T, FieldError> {
-        let problem = || format!("{number} is out of range: write 0 to {max}");
-        let fitting = T::try_from(number).ok().filter(|_| number <= max.into());
-        fitting.ok_or_else(|| FieldError::new(format!("update_config.{field}"), problem()))
+        match T::try_from(number) {
+            Ok(value) if number <= i64::from(max) => Ok(value),
+            _ => {
+                let problem = format!("{number} is out of range: write 0 to {max}");
+                Err(FieldError::new(format!("update_config.{field}"), problem))
+            }
+        }
     }
     let count =
         |field, count: Option<i32>| count.map(|n| number(field, n.into(), u32::MAX)).transpose();
@@ -144,12 +156,19 @@ fn apply_shorthand(
         let percent: u16 = number(field, percent.into(), 100)?;
         Ok::<_, FieldError>(Weight::from_per_mille(percent * 10).unwrap_or(Weight::FULL))
     };
-    update.parallelism = count("parallelism", config.parallelism)?.unwrap_or(update.parallelism);
-    update.delay = seconds("delay_seconds", config.delay_seconds)?.unwrap_or(update.delay);
-    update.max_surge =
-        count("max_surge", config.max_surge)?.map_or(update.max_surge, Quantity::Count);
-    update.max_unavailable = count("max_unavailable", config.max_unavailable)?
-        .map_or(update.max_unavailable, Quantity::Count);
+
+    if let Some(parallelism) = count("parallelism", config.parallelism)? {
+        update.parallelism = parallelism;
+    }
+    if let Some(delay) = seconds("delay_seconds", config.delay_seconds)? {
+        update.delay = delay;
+    }
+    if let Some(surge) = count("max_surge", config.max_surge)? {
+        update.max_surge = Quantity::Count(surge);
+    }
+    if let Some(unavailable) = count("max_unavailable", config.max_unavailable)? {
+        update.max_unavailable = Quantity::Count(unavailable);
+    }
     if let Some(action) = config.failure_action.as_ref().filter(|action| !action.is_empty()) {
         update.failure_action = text("update_config.failure_action", action)?;
     }
@@ -168,7 +187,8 @@ pub(super) fn resolution(
     next: &ServiceSpec,
     named: bool,
 ) -> Option<(Image, PullPolicy)> {
-    let (old, new) = (&current.template, &next.template);
+    let old = &current.template;
+    let new = &next.template;
     let changed = old != new;
     let stale = old.image != new.image || old.pinned.is_none() || new.pull == PullPolicy::Always;
     (named || (changed && stale)).then(|| (new.image.clone(), new.pull))
@@ -180,8 +200,8 @@ pub(super) fn as_rolled_out(spec: &ServiceSpec) -> ServiceSpec {
 }
 
 /// The reason in a request. `None` if it is blank.
-pub(super) fn given(words: &str) -> Option<String> {
-    (!words.trim().is_empty()).then(|| words.to_owned())
+pub(super) fn given(reason: &str) -> Option<String> {
+    (!reason.trim().is_empty()).then(|| reason.to_owned())
 }
 
 #[cfg(test)]

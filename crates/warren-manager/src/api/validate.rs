@@ -1,6 +1,5 @@
 //! Tries several changes on a copy of the state, so that `warren apply` can refuse a whole file.
 
-use super::update::Resolved;
 use super::{Api, dashboard};
 use crate::access::Principal;
 use crate::wall_clock::wall_now;
@@ -20,43 +19,18 @@ impl Api {
         last: &mut String,
     ) -> Result<v1::ValidateServicesResponse, ApiError> {
         let look = self.look().await?;
-        let (mut state, skip_resolve) = (State::clone(&look.state), request.skip_resolve);
+        let mut state = State::clone(&look.state);
+        let skip_resolve = request.skip_resolve;
         if skip_resolve {
             state.forget_image_policy();
         }
+
         for spec in request.specs {
             last.clone_from(&spec.name);
-            let known = spec.name.parse().ok().and_then(|name| state.service_named(&name)).cloned();
-            let (spec, by) = (Some(spec), principal.actor());
-            let command = match known {
-                None => {
-                    let asked = v1::CreateServiceRequest { spec, skip_resolve };
-                    let spec = Box::new(self.new_spec(principal, &state, asked).await?);
-                    Command::CreateService { spec, by }
-                }
-                Some(known) => {
-                    let update_mask = vec![warren_manifest::REPLACE.to_owned()];
-                    let asked = v1::UpdateServiceRequest {
-                        spec,
-                        update_mask,
-                        skip_resolve,
-                        ..Default::default()
-                    };
-                    let resolved = &mut Resolved::default();
-                    let spec =
-                        Box::new(self.intent(principal, &state, &known, &asked, resolved).await?);
-                    let (service, expect) = (known.id, known.generation);
-                    Command::UpdateService {
-                        service,
-                        expect,
-                        spec,
-                        by,
-                        cause: String::new(),
-                        freeze_override: None,
-                    }
-                }
-            };
+            let command =
+                Box::pin(self.command_for_spec(principal, &state, spec, skip_resolve)).await?;
             dashboard::check(principal, &state, &command)?;
+
             let index = LogIndex(state.applied().0 + 1);
             if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } =
                 &command
@@ -65,9 +39,43 @@ impl Api {
                 self.check_policy_on(&mut state, spec).await?;
             }
             state.apply(Entry { index, at: look.now, wall: wall_now(), command })?;
+
             // A large file must not starve other tasks on this thread.
             tokio::task::yield_now().await;
         }
         Ok(v1::ValidateServicesResponse {})
+    }
+
+    /// The command that creates a service with this spec, or replaces its spec if it exists.
+    async fn command_for_spec(
+        &self,
+        principal: &Principal,
+        state: &State,
+        spec: v1::ServiceSpec,
+        skip_resolve: bool,
+    ) -> Result<Command, ApiError> {
+        let by = principal.actor();
+        let existing = spec.name.parse().ok().and_then(|name| state.service_named(&name)).cloned();
+        let Some(service) = existing else {
+            let request = v1::CreateServiceRequest { spec: Some(spec), skip_resolve };
+            let spec = self.new_spec(principal, state, request).await?;
+            return Ok(Command::CreateService { spec: Box::new(spec), by });
+        };
+
+        let request = v1::UpdateServiceRequest {
+            spec: Some(spec),
+            update_mask: vec![warren_manifest::REPLACE.to_owned()],
+            skip_resolve,
+            ..Default::default()
+        };
+        let spec = self.intent(principal, state, &service, &request, &mut None).await?;
+        Ok(Command::UpdateService {
+            service: service.id,
+            expect: service.generation,
+            spec: Box::new(spec),
+            by,
+            cause: String::new(),
+            freeze_override: None,
+        })
     }
 }

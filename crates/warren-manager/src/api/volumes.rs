@@ -17,7 +17,7 @@ impl Volumes for Api {
         &self,
         request: Request<v1::CreateVolumeRequest>,
     ) -> RpcResult<v1::CreateVolumeResponse> {
-        let asked = request.get_ref().name.clone();
+        let name = request.get_ref().name.clone();
         let make = |asked: v1::CreateVolumeRequest, author: Author| async move {
             let name: VolumeName = text("name", &asked.name)?;
             let state = self.look().await?.state;
@@ -33,6 +33,7 @@ impl Volumes for Api {
                 }
                 (node, false) => Some(lookup::node(&state, node)?.id),
             };
+
             self.may_change_volume(&author.principal, &state, &name)?;
             let change = match (asked.adopt, node) {
                 (false, node) => VolumeChange::Created(node),
@@ -49,8 +50,9 @@ impl Volumes for Api {
             };
             self.change_volume(&author, name, change).await
         };
+
         let show = |written: &Written| {
-            let volume = written.look.volume(&text("name", &asked)?)?;
+            let volume = written.look.volume(&text("name", &name)?)?;
             Ok(v1::CreateVolumeResponse { volume: Some(volume) })
         };
         self.write("CreateVolume", CALL_TIMEOUT, request, make, show).await
@@ -90,22 +92,25 @@ impl Volumes for Api {
             let state = self.state();
             let volume = state.unused_volume(&name)?;
             self.may_change_volume(&author.principal, &state, &name)?;
+
             let Some(node) = volume.node else {
                 let message = format!("volume {name} is on all nodes: delete its data yourself");
-                let hint = format!("then {}", forget(&name));
+                let hint = format!("then {}", forget_hint(&name));
                 return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
             };
+
             // Delete the record last, so that the call can be retried if the node's response is lost.
             let removed = self.node_access.remove_volume(node, &name).await;
             removed.map_err(|error| match error.code {
                 Code::Unavailable => error.hint(format!(
                     "start the node and try again. If it is lost, {}",
-                    forget(&name)
+                    forget_hint(&name)
                 )),
                 _ => error,
             })?;
             self.change_volume(&author, name, VolumeChange::Deleted).await
         };
+
         let show = |_: &Written| Ok(v1::DeleteVolumeResponse {});
         self.write("DeleteVolume", RESOLVE_CALL_TIMEOUT, request, make, show).await
     }
@@ -146,6 +151,6 @@ impl Look {
 }
 
 /// What to do about data that Warren cannot delete.
-fn forget(name: &VolumeName) -> String {
+fn forget_hint(name: &VolumeName) -> String {
     format!("run `warren volume forget {name}`")
 }

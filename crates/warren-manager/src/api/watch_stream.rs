@@ -20,7 +20,7 @@ use warren_wire::v1::{self, WatchRolloutResponse, WatchServiceResponse};
 
 /// Minimum interval between messages. It's faster than anyone reads, and caps a service with 50,000 tasks at a tenth of
 /// a core.
-const PACE: Duration = Duration::from_millis(100);
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// A message that is sent after each change.
 pub(super) trait WatchMessage: Clone + PartialEq + Send + 'static {
@@ -85,21 +85,21 @@ impl<P: WatchMessage> Watch<P> {
     /// The next message. `None` after the last one.
     async fn next(&mut self) -> Result<Option<P>, ApiError> {
         while !self.ended {
-            let (message, gone) = self.look();
+            let (message, is_deleted) = self.render();
             let without_ages = message.without_ages();
             if self.last.as_ref() != Some(&without_ages) {
-                self.ended = gone;
+                self.ended = is_deleted;
                 self.last = Some(without_ages);
-                self.next_at = Instant::now() + PACE;
+                self.next_at = Instant::now() + INTERVAL_MIN;
                 return Ok(Some(message));
             }
-            self.change().await?;
+            self.wait_for_change().await?;
         }
         Ok(None)
     }
 
     /// Waits until something has changed and the next message is due.
-    async fn change(&mut self) -> Result<(), ApiError> {
+    async fn wait_for_change(&mut self) -> Result<(), ApiError> {
         let shutdown = self.api.shutdown.clone();
         tokio::select! {
             () = shutdown.cancelled() => return Err(errors::stopping()),
@@ -114,7 +114,7 @@ impl<P: WatchMessage> Watch<P> {
     }
 
     /// Returns the current message, and whether it is the last one.
-    fn look(&mut self) -> (P, bool) {
+    fn render(&mut self) -> (P, bool) {
         self.states.mark_unchanged();
         self.published.mark_unchanged();
         let look = Look { deploys: self.deploys, ..self.api.glance() };
@@ -145,25 +145,18 @@ impl WatchMessage for WatchServiceResponse {
     }
 
     fn without_ages(&self) -> Self {
-        let tasks = self.tasks.iter();
-        let waits = self.waits.iter();
+        let tasks = self.tasks.iter().map(|task| v1::Task { phase_age_ms: 0, ..task.clone() });
+        let waits = self.waits.iter().map(|wait| v1::Wait {
+            waited_ms: 0,
+            due_ms: None,
+            reason: without_countdown(&wait.reason),
+            ..wait.clone()
+        });
         let service = self.service.clone().map(|service| v1::Service {
             rollout: service.rollout.map(rollout_without_ages),
             ..service
         });
-        Self {
-            revision: 0,
-            service,
-            tasks: tasks.map(|task| v1::Task { phase_age_ms: 0, ..task.clone() }).collect(),
-            waits: waits
-                .map(|wait| v1::Wait {
-                    waited_ms: 0,
-                    due_ms: None,
-                    reason: undated(&wait.reason),
-                    ..wait.clone()
-                })
-                .collect(),
-        }
+        Self { revision: 0, service, tasks: tasks.collect(), waits: waits.collect() }
     }
 }
 
@@ -186,12 +179,12 @@ impl WatchMessage for WatchRolloutResponse {
 }
 
 fn rollout_without_ages(rollout: v1::Rollout) -> v1::Rollout {
-    let waits = rollout.waits.iter().map(|wait| undated(wait)).collect();
+    let waits = rollout.waits.iter().map(|wait| without_countdown(wait)).collect();
     v1::Rollout { phase_for_ms: 0, held_ms: 0, duration_ms: 0, waits, ..rollout }
 }
 
 /// Removes the countdown from the reason of a wait.
-fn undated(reason: &str) -> String {
+fn without_countdown(reason: &str) -> String {
     match reason.split_once(" for another ") {
         Some((what, _)) => what.to_owned(),
         None => reason.to_owned(),

@@ -31,8 +31,19 @@ enum Stage {
 /// Whether a read needs no barrier, because it prepares a change on a manager that `leads`. The commit proves that it
 /// still did, so a barrier would only add a round trip to every write.
 pub(super) fn defers_barrier(leads: bool) -> bool {
-    let is_early = STAGE.try_with(Cell::get).is_ok_and(|stage| stage != Stage::Proposed);
-    leads && is_early && STAGE.try_with(|stage| stage.set(Stage::Unconfirmed)).is_ok()
+    if !leads {
+        return false;
+    }
+
+    let deferred = STAGE.try_with(|stage| {
+        if stage.get() == Stage::Proposed {
+            return false;
+        }
+        stage.set(Stage::Unconfirmed);
+        true
+    });
+    // Outside a mutating call, there is no stage.
+    deferred.unwrap_or(false)
 }
 
 /// The author of a change.
@@ -54,6 +65,7 @@ impl Author {
     fn of<M: Message>(method: &str, request: &tonic::Request<M>) -> Result<Self, ApiError> {
         let principal = principal(request);
         let by = principal.actor();
+
         let mut ids = request.metadata().get_all(REQUEST_ID).iter();
         let request = match (ids.next(), ids.next()) {
             (None, _) => None,
@@ -152,21 +164,23 @@ impl Api {
     {
         let work = Box::pin(async {
             let author = Author::of(method, &request)?;
-            let written = match self.written_before(&author) {
-                Some(known) => known?,
-                None => match self.confirmed(make(request.into_inner(), author.clone())).await {
+            if let Some(earlier) = self.earlier_result(&author) {
+                return show(&earlier?);
+            }
+
+            let written =
+                match self.with_leader_check(make(request.into_inner(), author.clone())).await {
                     Ok(written) => written,
                     // A concurrent duplicate of the request may have succeeded in the meantime.
-                    Err(error) => self.written_before(&author).unwrap_or(Err(error))?,
-                },
-            };
+                    Err(error) => self.earlier_result(&author).unwrap_or(Err(error))?,
+                };
             show(&written)
         });
         self.call(method, limit, work).await
     }
 
     /// Runs a change. A refusal may rest on a stale read, so it only stands once a barrier has confirmed the leader.
-    async fn confirmed(
+    async fn with_leader_check(
         &self,
         change: impl Future<Output = Result<Written, ApiError>>,
     ) -> Result<Written, ApiError> {
@@ -186,12 +200,14 @@ impl Api {
     ) -> Result<Written, ApiError> {
         let state = self.state();
         dashboard::check(&author.principal, &state, &command)?;
+
         let level = state.cluster().map_or(FeatureLevel::FIRST, |cluster| cluster.level);
         if command.level() > level {
             let message = "some nodes run a version of Warren that doesn't support this yet";
             let hint = "upgrade them first: `warren cluster info` lists them";
             return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
         }
+
         let command = match author.request.clone() {
             Some(request) => Command::Once { request, command: Box::new(command) },
             None => command,
@@ -199,12 +215,13 @@ impl Api {
         let _ = STAGE.try_with(|stage| stage.set(Stage::Proposed));
         let outcome = self.manager.raft.write(command).await.map_err(proposed)?;
         let (applied, record) = outcome?;
+
         let look = Look { deploys: author.principal.may(Permission::Deploy), ..self.glance() };
         Ok(Written { applied, record, look })
     }
 
     /// Returns the result of an earlier request with the same id.
-    fn written_before(&self, author: &Author) -> Option<Result<Written, ApiError>> {
+    fn earlier_result(&self, author: &Author) -> Option<Result<Written, ApiError>> {
         let look = Look { deploys: author.principal.may(Permission::Deploy), ..self.glance() };
         let outcome = look.state.outcome(author.request.as_ref()?)?;
         Some(outcome.map_err(Rejection::into).map(|applied| {
