@@ -44,14 +44,14 @@ impl Secrets {
 
     /// Whether this manager can decrypt what's sealed in `state`. After a rotation, a manager gets the new key slightly
     /// later than the state.
-    pub(crate) fn can_open(&self, state: &State) -> bool {
+    pub(crate) fn can_unseal(&self, state: &State) -> bool {
         let has_newest =
             |keys: &SealKeys| state.trust().is_none_or(|trust| keys.has(trust.seal_id()));
         self.keys.get().is_some_and(has_newest)
     }
 
     /// Converts content to its stored form. A secret's ciphertext is bound to this version; a config is stored as is.
-    pub(crate) fn close(
+    pub(crate) fn seal_file(
         &self,
         kind: FileKind,
         name: &FileName,
@@ -95,8 +95,8 @@ impl Secrets {
     }
 
     /// The login for the image of a live task on the caller's node, if the cluster has one. `own` is as in
-    /// [`Self::hand_out`].
-    pub(crate) fn hand_out_login(
+    /// [`Self::file_for_node`].
+    pub(crate) fn login_for_node(
         &self,
         state: &State,
         principal: Option<&Principal>,
@@ -112,7 +112,7 @@ impl Secrets {
     }
 
     /// Re-encrypts other sealed data with the current key.
-    pub(crate) fn seal_again(
+    pub(crate) fn reseal(
         &self,
         purpose: &str,
         sealed: &StoredContent,
@@ -121,18 +121,18 @@ impl Secrets {
     }
 
     /// Re-encrypts a version of a secret with the current key.
-    pub(crate) fn reseal(
+    pub(crate) fn reseal_file(
         &self,
         name: &FileName,
         version: FileVersion,
         sealed: &StoredContent,
     ) -> Result<StoredContent, ApiError> {
-        let plain = self.open(FileKind::Secret, name, version, sealed)?;
-        self.close(FileKind::Secret, name, version, &plain)
+        let plain = self.unseal_file(FileKind::Secret, name, version, sealed)?;
+        self.seal_file(FileKind::Secret, name, version, &plain)
     }
 
     /// Decrypts a version of a secret. A config is returned as is.
-    pub(crate) fn open(
+    pub(crate) fn unseal_file(
         &self,
         kind: FileKind,
         name: &FileName,
@@ -155,7 +155,7 @@ impl Secrets {
 
     /// The requested secret or config, if a live task on the caller's node uses it. `own` is the node of this process,
     /// whose agent uses a socket of its own without a certificate.
-    pub(crate) fn hand_out(
+    pub(crate) fn file_for_node(
         &self,
         state: &State,
         principal: Option<&Principal>,
@@ -167,13 +167,14 @@ impl Secrets {
         let kind = file::kind("kind", request.kind)?;
         let name: FileName = text("name", &request.name)?;
         let version = FileVersion(request.version);
+
         let content = node.and_then(|node| state.handed_out(node, task, kind, &name, version));
         let content = content.ok_or_else(|| {
             let why =
                 format!("no live task {task} of this node uses {kind} {name}, version {version}");
             ApiError::new(Code::PermissionDenied, why)
         })?;
-        self.open(kind, &name, version, &content.body)
+        self.unseal_file(kind, &name, version, &content.body)
     }
 }
 
@@ -196,26 +197,33 @@ mod tests {
     fn sealed_secret_is_bound_to_its_name_and_version() {
         let secrets = Secrets::default();
         let (name, one, two) = (FileName::parse("db").unwrap(), FileVersion(1), FileVersion(2));
-        let locked = secrets.close(FileKind::Secret, &name, one, b"canary").unwrap_err();
+        let locked = secrets.seal_file(FileKind::Secret, &name, one, b"canary").unwrap_err();
         assert_eq!(locked.code, Code::Unavailable);
         let keys = SealKeys::new(SealKey::generate().unwrap());
         secrets.unlock(keys.clone(), Zeroizing::default());
-        let sealed = secrets.close(FileKind::Secret, &name, one, b"canary").unwrap();
+        let sealed = secrets.seal_file(FileKind::Secret, &name, one, b"canary").unwrap();
         assert!(!sealed.0.windows(6).any(|part| part == b"canary"), "it is sealed");
-        let again = secrets.close(FileKind::Secret, &name, one, b"canary").unwrap();
+        let again = secrets.seal_file(FileKind::Secret, &name, one, b"canary").unwrap();
         assert_ne!(sealed, again, "equal secrets do not look equal");
-        assert_eq!(**secrets.open(FileKind::Secret, &name, one, &sealed).unwrap(), *b"canary");
+        assert_eq!(
+            **secrets.unseal_file(FileKind::Secret, &name, one, &sealed).unwrap(),
+            *b"canary"
+        );
         let other = FileName::parse("other").unwrap();
         for (name, version) in [(&name, two), (&other, one)] {
-            let refused = secrets.open(FileKind::Secret, name, version, &sealed).unwrap_err();
+            let refused =
+                secrets.unseal_file(FileKind::Secret, name, version, &sealed).unwrap_err();
             assert_eq!(refused.code, Code::DataLoss, "{name} {version}");
         }
         keys.add(SealKey::generate().unwrap());
-        let resealed = secrets.reseal(&name, one, &sealed).unwrap();
+        let resealed = secrets.reseal_file(&name, one, &sealed).unwrap();
         keys.forget_old();
-        assert!(secrets.open(FileKind::Secret, &name, one, &sealed).is_err());
-        assert_eq!(**secrets.open(FileKind::Secret, &name, one, &resealed).unwrap(), *b"canary");
-        let plain = secrets.close(FileKind::Config, &name, one, b"plain").unwrap();
+        assert!(secrets.unseal_file(FileKind::Secret, &name, one, &sealed).is_err());
+        assert_eq!(
+            **secrets.unseal_file(FileKind::Secret, &name, one, &resealed).unwrap(),
+            *b"canary"
+        );
+        let plain = secrets.seal_file(FileKind::Config, &name, one, b"plain").unwrap();
         assert_eq!(plain.0, b"plain");
     }
 }

@@ -7,7 +7,7 @@ use super::revocation::{Token, revoked};
 use super::shares::{CallQuotas, Resource};
 use super::strangers::{self, AnonymousCalls};
 use super::{Connection, Principal, Remote, scope};
-use crate::api::{OR_OLDER, leaderless};
+use crate::api::{STALE_HINT, leaderless};
 use crate::wall_clock::wall_now;
 use crate::{managers, metrics};
 use futures::future::BoxFuture;
@@ -318,7 +318,7 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
 fn unanswered(status: Status, need: Permission, place: ServedBy) -> ApiError {
     let error = ApiError::from(status);
     match (need, place) {
-        (Permission::View, ServedBy::Read) => ApiError::unavailable(error.message).hint(OR_OLDER),
+        (Permission::View, ServedBy::Read) => ApiError::unavailable(error.message).hint(STALE_HINT),
         (Permission::View, ServedBy::Here | ServedBy::Leader) => {
             ApiError::unavailable(error.message)
         }

@@ -2,7 +2,7 @@
 
 use super::actor::principal;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot};
 use tonic::Request;
 use v1::analysis_templates_server::AnalysisTemplates;
 use warren_core::command::{Command, Rejection};
@@ -17,38 +17,39 @@ impl AnalysisTemplates for Api {
         request: Request<v1::ApplyAnalysisTemplateRequest>,
     ) -> RpcResult<v1::ApplyAnalysisTemplateResponse> {
         let name = request.get_ref().template.clone().unwrap_or_default().name;
-        let make = |asked: v1::ApplyAnalysisTemplateRequest, author: Author| async move {
-            let template = parse(asked.template)?;
+        let apply = |request: v1::ApplyAnalysisTemplateRequest, author: Author| async move {
+            let template = parse(request.template)?;
 
-            let state = self.look().await?.state;
+            let state = self.linearizable_read().await?.state;
             for user in state.users_of_template(&template.name) {
                 if let Some(service) = state.service_named(&user.name) {
                     self.may_change(&author.principal, service)?;
                 }
             }
-            self.send_secrets(&author.principal, &state, &template.checks).await?;
+            self.authorize_secrets(&author.principal, &state, &template.checks).await?;
 
             let name = template.name.clone();
             let by = author.by.clone();
             let template = Some(Box::new(template));
-            self.commit(&author, Command::ChangeAnalysisTemplate { name, template, by }).await
+            self.commit_as(&author, Command::ChangeAnalysisTemplate { name, template, by }).await
         };
 
-        let show = |written: &Written| {
-            let template = written.look.analysis_template(&text("template.name", &name)?)?;
+        let respond = |written: &Written| {
+            let template = written.snapshot.analysis_template(&text("template.name", &name)?)?;
             Ok(v1::ApplyAnalysisTemplateResponse { template: Some(template) })
         };
-        self.write("ApplyAnalysisTemplate", CALL_TIMEOUT, request, make, show).await
+        self.write("ApplyAnalysisTemplate", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn list_analysis_templates(
         &self,
         request: Request<v1::ListAnalysisTemplatesRequest>,
     ) -> RpcResult<v1::ListAnalysisTemplatesResponse> {
-        self.read("ListAnalysisTemplates", request, |look, _| {
-            let templates = look.state.analysis_templates();
-            let templates = templates
-                .map(|template| spec::analysis_template(&look.state, template, look.deploys));
+        self.read("ListAnalysisTemplates", request, |snapshot, _| {
+            let templates = snapshot.state.analysis_templates();
+            let templates = templates.map(|template| {
+                spec::analysis_template(&snapshot.state, template, snapshot.may_deploy)
+            });
             Ok(v1::ListAnalysisTemplatesResponse { templates: templates.collect() })
         })
         .await
@@ -58,8 +59,8 @@ impl AnalysisTemplates for Api {
         &self,
         request: Request<v1::GetAnalysisTemplateRequest>,
     ) -> RpcResult<v1::GetAnalysisTemplateResponse> {
-        self.read("GetAnalysisTemplate", request, |look, asked| {
-            let template = look.analysis_template(&text("name", &asked.name)?)?;
+        self.read("GetAnalysisTemplate", request, |snapshot, request| {
+            let template = snapshot.analysis_template(&text("name", &request.name)?)?;
             Ok(v1::GetAnalysisTemplateResponse { template: Some(template) })
         })
         .await
@@ -69,27 +70,27 @@ impl AnalysisTemplates for Api {
         &self,
         request: Request<v1::DeleteAnalysisTemplateRequest>,
     ) -> RpcResult<v1::DeleteAnalysisTemplateResponse> {
-        let make = |asked: v1::DeleteAnalysisTemplateRequest, author: Author| async move {
-            let name = text("name", &asked.name)?;
+        let apply = |request: v1::DeleteAnalysisTemplateRequest, author: Author| async move {
+            let name = text("name", &request.name)?;
             let by = author.by.clone();
             let command = Command::ChangeAnalysisTemplate { name, template: None, by };
-            self.commit(&author, command).await
+            self.commit_as(&author, command).await
         };
-        let show = |_: &Written| Ok(v1::DeleteAnalysisTemplateResponse {});
-        self.write("DeleteAnalysisTemplate", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::DeleteAnalysisTemplateResponse {});
+        self.write("DeleteAnalysisTemplate", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn test_analysis_template(
         &self,
         request: Request<v1::TestAnalysisTemplateRequest>,
     ) -> RpcResult<v1::TestAnalysisTemplateResponse> {
-        let work = Box::pin(self.tested_template(principal(&request), request.into_inner()));
+        let work = Box::pin(self.test_template(principal(&request), request.into_inner()));
         // A metrics server and a task may each take a few seconds.
         self.call("TestAnalysisTemplate", RESOLVE_CALL_TIMEOUT, work).await
     }
 }
 
-impl Look {
+impl Snapshot {
     /// Renders one analysis template.
     pub(super) fn analysis_template(
         &self,
@@ -97,7 +98,7 @@ impl Look {
     ) -> Result<v1::AnalysisTemplate, ApiError> {
         let template = self.state.analysis_template(name);
         let template = template.ok_or_else(|| Rejection::NoAnalysisTemplate(name.clone()))?;
-        Ok(spec::analysis_template(&self.state, template, self.deploys))
+        Ok(spec::analysis_template(&self.state, template, self.may_deploy))
     }
 }
 

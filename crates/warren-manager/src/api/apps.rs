@@ -20,7 +20,7 @@ impl Apps for Api {
     ) -> RpcResult<v1::PlanReleaseResponse> {
         let principal = principal(&request);
         let work = Box::pin(async move {
-            let prepared = self.prepare(request.into_inner(), &principal, None).await?;
+            let prepared = self.prepare_release(request.into_inner(), &principal, None).await?;
             plan(prepared)
         });
         self.call("PlanRelease", RESOLVE_CALL_TIMEOUT, work).await
@@ -30,69 +30,71 @@ impl Apps for Api {
         &self,
         request: Request<v1::ReleaseRequest>,
     ) -> RpcResult<v1::ReleaseResponse> {
-        let make = |asked, author: Author| async move {
-            let prepared = Box::pin(self.prepare(asked, &author.principal, None)).await?;
+        let apply = |request, author: Author| async move {
+            let prepared = Box::pin(self.prepare_release(request, &author.principal, None)).await?;
             let release = self.store_uploads(prepared, &author.principal).await?;
-            self.commit(&author, release).await
+            self.commit_as(&author, release).await
         };
-        let show = |written: &Written| Ok(response(&written.applied));
-        self.write("ApplyRelease", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        let respond = |written: &Written| Ok(response(&written.applied));
+        self.write("ApplyRelease", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn rollback_app(
         &self,
         request: Request<v1::RollbackAppRequest>,
     ) -> RpcResult<v1::ReleaseResponse> {
-        let make = |asked: v1::RollbackAppRequest, author: Author| async move {
-            let name = self.app_named(&asked.app).await?;
+        let apply = |request: v1::RollbackAppRequest, author: Author| async move {
+            let name = self.app_named(&request.app).await?;
             let by = author.by.clone();
-            let change = AppChange::Rollback { to: asked.to, force: asked.force };
+            let change = AppChange::Rollback { to: request.to, force: request.force };
             let command = Command::ChangeApp { name: name.clone(), change, by };
             self.check_rollback(&author.principal, &name, &command)?;
-            self.commit(&author, command).await
+            self.commit_as(&author, command).await
         };
-        let show = |written: &Written| Ok(response(&written.applied));
-        self.write("RollbackApp", CALL_TIMEOUT, request, make, show).await
+        let respond = |written: &Written| Ok(response(&written.applied));
+        self.write("RollbackApp", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn set_stopped(
         &self,
         request: Request<v1::SetStoppedRequest>,
     ) -> RpcResult<v1::SetStoppedResponse> {
-        let make = |asked: v1::SetStoppedRequest, author: Author| async move {
-            let name = self.app_named(&asked.app).await?;
-            let services = parse_list("services", &asked.services, MEMBERS_MAX)?;
+        let apply = |request: v1::SetStoppedRequest, author: Author| async move {
+            let name = self.app_named(&request.app).await?;
+            let services = parse_list("services", &request.services, MEMBERS_MAX)?;
             for service in self.state().services_of(&name) {
                 self.may_change(&author.principal, service)?;
             }
 
-            let change = AppChange::SetStopped { services, stopped: asked.stopped };
-            self.commit(&author, Command::ChangeApp { name, change, by: author.by.clone() }).await
+            let change = AppChange::SetStopped { services, stopped: request.stopped };
+            self.commit_as(&author, Command::ChangeApp { name, change, by: author.by.clone() })
+                .await
         };
-        let show = |_: &Written| Ok(v1::SetStoppedResponse {});
-        self.write("SetStopped", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::SetStoppedResponse {});
+        self.write("SetStopped", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn delete_app(
         &self,
         request: Request<v1::DeleteAppRequest>,
     ) -> RpcResult<v1::DeleteAppResponse> {
-        let make = |asked: v1::DeleteAppRequest, author: Author| async move {
-            let name = self.app_named(&asked.app).await?;
+        let apply = |request: v1::DeleteAppRequest, author: Author| async move {
+            let name = self.app_named(&request.app).await?;
             let by = author.by.clone();
             for service in self.state().services_of(&name) {
                 self.may_change(&author.principal, service)?;
             }
-            self.commit(&author, Command::ChangeApp { name, change: AppChange::Remove, by }).await
+            self.commit_as(&author, Command::ChangeApp { name, change: AppChange::Remove, by })
+                .await
         };
-        let show = |_: &Written| Ok(v1::DeleteAppResponse {});
-        self.write("DeleteApp", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::DeleteAppResponse {});
+        self.write("DeleteApp", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn get_app(&self, request: Request<v1::GetAppRequest>) -> RpcResult<v1::GetAppResponse> {
-        self.read("GetApp", request, |look, asked| {
-            let app = look.state.app(&text("app", &asked.app)?)?;
-            Ok(v1::GetAppResponse { app: Some(look.sources().app(app, usize::MAX)) })
+        self.read("GetApp", request, |snapshot, request| {
+            let app = snapshot.state.app(&text("app", &request.app)?)?;
+            Ok(v1::GetAppResponse { app: Some(snapshot.sources().app(app, usize::MAX)) })
         })
         .await
     }
@@ -101,8 +103,8 @@ impl Apps for Api {
         &self,
         request: Request<v1::ListAppsRequest>,
     ) -> RpcResult<v1::ListAppsResponse> {
-        self.read("ListApps", request, |look, _| {
-            let apps = look.state.apps().map(|app| look.sources().app(app, 1));
+        self.read("ListApps", request, |snapshot, _| {
+            let apps = snapshot.state.apps().map(|app| snapshot.sources().app(app, 1));
             Ok(v1::ListAppsResponse { apps: apps.collect() })
         })
         .await
@@ -112,7 +114,7 @@ impl Apps for Api {
 impl Api {
     /// The name of an app that the caller can see.
     async fn app_named(&self, name: &str) -> Result<AppName, ApiError> {
-        Ok(self.look().await?.state.app(&text("app", name)?)?.name.clone())
+        Ok(self.linearizable_read().await?.state.app(&text("app", name)?)?.name.clone())
     }
 }
 

@@ -20,8 +20,8 @@ pub(super) type Parts = BoxStream<'static, Result<v1::BackupPart, Status>>;
 impl Api {
     /// Reads the state after a barrier, so that the backup includes every change that was acknowledged before this
     /// call.
-    pub(super) async fn read_all(&self, by: Actor) -> Result<Parts, ApiError> {
-        let state = self.look().await?.state;
+    pub(super) async fn stream_backup(&self, by: Actor) -> Result<Parts, ApiError> {
+        let state = self.linearizable_read().await?.state;
         let missing = |what: &str| {
             ApiError::unavailable(format!("the cluster has no {what} yet: try again shortly"))
         };
@@ -60,7 +60,7 @@ impl Api {
         let target = format!("entry {}", head.index);
         tracing::info!(by = %by.name, index = head.index, bytes = encoded.len(), "backup was read");
         let detail = String::new();
-        self.witness(by, Witnessed::Backup, target, detail).await?;
+        self.audit(by, Witnessed::Backup, target, detail).await?;
 
         let first = v1::BackupPart { head: Some(head), state: Vec::new() };
         let rest = stream::unfold((encoded, 0), |(encoded, offset)| async move {

@@ -20,7 +20,7 @@ impl TlsCertificates for Api {
         _request: Request<v1::ListCertificatesRequest>,
     ) -> RpcResult<v1::ListCertificatesResponse> {
         let work = Box::pin(async {
-            let state = self.look().await?.state;
+            let state = self.linearizable_read().await?.state;
             let certificates = self.manager.known_certificates.certificates(&state);
             Ok(v1::ListCertificatesResponse { certificates })
         });
@@ -31,14 +31,14 @@ impl TlsCertificates for Api {
         &self,
         request: Request<v1::RenewCertificateRequest>,
     ) -> RpcResult<v1::RenewCertificateResponse> {
-        let make = |asked: v1::RenewCertificateRequest, author: Author| async move {
-            let host: RouteHost = text("host", &asked.host)?;
+        let apply = |request: v1::RenewCertificateRequest, author: Author| async move {
+            let host: RouteHost = text("host", &request.host)?;
             let by = author.by.clone();
             let change = CertificateChange::Requested { host, by };
-            self.commit(&author, Command::ChangeCertificate(change)).await
+            self.commit_as(&author, Command::ChangeCertificate(change)).await
         };
-        let show = |_: &Written| Ok(v1::RenewCertificateResponse {});
-        self.write("RenewCertificate", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::RenewCertificateResponse {});
+        self.write("RenewCertificate", CALL_TIMEOUT, request, apply, respond).await
     }
 }
 

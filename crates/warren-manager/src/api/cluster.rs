@@ -2,7 +2,7 @@
 
 use super::actor::{actor, principal};
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RpcResult, caller};
+use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, caller};
 use crate::managers;
 use crate::wall_clock::wall_now;
 use tonic::{Code, Request};
@@ -24,7 +24,7 @@ impl Clusters for Api {
 
     async fn backup(&self, request: Request<v1::BackupRequest>) -> RpcResult<Self::BackupStream> {
         let by = actor(&request);
-        let work = Box::pin(self.read_all(by));
+        let work = Box::pin(self.stream_backup(by));
         self.call("Backup", CALL_TIMEOUT, work).await
     }
 
@@ -54,7 +54,7 @@ impl Clusters for Api {
     ) -> RpcResult<v1::RecordShareResponse> {
         let detail = format!("read-only link for {}m", request.get_ref().minutes);
         let work = async {
-            self.witness(actor(&request), Witnessed::DashboardShare, String::new(), detail).await?;
+            self.audit(actor(&request), Witnessed::DashboardShare, String::new(), detail).await?;
             Ok(v1::RecordShareResponse {})
         };
         self.call("RecordShare", CALL_TIMEOUT, Box::pin(work)).await
@@ -64,30 +64,30 @@ impl Clusters for Api {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> RpcResult<v1::CreateJoinTokenResponse> {
-        self.make_token(request).await
+        self.issue_join_token(request).await
     }
 
     async fn revoke_join_tokens(
         &self,
         request: Request<v1::RevokeJoinTokensRequest>,
     ) -> RpcResult<v1::RevokeJoinTokensResponse> {
-        let make = |asked: v1::RevokeJoinTokensRequest, author: Author| async move {
-            let role = text("role", &asked.role)?;
+        let apply = |request: v1::RevokeJoinTokensRequest, author: Author| async move {
+            let role = text("role", &request.role)?;
             let by = author.by.clone();
-            self.commit(&author, Command::RevokeJoinTokens { role, by }).await
+            self.commit_as(&author, Command::RevokeJoinTokens { role, by }).await
         };
-        let show = |written: &Written| {
+        let respond = |written: &Written| {
             let revoked = if let Applied::Revoked(count) = written.applied { count } else { 0 };
             Ok(v1::RevokeJoinTokensResponse { revoked })
         };
-        self.write("RevokeJoinTokens", CALL_TIMEOUT, request, make, show).await
+        self.write("RevokeJoinTokens", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn create_access_token(
         &self,
         request: Request<v1::CreateAccessTokenRequest>,
     ) -> RpcResult<v1::CreateAccessTokenResponse> {
-        self.make_access(request).await
+        self.issue_access_token(request).await
     }
 
     async fn list_access_tokens(
@@ -102,13 +102,13 @@ impl Clusters for Api {
         &self,
         request: Request<v1::RevokeAccessTokenRequest>,
     ) -> RpcResult<v1::RevokeAccessTokenResponse> {
-        let make = |asked: v1::RevokeAccessTokenRequest, author: Author| async move {
-            let name = text("name", &asked.name)?;
+        let apply = |request: v1::RevokeAccessTokenRequest, author: Author| async move {
+            let name = text("name", &request.name)?;
             let by = author.by.clone();
-            self.commit(&author, Command::RevokeAccessToken { name, by }).await
+            self.commit_as(&author, Command::RevokeAccessToken { name, by }).await
         };
-        let show = |_: &Written| Ok(v1::RevokeAccessTokenResponse {});
-        self.write("RevokeAccessToken", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::RevokeAccessTokenResponse {});
+        self.write("RevokeAccessToken", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn rotate_ca(
@@ -124,59 +124,59 @@ impl Clusters for Api {
         &self,
         request: Request<v1::RaiseFeatureLevelRequest>,
     ) -> RpcResult<v1::RaiseFeatureLevelResponse> {
-        let make = |_, author: Author| async move {
+        let apply = |_, author: Author| async move {
             let to = self.state().level_to_raise_to(true).ok_or_else(|| {
                 let message =
                     "the cluster already has the highest feature level that all managers support";
                 ApiError::new(Code::FailedPrecondition, message)
                     .hint("upgrade every manager first: `warren node ls` shows their levels")
             })?;
-            self.commit(&author, Command::RaiseLevel { to, forced_by: Some(author.by.clone()) })
+            self.commit_as(&author, Command::RaiseLevel { to, forced_by: Some(author.by.clone()) })
                 .await
         };
 
-        let show = |written: &Written| {
-            let state = &written.look.state;
+        let respond = |written: &Written| {
+            let state = &written.snapshot.state;
             let feature_level = state.cluster().map_or(0, |cluster| cluster.level.0);
             let refused = state.nodes().filter(|node| node.facts.level.0 < feature_level);
             let refused_nodes = refused.map(|node| node.facts.hostname.to_string()).collect();
             Ok(v1::RaiseFeatureLevelResponse { feature_level, refused_nodes })
         };
-        self.write("RaiseFeatureLevel", CALL_TIMEOUT, request, make, show).await
+        self.write("RaiseFeatureLevel", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn update_cluster(
         &self,
         request: Request<v1::UpdateClusterRequest>,
     ) -> RpcResult<v1::UpdateClusterResponse> {
-        let make = |asked: v1::UpdateClusterRequest, author: Author| async move {
-            let state = self.look().await?.state;
-            let name = asked.name.map(|name| text("name", &name)).transpose()?;
+        let apply = |request: v1::UpdateClusterRequest, author: Author| async move {
+            let state = self.linearizable_read().await?.state;
+            let name = request.name.map(|name| text("name", &name)).transpose()?;
             let name = name.or_else(|| state.name().cloned());
 
             let mut proxies = ClusterProxies::clone(state.proxies());
-            if let Some(given) = asked.trusted_proxies {
+            if let Some(given) = request.trusted_proxies {
                 proxies.trusted = ClusterProxies::parse_trusted(&given.networks)?;
             }
-            proxies.proxy_protocol = asked.proxy_protocol.unwrap_or(proxies.proxy_protocol);
+            proxies.proxy_protocol = request.proxy_protocol.unwrap_or(proxies.proxy_protocol);
             if proxies.proxy_protocol && proxies.trusted.is_empty() {
                 let problem = "is only accepted from trusted proxies: name them, or turn it off";
                 return Err(ApiError::field("proxy_protocol", problem));
             }
 
-            self.commit(&author, Command::UpdateCluster { name, proxies, by: author.by.clone() })
+            self.commit_as(&author, Command::UpdateCluster { name, proxies, by: author.by.clone() })
                 .await
         };
-        let show = |_: &Written| Ok(v1::UpdateClusterResponse {});
-        self.write("UpdateCluster", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::UpdateClusterResponse {});
+        self.write("UpdateCluster", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn list_audit(
         &self,
         request: Request<v1::ListAuditRequest>,
     ) -> RpcResult<v1::ListAuditResponse> {
-        self.read("ListAudit", request, |look, asked| {
-            let limit = match asked.limit {
+        self.read("ListAudit", request, |snapshot, request| {
+            let limit = match request.limit {
                 0 => AUDIT_PAGE_MAX,
                 limit if limit > AUDIT_PAGE_MAX => {
                     let message = format!("{limit} is more than {AUDIT_PAGE_MAX}");
@@ -184,13 +184,13 @@ impl Clusters for Api {
                 }
                 limit => limit,
             };
-            Ok(convert::audit::page(look.state.audit(), asked.from, limit as usize))
+            Ok(convert::audit::page(snapshot.state.audit(), request.from, limit as usize))
         })
         .await
     }
 }
 
-impl Look {
+impl Snapshot {
     /// The managers that Raft knows.
     pub(super) fn managers(&self) -> Vec<v1::Manager> {
         let render = |(node, address): (&NodeId, &String)| {
@@ -212,12 +212,12 @@ impl Look {
 
 impl Api {
     fn cluster(&self) -> v1::GetClusterResponse {
-        let look = self.glance();
-        let sources = look.sources();
-        let status = &look.raft;
-        let cluster = look.state.cluster();
+        let snapshot = self.local_read();
+        let sources = snapshot.sources();
+        let status = &snapshot.raft;
+        let cluster = snapshot.state.cluster();
 
-        let tasks = look.state.tasks();
+        let tasks = snapshot.state.tasks();
         let mut live = 0_u32;
         let mut ready = 0_u32;
         for task in tasks.filter(|task| task.is_live()) {
@@ -227,19 +227,25 @@ impl Api {
             }
         }
 
-        let up = look.state.nodes().filter(|node| node.up);
+        let up = snapshot.state.nodes().filter(|node| node.up);
         let now = wall_now();
-        let join_tokens = look.state.join_tokens().filter(|token| token.expires > now);
-        let outdated = look.state.nodes_holding_level_back();
-        let ca_fingerprint = look.state.trust().map(|trust| hex(&sha256(&trust.authority)));
+        let join_tokens = snapshot.state.join_tokens().filter(|token| token.expires > now);
+        let outdated = snapshot.state.nodes_holding_level_back();
+        let ca_fingerprint = snapshot.state.trust().map(|trust| hex(&sha256(&trust.authority)));
 
         v1::GetClusterResponse {
             id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-            name: look.state.name().map(ToString::to_string).unwrap_or_default(),
+            name: snapshot.state.name().map(ToString::to_string).unwrap_or_default(),
             epoch: cluster.map_or(0, |cluster| cluster.epoch),
             zone: cluster.map(|cluster| cluster.zone.clone()).unwrap_or_default(),
-            trusted_proxies: look.state.proxies().trusted.iter().map(ToString::to_string).collect(),
-            proxy_protocol: look.state.proxies().proxy_protocol,
+            trusted_proxies: snapshot
+                .state
+                .proxies()
+                .trusted
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            proxy_protocol: snapshot.state.proxies().proxy_protocol,
             pool: cluster.map(|cluster| cluster.pool.to_string()).unwrap_or_default(),
             leader_id: managers::leader(status).map(|id| id.to_string()).unwrap_or_default(),
             term: status.term,
@@ -247,14 +253,14 @@ impl Api {
             snapshot_index: status.snapshot.0,
             store: status.store.to_owned(),
             nodes_up: count(up.count()),
-            nodes: count(look.state.nodes().len()),
-            services: count(look.state.services().len()),
+            nodes: count(snapshot.state.nodes().len()),
+            services: count(snapshot.state.services().len()),
             tasks: live,
-            ready: look.published.is_some().then_some(ready),
+            ready: snapshot.published.is_some().then_some(ready),
             version: self.info.version.clone(),
-            cluster_time_ms: look.now.as_ms(),
+            cluster_time_ms: snapshot.now.as_ms(),
             dns_addresses: self.info.dns_addresses.borrow().clone(),
-            managers: look.managers(),
+            managers: snapshot.managers(),
             join_tokens: join_tokens.map(render_token).collect(),
             feature_level: cluster.map_or(0, |cluster| cluster.level.0),
             level_held_back_by: outdated.map(|node| node.facts.hostname.to_string()).collect(),

@@ -1,11 +1,11 @@
 //! Maps Raft errors to API errors.
 
-use super::read::OR_OLDER;
+use super::read::STALE_HINT;
 use warren_raft::{ProposeError, StorageFault};
 use warren_wire::status::{ApiError, Code};
 
 /// Converts the error of a proposal. The result says whether the change may have been made.
-pub(crate) fn proposed(error: ProposeError) -> ApiError {
+pub(crate) fn propose_error(error: ProposeError) -> ApiError {
     let message = error.to_string();
     match error {
         ProposeError::NotLeader { leader: Some(leader) } if !leader.address.is_empty() => {
@@ -31,13 +31,13 @@ pub(crate) fn proposed(error: ProposeError) -> ApiError {
 }
 
 /// Converts the error of a barrier. Nothing was proposed yet, so nothing was changed.
-pub(super) fn not_read(error: ProposeError) -> ApiError {
+pub(super) fn barrier_error(error: ProposeError) -> ApiError {
     match error {
         ProposeError::Timeout => {
             ApiError::unavailable("no majority of the managers responded in time")
         }
         ProposeError::CutOff | ProposeError::Storage(_) => ApiError::unavailable(error.to_string()),
-        other => proposed(other),
+        other => propose_error(other),
     }
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn leaderless(missing: &[String], failed: &ApiError) -> ApiError {
         format!("there is no leader at the moment: {} {verb} not respond", missing.join(", "));
     let start = "start Warren there, with `systemctl start warren` or `warren up`";
     let hint = match failed.hint.as_deref() {
-        Some(OR_OLDER) => format!("{start}. Until then, {OR_OLDER}"),
+        Some(STALE_HINT) => format!("{start}. Until then, {STALE_HINT}"),
         Some(_) | None => format!("nothing was changed: {start}"),
     };
     ApiError::unavailable(message).hint(hint)

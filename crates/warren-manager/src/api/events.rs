@@ -28,7 +28,7 @@ impl Events for Api {
     ) -> RpcResult<Self::WatchEventsStream> {
         let request = request.into_inner();
         let work = Box::pin(async move {
-            let state = self.look().await?.state;
+            let state = self.linearizable_read().await?.state;
             let watch = self.open_event_watch(&state, &request)?;
             let messages = stream::try_unfold(watch, |mut watch| async move {
                 Ok::<_, Status>(watch.next().await?.map(|message| (message, watch)))

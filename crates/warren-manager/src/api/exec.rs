@@ -2,7 +2,7 @@
 //! anything from piling up here.
 
 use super::metrics::OpenStream;
-use super::{Api, Look, errors, lookup};
+use super::{Api, Snapshot, errors, lookup};
 use crate::access::Principal;
 use crate::relay::{Input, Replies};
 use futures::future::{Fuse, FutureExt};
@@ -33,7 +33,7 @@ struct Running {
 }
 
 impl Api {
-    pub(super) async fn executed(
+    pub(super) async fn start_exec(
         &self,
         mut requests: Streaming<ExecRequest>,
         principal: Principal,
@@ -43,14 +43,14 @@ impl Api {
             return Err(ApiError::field("start", "must be in the first message"));
         };
 
-        let look = self.look().await?;
+        let snapshot = self.linearizable_read().await?;
         let task = if start.attach {
-            let task = attached_task(&look.state, &mut start, &principal)?;
+            let task = attached_task(&snapshot.state, &mut start, &principal)?;
             // Names aren't unique: a token may be called `root`.
-            self.may_enter(&principal, &look.state, &task, "")?;
+            self.may_enter(&principal, &snapshot.state, &task, "")?;
             task
         } else {
-            self.authorize_exec(&look, &start, &principal).await?
+            self.authorize_exec(&snapshot, &start, &principal).await?
         };
         start.task_id = task.id.to_string();
 
@@ -73,20 +73,20 @@ impl Api {
     /// Chooses the task for a command, checks that the caller may enter it, and audits that.
     async fn authorize_exec(
         &self,
-        look: &Look,
+        snapshot: &Snapshot,
         start: &v1::ExecStart,
         principal: &Principal,
     ) -> Result<Arc<Task>, ApiError> {
         check(start)?;
-        let named = lookup::tasks(&look.state, &start.task_id)?;
-        let task = named.running(&start.task_id, &look.state, look.sources().observed)?;
-        self.may_enter(principal, &look.state, &task, &start.user)?;
+        let named = lookup::tasks(&snapshot.state, &start.task_id)?;
+        let task = named.running(&start.task_id, &snapshot.state, snapshot.sources().observed)?;
+        self.may_enter(principal, &snapshot.state, &task, &start.user)?;
 
         // Audit only the binary's name, because its arguments may contain secrets.
         let binary = start.command.first().cloned().unwrap_or_default();
-        let service = look.state.service(task.service);
+        let service = snapshot.state.service(task.service);
         let service = service.map(|service| service.spec.name.to_string()).unwrap_or_default();
-        self.witness(principal.actor(), Witnessed::Exec, task.slot.task_name(service), binary)
+        self.audit(principal.actor(), Witnessed::Exec, task.slot.task_name(service), binary)
             .await?;
         Ok(task)
     }

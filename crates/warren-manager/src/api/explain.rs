@@ -1,6 +1,6 @@
 //! Collects what a service, an app or the whole cluster is waiting for.
 
-use super::{Api, Look, lookup};
+use super::{Api, Snapshot, lookup};
 use warren_core::id::ServiceId;
 use warren_core::spec::AppName;
 use warren_wire::status::ApiError;
@@ -10,19 +10,19 @@ impl Api {
     /// Explains the service or else the app with this name, or everything if it's empty.
     pub(super) fn explain(
         &self,
-        look: &Look,
+        snapshot: &Snapshot,
         name: &str,
     ) -> Result<v1::ExplainServiceResponse, ApiError> {
-        let state = &look.state;
-        let sources = look.sources();
+        let state = &snapshot.state;
+        let sources = snapshot.sources();
         let mut waits: Vec<_> = state.apps().flat_map(|app| sources.release_waits(app)).collect();
-        waits.extend(self.source_waits(look));
+        waits.extend(self.source_waits(snapshot));
 
         let app = name.parse().ok().and_then(|name| state.app(&name).ok());
         match (lookup::service(state, name), app) {
             _ if name.is_empty() => {
                 waits.extend(state.services().flat_map(|service| sources.waits(service)));
-                waits.extend(self.problems(look, None));
+                waits.extend(self.problems(snapshot, None));
             }
             // A new service doesn't exist until its release gets to it.
             (Err(_), None) if waits.iter().any(|wait| wait.subject == name) => {
@@ -34,7 +34,7 @@ impl Api {
                 waits.extend(sources.release_waits(app));
                 for service in state.services_of(&app.name) {
                     waits.extend(sources.waits(service));
-                    waits.extend(self.problems(look, Some(service.id)));
+                    waits.extend(self.problems(snapshot, Some(service.id)));
                 }
             }
             (Ok(service), _) => {
@@ -43,7 +43,7 @@ impl Api {
                     wait.subject == service.spec.name.as_str() || Some(&*wait.subject) == app
                 });
                 waits.extend(sources.waits(&service));
-                waits.extend(self.problems(look, Some(service.id)));
+                waits.extend(self.problems(snapshot, Some(service.id)));
             }
         }
 
@@ -66,13 +66,13 @@ impl Api {
     }
 
     /// What the planner's report doesn't have.
-    fn problems(&self, look: &Look, of: Option<ServiceId>) -> Vec<v1::Wait> {
-        let mut waits = Vec::from_iter(look.failing_jobs(of));
-        waits.extend(look.silences(of));
-        waits.extend(look.violations(of));
-        waits.extend(look.port_problems(of));
-        waits.extend(look.closed_ports(of));
-        waits.extend(self.manager.known_certificates.waits(&look.state, of));
+    fn problems(&self, snapshot: &Snapshot, of: Option<ServiceId>) -> Vec<v1::Wait> {
+        let mut waits = Vec::from_iter(snapshot.failing_jobs(of));
+        waits.extend(snapshot.silences(of));
+        waits.extend(snapshot.violations(of));
+        waits.extend(snapshot.port_problems(of));
+        waits.extend(snapshot.closed_ports(of));
+        waits.extend(self.manager.known_certificates.waits(&snapshot.state, of));
         waits
     }
 }

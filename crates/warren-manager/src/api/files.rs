@@ -28,18 +28,20 @@ impl Files for Api {
         &self,
         request: Request<v1::CreateFileRequest>,
     ) -> RpcResult<v1::CreateFileResponse> {
-        let make = |asked, author| self.store_new_file(asked, author);
-        let show = |written: &Written| Ok(v1::CreateFileResponse { file: Some(written.file()?) });
-        self.write("CreateFile", CALL_TIMEOUT, request, make, show).await
+        let apply = |request, author| self.store_new_file(request, author);
+        let respond =
+            |written: &Written| Ok(v1::CreateFileResponse { file: Some(written.file()?) });
+        self.write("CreateFile", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn update_file(
         &self,
         request: Request<v1::UpdateFileRequest>,
     ) -> RpcResult<v1::UpdateFileResponse> {
-        let make = |asked, author| self.store_new_version(asked, author);
-        let show = |written: &Written| Ok(v1::UpdateFileResponse { file: Some(written.file()?) });
-        self.write("UpdateFile", CALL_TIMEOUT, request, make, show).await
+        let apply = |request, author| self.store_new_version(request, author);
+        let respond =
+            |written: &Written| Ok(v1::UpdateFileResponse { file: Some(written.file()?) });
+        self.write("UpdateFile", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn list_files(
@@ -49,7 +51,7 @@ impl Files for Api {
         let kind = request.into_inner().kind;
         let work = Box::pin(async move {
             let kind = file::kind("kind", kind)?;
-            let state = self.look().await?.state;
+            let state = self.linearizable_read().await?.state;
             let files = state.items(kind).map(|item| file::info(&state, item)).collect();
             Ok(v1::ListFilesResponse { files })
         });
@@ -68,13 +70,13 @@ impl Files for Api {
         &self,
         request: Request<v1::DeleteFileRequest>,
     ) -> RpcResult<v1::DeleteFileResponse> {
-        let make = |asked: v1::DeleteFileRequest, author: Author| async move {
-            let (kind, name) = parse_name(asked.kind, &asked.name)?;
+        let apply = |request: v1::DeleteFileRequest, author: Author| async move {
+            let (kind, name) = parse_name(request.kind, &request.name)?;
             let by = author.by.clone();
-            self.commit(&author, Command::RemoveFile { kind, name, by }).await
+            self.commit_as(&author, Command::RemoveFile { kind, name, by }).await
         };
-        let show = |_: &Written| Ok(v1::DeleteFileResponse {});
-        self.write("DeleteFile", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::DeleteFileResponse {});
+        self.write("DeleteFile", CALL_TIMEOUT, request, apply, respond).await
     }
 }
 
@@ -90,7 +92,7 @@ impl Api {
         let labels = convert::labels("labels", request.labels)?;
 
         self.write_sealed(&author, || {
-            let body = self.manager.secrets.close(kind, &name, FileVersion(1), &content)?;
+            let body = self.manager.secrets.seal_file(kind, &name, FileVersion(1), &content)?;
             let file = NewVersion { kind, name: name.clone(), body, bytes, by: author.by.clone() };
             Ok(Command::CreateFile { file, labels: labels.clone() })
         })
@@ -106,7 +108,7 @@ impl Api {
         let (kind, name) = parse_name(request.kind, &request.name)?;
         let bytes = size(kind, &content)?;
 
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         self.may_change_file(&author.principal, &state, kind, &name)?;
         check_secret(&state, kind, &name, &content)?;
 
@@ -114,7 +116,7 @@ impl Api {
             let state = self.state();
             let item = state.item(kind, &name).ok_or_else(|| missing(kind, &name))?;
             let version = FileVersion(item.newest.0.saturating_add(1));
-            let body = self.manager.secrets.close(kind, &name, version, &content)?;
+            let body = self.manager.secrets.seal_file(kind, &name, version, &content)?;
             let file = NewVersion { kind, name: name.clone(), body, bytes, by: author.by.clone() };
             Ok(Command::UpdateFile { file, version })
         })
@@ -129,7 +131,7 @@ impl Api {
     ) -> Result<Written, ApiError> {
         let mut attempt = 1;
         loop {
-            match self.commit(author, seal()?).await {
+            match self.commit_as(author, seal()?).await {
                 Err(error) if error.code == Code::Aborted && attempt < CONFLICTS_MAX => {
                     sleep(CONFLICT_PAUSE * attempt).await;
                     attempt += 1;
@@ -144,7 +146,7 @@ impl Api {
         request: v1::GetFileRequest,
     ) -> Result<v1::GetFileResponse, ApiError> {
         let (kind, name) = parse_name(request.kind, &request.name)?;
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let item = state.item(kind, &name).ok_or_else(|| missing(kind, &name))?;
 
         let version = match request.version {

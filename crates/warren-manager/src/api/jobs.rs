@@ -3,7 +3,7 @@
 use super::actor::actor;
 use super::admission::Origin;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult, lookup};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use crate::wall_clock::wall_now;
 use tonic::Request;
 use v1::jobs_server::Jobs;
@@ -26,9 +26,9 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ListJobsRequest>,
     ) -> RpcResult<v1::ListJobsResponse> {
-        self.read("ListJobs", request, |look, _| {
-            let jobs = look.state.services().filter(|service| service.spec.mode == Mode::Job);
-            let mut jobs: Vec<_> = jobs.map(|service| look.job(service)).collect();
+        self.read("ListJobs", request, |snapshot, _| {
+            let jobs = snapshot.state.services().filter(|service| service.spec.mode == Mode::Job);
+            let mut jobs: Vec<_> = jobs.map(|service| snapshot.job(service)).collect();
             jobs.sort_by(|one, other| one.name.cmp(&other.name));
             Ok(v1::ListJobsResponse { jobs })
         })
@@ -39,9 +39,9 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ListRunsRequest>,
     ) -> RpcResult<v1::ListRunsResponse> {
-        self.read("ListRuns", request, |look, asked| {
-            let service = lookup::service(&look.state, &asked.service_id)?;
-            let runs = service.runs.kept.iter().map(|run| look.run(&service, run));
+        self.read("ListRuns", request, |snapshot, request| {
+            let service = lookup::service(&snapshot.state, &request.service_id)?;
+            let runs = service.runs.kept.iter().map(|run| snapshot.run(&service, run));
             Ok(v1::ListRunsResponse { runs: runs.collect() })
         })
         .await
@@ -49,13 +49,13 @@ impl Jobs for Api {
 
     async fn get_run(&self, request: Request<v1::GetRunRequest>) -> RpcResult<v1::GetRunResponse> {
         let by = actor(&request);
-        self.read("GetRun", request, |look, asked| {
-            let service = lookup::service(&look.state, &asked.service_id)?;
-            let run = find(&service, asked.number)?;
-            if asked.keep_alive && run.is_attached_by(&by) {
+        self.read("GetRun", request, |snapshot, request| {
+            let service = lookup::service(&snapshot.state, &request.service_id)?;
+            let run = find(&service, request.number)?;
+            if request.keep_alive && run.is_attached_by(&by) {
                 self.manager.attached.keep_alive(service.id, run.number);
             }
-            Ok(v1::GetRunResponse { run: Some(look.run(&service, run)) })
+            Ok(v1::GetRunResponse { run: Some(snapshot.run(&service, run)) })
         })
         .await
     }
@@ -64,37 +64,37 @@ impl Jobs for Api {
         &self,
         request: Request<v1::StartRunRequest>,
     ) -> RpcResult<v1::StartRunResponse> {
-        let make = |asked, author| self.start(asked, author);
-        let show = |Written { applied, look, .. }: &Written| {
+        let apply = |request, author| self.start(request, author);
+        let respond = |Written { applied, snapshot, .. }: &Written| {
             let &Applied::Run { service, number } = applied else {
                 return Err(ApiError::new(Code::Internal, "no run was created"));
             };
-            let service = look.state.service(service).ok_or(Rejection::NoService(service))?;
-            Ok(v1::StartRunResponse { run: Some(look.run(service, find(service, number)?)) })
+            let service = snapshot.state.service(service).ok_or(Rejection::NoService(service))?;
+            Ok(v1::StartRunResponse { run: Some(snapshot.run(service, find(service, number)?)) })
         };
-        self.write("StartRun", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        self.write("StartRun", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn stop_run(
         &self,
         request: Request<v1::StopRunRequest>,
     ) -> RpcResult<v1::StopRunResponse> {
-        let make = |asked: v1::StopRunRequest, author: Author| async move {
-            let change = RunChange::Stop { number: asked.number, by: author.by.clone() };
-            self.change_runs(&author, &asked.service_id, change).await
+        let apply = |request: v1::StopRunRequest, author: Author| async move {
+            let change = RunChange::Stop { number: request.number, by: author.by.clone() };
+            self.change_runs(&author, &request.service_id, change).await
         };
-        self.write("StopRun", CALL_TIMEOUT, request, make, |_| Ok(v1::StopRunResponse {})).await
+        self.write("StopRun", CALL_TIMEOUT, request, apply, |_| Ok(v1::StopRunResponse {})).await
     }
 
     async fn pause_schedule(
         &self,
         request: Request<v1::PauseScheduleRequest>,
     ) -> RpcResult<v1::PauseScheduleResponse> {
-        let make = |asked: v1::PauseScheduleRequest, author: Author| async move {
-            let change = RunChange::Pause { paused: asked.paused, by: author.by.clone() };
-            self.change_runs(&author, &asked.service_id, change).await
+        let apply = |request: v1::PauseScheduleRequest, author: Author| async move {
+            let change = RunChange::Pause { paused: request.paused, by: author.by.clone() };
+            self.change_runs(&author, &request.service_id, change).await
         };
-        self.write("PauseSchedule", CALL_TIMEOUT, request, make, |_| {
+        self.write("PauseSchedule", CALL_TIMEOUT, request, apply, |_| {
             Ok(v1::PauseScheduleResponse {})
         })
         .await
@@ -108,8 +108,8 @@ impl Api {
         name: &str,
         change: RunChange,
     ) -> Result<Written, ApiError> {
-        let service = lookup::service(&self.look().await?.state, name)?.id;
-        self.commit(author, Command::ChangeRuns { service, change }).await
+        let service = lookup::service(&self.linearizable_read().await?.state, name)?.id;
+        self.commit_as(author, Command::ChangeRuns { service, change }).await
     }
 
     async fn start(
@@ -126,7 +126,7 @@ impl Api {
             return self.change_runs(&author, &service_id, RunChange::Start { by }).await;
         };
 
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let service = lookup::service(&state, &service_id)?;
         let revision = service.revision_for_runs();
         let base = service.revisions.get(&revision).ok_or(Rejection::NoService(service.id))?;
@@ -149,7 +149,7 @@ impl Api {
         }
 
         let change = RunChange::Command { revision, spec: Box::new(spec), attach, by };
-        self.commit(&author, Command::ChangeRuns { service: service.id, change }).await
+        self.commit_as(&author, Command::ChangeRuns { service: service.id, change }).await
     }
 }
 
@@ -158,7 +158,7 @@ fn find(service: &Service, number: u32) -> Result<&Run, Rejection> {
     run.ok_or_else(|| Rejection::NoRun(service.spec.name.clone(), number))
 }
 
-impl Look {
+impl Snapshot {
     /// A line for each job, or just for `of`, that has failed since its last success.
     pub(super) fn failing_jobs(&self, of: Option<ServiceId>) -> impl Iterator<Item = v1::Wait> {
         let services =

@@ -57,12 +57,12 @@ struct Lines {
 }
 
 impl Api {
-    pub(super) async fn lines(
+    pub(super) async fn stream_logs(
         &self,
         request: v1::LogsRequest,
         principal: Principal,
     ) -> Result<BoxStream<'static, Result<LogsResponse, Status>>, ApiError> {
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let (subject, tasks) = select_tasks(&state, &request)?;
 
         for task in tasks.iter().filter(|task| is_command(&state, task)) {

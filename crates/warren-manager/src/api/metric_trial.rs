@@ -80,7 +80,7 @@ impl Api {
     }
 
     /// Authorizes and audits each secret that `spec` will send to a server that doesn't get it from `current` already.
-    pub(super) async fn send_new_secrets(
+    pub(super) async fn authorize_new_secrets(
         &self,
         principal: &Principal,
         state: &State,
@@ -97,11 +97,11 @@ impl Api {
         new.retain(|new| {
             !known.iter().any(|old| old.source == new.source && old.secret == new.secret)
         });
-        self.send_secrets(principal, state, &new).await
+        self.authorize_secrets(principal, state, &new).await
     }
 
     /// Authorizes and audits the secrets of `checks`, which their servers will learn.
-    pub(super) async fn send_secrets(
+    pub(super) async fn authorize_secrets(
         &self,
         principal: &Principal,
         state: &State,
@@ -115,27 +115,26 @@ impl Api {
             let source = check.source.to_string();
             let origin: Vec<_> = source.split(['/', '?']).take(3).collect();
             let detail = format!("sent to {}", origin.join("/"));
-            self.witness(principal.actor(), Witnessed::SecretUse, secret.to_string(), detail)
-                .await?;
+            self.audit(principal.actor(), Witnessed::SecretUse, secret.to_string(), detail).await?;
         }
         Ok(())
     }
 
     /// Measures the metrics of a template once.
-    pub(super) async fn tested_template(
+    pub(super) async fn test_template(
         &self,
         principal: Principal,
-        asked: v1::TestAnalysisTemplateRequest,
+        request: v1::TestAnalysisTemplateRequest,
     ) -> Result<v1::TestAnalysisTemplateResponse, ApiError> {
-        let template = super::analysis_templates::parse(asked.template)?;
-        let args = asked.args.into_iter().map(|(name, value)| Ok((text("args", &name)?, value)));
+        let template = super::analysis_templates::parse(request.template)?;
+        let args = request.args.into_iter().map(|(name, value)| Ok((text("args", &name)?, value)));
         let args = args.collect::<Result<_, FieldError>>()?;
         let checks = template.checks_for(&TemplateUse { name: template.name.clone(), args })?;
         let settings = MetricSettings { checks, ..MetricSettings::default() };
         let rules = rules(&settings, &StepAnalysis::Off);
 
-        let state = self.look().await?.state;
-        let service = lookup::service(&state, &asked.service_id)?;
+        let state = self.linearizable_read().await?.state;
+        let service = lookup::service(&state, &request.service_id)?;
         let name = &service.spec.name;
         let Some(stable) = service.stable else {
             let why = format!("service {name} has no stable version yet, which could be measured");
@@ -143,7 +142,7 @@ impl Api {
         };
 
         let (window, read) = self.scrape_twice(&state, &service, stable, &rules).await?;
-        self.send_secrets(&principal, &state, &settings.checks).await?;
+        self.authorize_secrets(&principal, &state, &settings.checks).await?;
         let mut responses = self.query_servers(&state, &service, stable, &rules).await.into_iter();
 
         let metrics = rules.iter().map(|rule| {

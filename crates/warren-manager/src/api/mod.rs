@@ -57,10 +57,10 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use errors::{leaderless, proposed};
+pub(crate) use errors::{leaderless, propose_error};
 pub use health::HealthReport;
 pub(crate) use nodes::check_leave;
-pub(crate) use read::OR_OLDER;
+pub(crate) use read::STALE_HINT;
 pub use router::{REQUESTS_PER_CONNECTION_MAX, Served, router, server};
 
 use crate::access::scope;
@@ -131,7 +131,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 /// This manager's latest applied state, plus what the leader observed in its last round. The two can differ slightly in
 /// age.
-struct Look {
+struct Snapshot {
     state: Arc<State>,
     raft: warren_raft::Status,
     published: Option<Arc<Published>>,
@@ -141,10 +141,10 @@ struct Look {
     empty_report: Report,
     now: ClusterTime,
     /// Whether the caller has permission to deploy.
-    deploys: bool,
+    may_deploy: bool,
 }
 
-impl Look {
+impl Snapshot {
     fn sources(&self) -> Sources<'_> {
         let (observed, report) = match &self.published {
             Some(published) => (&published.observed, &published.report),
@@ -156,7 +156,7 @@ impl Look {
             report,
             now: self.now,
             leads: self.published.is_some(),
-            deploys: self.deploys,
+            deploys: self.may_deploy,
         }
     }
 
@@ -349,16 +349,16 @@ impl Api {
 
     /// A linearizable read: the state includes every change acknowledged before this call. Within a mutating
     /// call, that is only confirmed at its end.
-    async fn look(&self) -> Result<Look, ApiError> {
+    async fn linearizable_read(&self) -> Result<Snapshot, ApiError> {
         if !write::defers_barrier(self.leads()) {
-            self.manager.raft.barrier().await.map_err(errors::not_read)?;
+            self.manager.raft.barrier().await.map_err(errors::barrier_error)?;
         }
-        Ok(self.glance())
+        Ok(self.local_read())
     }
 
     /// A local read of this manager's applied state, which may be stale on a follower.
-    fn glance(&self) -> Look {
-        Look {
+    fn local_read(&self) -> Snapshot {
+        Snapshot {
             state: scope::restrict(scope::current().as_deref(), self.state()),
             raft: self.manager.raft.status(),
             published: self.manager.published.borrow().clone(),
@@ -366,7 +366,7 @@ impl Api {
             empty_observed: Observed::default(),
             empty_report: Report::default(),
             now: self.manager.raft.now(),
-            deploys: false,
+            may_deploy: false,
         }
     }
 
@@ -380,19 +380,19 @@ impl Api {
     }
 
     /// Records an action in the audit log before it happens. This is for actions that do not change the state.
-    async fn witness(
+    async fn audit(
         &self,
         by: Actor,
         action: Witnessed,
         target: String,
         detail: String,
     ) -> Result<(), ApiError> {
-        self.agree(Command::Witness { by, action, target, detail }).await
+        self.commit(Command::Witness { by, action, target, detail }).await
     }
 
     /// Commits a command without a request ID, for callers that never retry it.
-    async fn agree(&self, command: Command) -> Result<(), ApiError> {
-        self.manager.raft.write(command).await.map_err(proposed)??;
+    async fn commit(&self, command: Command) -> Result<(), ApiError> {
+        self.manager.raft.write(command).await.map_err(propose_error)??;
         Ok(())
     }
 }

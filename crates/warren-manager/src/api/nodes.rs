@@ -37,8 +37,8 @@ impl Nodes for Api {
         &self,
         request: Request<v1::ListNodesRequest>,
     ) -> RpcResult<v1::ListNodesResponse> {
-        self.read("ListNodes", request, |look, _| {
-            let nodes = look.state.nodes().map(|node| look.node(node)).collect();
+        self.read("ListNodes", request, |snapshot, _| {
+            let nodes = snapshot.state.nodes().map(|node| snapshot.node(node)).collect();
             Ok(v1::ListNodesResponse { nodes })
         })
         .await
@@ -48,9 +48,9 @@ impl Nodes for Api {
         &self,
         request: Request<v1::GetNodeRequest>,
     ) -> RpcResult<v1::GetNodeResponse> {
-        self.read("GetNode", request, |look, asked| {
-            let node = lookup::node(&look.state, &asked.node_id)?;
-            Ok(v1::GetNodeResponse { node: Some(look.node(&node)) })
+        self.read("GetNode", request, |snapshot, request| {
+            let node = lookup::node(&snapshot.state, &request.node_id)?;
+            Ok(v1::GetNodeResponse { node: Some(snapshot.node(&node)) })
         })
         .await
     }
@@ -59,41 +59,41 @@ impl Nodes for Api {
         &self,
         request: Request<v1::SetNodeAvailabilityRequest>,
     ) -> RpcResult<v1::SetNodeAvailabilityResponse> {
-        let make = |asked: v1::SetNodeAvailabilityRequest, author: Author| async move {
-            let availability = text("availability", &asked.availability)?;
-            let within = asked.within_ms.map(|ms| drain_within(availability, ms)).transpose()?;
-            let node = lookup::node(&self.look().await?.state, &asked.node_id)?.id;
+        let apply = |request: v1::SetNodeAvailabilityRequest, author: Author| async move {
+            let availability = text("availability", &request.availability)?;
+            let within = request.within_ms.map(|ms| drain_within(availability, ms)).transpose()?;
+            let node = lookup::node(&self.linearizable_read().await?.state, &request.node_id)?.id;
             let by = author.by.clone();
             let command = Command::SetAvailability { node, availability, within, by };
-            self.commit(&author, command).await
+            self.commit_as(&author, command).await
         };
-        let show =
+        let respond =
             |written: &Written| Ok(v1::SetNodeAvailabilityResponse { node: Some(written.node()?) });
-        self.write("SetNodeAvailability", CALL_TIMEOUT, request, make, show).await
+        self.write("SetNodeAvailability", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn label_node(
         &self,
         request: Request<v1::LabelNodeRequest>,
     ) -> RpcResult<v1::LabelNodeResponse> {
-        let make = |asked: v1::LabelNodeRequest, author: Author| async move {
-            let set = node_labels("set", asked.set)?;
-            let remove = asked.remove.iter().map(|key| text("remove", key));
+        let apply = |request: v1::LabelNodeRequest, author: Author| async move {
+            let set = node_labels("set", request.set)?;
+            let remove = request.remove.iter().map(|key| text("remove", key));
             let remove = remove.collect::<Result<BTreeSet<_>, FieldError>>()?;
             if let Some(both) = remove.iter().find(|key| set.contains_key(key)) {
                 return Err(ApiError::field("remove", format!("{both} is set as well")));
             }
 
-            let state = self.look().await?.state;
-            let node = lookup::node(&state, &asked.node_id)?;
+            let state = self.linearizable_read().await?.state;
+            let node = lookup::node(&state, &request.node_id)?;
             check_labels(&state, &node, &set, &remove)?;
 
             let node = node.id;
             let by = author.by.clone();
-            self.commit(&author, Command::LabelNode { node, set, remove, by }).await
+            self.commit_as(&author, Command::LabelNode { node, set, remove, by }).await
         };
-        let show = |written: &Written| Ok(v1::LabelNodeResponse { node: Some(written.node()?) });
-        self.write("LabelNode", CALL_TIMEOUT, request, make, show).await
+        let respond = |written: &Written| Ok(v1::LabelNodeResponse { node: Some(written.node()?) });
+        self.write("LabelNode", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn set_node_role(
@@ -101,10 +101,10 @@ impl Nodes for Api {
         request: Request<v1::SetNodeRoleRequest>,
     ) -> RpcResult<v1::SetNodeRoleResponse> {
         let departure = &OnceLock::new();
-        let make = |asked: v1::SetNodeRoleRequest, author: Author| async move {
-            let role: Role = text("role", &asked.role)?;
-            let state = self.look().await?.state;
-            let node = lookup::node(&state, &asked.node_id)?.id;
+        let apply = |request: v1::SetNodeRoleRequest, author: Author| async move {
+            let role: Role = text("role", &request.role)?;
+            let state = self.linearizable_read().await?.state;
+            let node = lookup::node(&state, &request.node_id)?.id;
             if role == Role::Worker {
                 check_leave(&self.manager.raft, &state, node)?;
                 raft_membership::transfer_leadership_first(&self.manager.raft, node).await?;
@@ -112,15 +112,15 @@ impl Nodes for Api {
             }
 
             let by = author.by.clone();
-            self.commit(&author, Command::SetRole { node, role, by }).await
+            self.commit_as(&author, Command::SetRole { node, role, by }).await
         };
 
-        let show = |written: &Written| {
+        let respond = |written: &Written| {
             let node = Some(written.node()?);
             let warning = self.warning(departure.get());
             Ok(v1::SetNodeRoleResponse { node, warning })
         };
-        self.write("SetNodeRole", CALL_TIMEOUT, request, make, show).await
+        self.write("SetNodeRole", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn remove_node(
@@ -128,18 +128,18 @@ impl Nodes for Api {
         request: Request<v1::RemoveNodeRequest>,
     ) -> RpcResult<v1::RemoveNodeResponse> {
         let departure = &OnceLock::new();
-        let make = |asked: v1::RemoveNodeRequest, author: Author| async move {
-            let node = lookup::node(&self.look().await?.state, &asked.node_id)?.id;
+        let apply = |request: v1::RemoveNodeRequest, author: Author| async move {
+            let node = lookup::node(&self.linearizable_read().await?.state, &request.node_id)?.id;
             let _ = departure.set(Departure { node, was_voter: self.votes(node) });
             let by = author.by.clone();
-            let command = Command::RemoveNode { node, force: asked.force, by };
-            let written = self.commit(&author, command).await?;
+            let command = Command::RemoveNode { node, force: request.force, by };
+            let written = self.commit_as(&author, command).await?;
             self.await_departure(node).await;
             Ok(written)
         };
-        let show =
+        let respond =
             |_: &Written| Ok(v1::RemoveNodeResponse { warning: self.warning(departure.get()) });
-        self.write("RemoveNode", CALL_TIMEOUT, request, make, show).await
+        self.write("RemoveNode", CALL_TIMEOUT, request, apply, respond).await
     }
 }
 

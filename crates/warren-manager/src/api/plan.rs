@@ -22,11 +22,11 @@ impl Api {
         principal: Principal,
     ) -> Result<v1::PlanUpdateResponse, ApiError> {
         let request = request.update.unwrap_or_default();
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let service = lookup::service(&state, &request.service_id)?;
         check_generation(&service, request.expect_generation)?;
 
-        let mut spec = self.draft(&principal, &state, &service, &request)?;
+        let mut spec = self.draft_spec(&principal, &state, &service, &request)?;
         let named = !request.image.is_empty();
         let needs_resolution = update::resolution(&service.spec, &spec, named).is_some();
         if needs_resolution {

@@ -1,8 +1,8 @@
 //! Calls that set the image policy, and the check that precedes every new revision.
 
 use super::actor::principal;
-use super::rollouts::bounded;
-use super::{Api, Look, RESOLVE_CALL_TIMEOUT, RpcResult};
+use super::rollouts::check_reason;
+use super::{Api, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot};
 use crate::access::{Permission, Principal};
 use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
@@ -49,14 +49,14 @@ impl ImagePolicies for Api {
         request: Request<v1::SetImagePolicyRequest>,
     ) -> RpcResult<v1::VerifyImagesResponse> {
         let by = principal(&request).actor();
-        let asked = request.into_inner();
+        let request = request.into_inner();
         let work = Box::pin(async move {
-            let policy = asked.policy.as_ref().map(parse).transpose()?;
-            self.look().await?;
+            let policy = request.policy.as_ref().map(parse).transpose()?;
+            self.linearizable_read().await?;
 
-            if !asked.dry_run {
+            if !request.dry_run {
                 let change = PolicyChange::Set(policy.clone(), by);
-                self.agree(Command::ChangePolicy(Box::new(change))).await?;
+                self.commit(Command::ChangePolicy(Box::new(change))).await?;
             }
 
             let state = self.state();
@@ -70,8 +70,8 @@ impl ImagePolicies for Api {
         &self,
         request: Request<v1::GetImagePolicyRequest>,
     ) -> RpcResult<v1::GetImagePolicyResponse> {
-        self.read("GetImagePolicy", request, |look, _| {
-            let policy = look.state.image_policy().map(|(policy, _)| spec::render(policy));
+        self.read("GetImagePolicy", request, |snapshot, _| {
+            let policy = snapshot.state.image_policy().map(|(policy, _)| spec::render(policy));
             Ok(v1::GetImagePolicyResponse { policy })
         })
         .await
@@ -137,7 +137,7 @@ impl Api {
         }
 
         let command = Command::ChangePolicy(Box::new(PolicyChange::Record(record)));
-        self.agree(command.clone()).await?;
+        self.commit(command.clone()).await?;
         Ok(Some(command))
     }
 
@@ -176,23 +176,23 @@ impl Api {
     /// Verifies or exempts the image that a request names. Without one, verifies all images in use.
     async fn verify_named(
         &self,
-        asked: v1::VerifyImagesRequest,
+        request: v1::VerifyImagesRequest,
         principal: &Principal,
     ) -> Result<v1::VerifyImagesResponse, ApiError> {
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let Some((policy, generation)) = state.image_policy() else {
             let message = "there is no image policy, so every image may run";
             let hint = "set one with `warren image policy apply`";
             return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
         };
-        if asked.image.is_empty() {
+        if request.image.is_empty() {
             return self.verify_all(&state, policy, images_in_use(&state)).await;
         }
 
-        let image: Image = text("image", &asked.image)?;
+        let image: Image = text("image", &request.image)?;
         let pinned = Some(self.resolve("image", &image, PullPolicy::Missing).await?);
         let subject = Subject { image: &image, pinned: pinned.as_ref() };
-        if asked.exempt_reason.is_empty() {
+        if request.exempt_reason.is_empty() {
             let key = subject.key();
             let images = Images::from([(key, Candidate { image, pinned, services: Vec::new() })]);
             return self.verify_all(&state, policy, images).await;
@@ -202,9 +202,9 @@ impl Api {
             let message = "an exemption needs the permission `admin`";
             return Err(ApiError::new(Code::PermissionDenied, message));
         }
-        bounded("exempt_reason", &asked.exempt_reason)?;
+        check_reason("exempt_reason", &request.exempt_reason)?;
 
-        let result = Ok(format!("exempted by {}: {}", principal.actor(), asked.exempt_reason));
+        let result = Ok(format!("exempted by {}: {}", principal.actor(), request.exempt_reason));
         let exempted_by = Some(principal.actor());
         let exemption = Verified { exempted_by, ..to_record(subject, generation, &result) };
         self.record_verification(&state, exemption).await?;
@@ -247,7 +247,7 @@ impl Api {
     }
 }
 
-impl Look {
+impl Snapshot {
     /// A line for each service, or just for `of`, whose image isn't known to pass the policy.
     pub(super) fn violations(&self, of: Option<ServiceId>) -> impl Iterator<Item = v1::Wait> {
         let services =

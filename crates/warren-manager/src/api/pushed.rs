@@ -33,7 +33,7 @@ impl Images for Api {
                 }
             }
 
-            let platforms = platforms(&self.look().await?.state).into_iter().collect();
+            let platforms = platforms(&self.linearizable_read().await?.state).into_iter().collect();
             Ok(v1::FindBlobsResponse { missing, platforms })
         });
         self.call("FindBlobs", RESOLVE_CALL_TIMEOUT, work).await
@@ -59,30 +59,30 @@ impl Images for Api {
         request: Request<v1::PushImageRequest>,
     ) -> RpcResult<v1::PushImageResponse> {
         let copies = &OnceLock::new();
-        let make = |asked: v1::PushImageRequest, author: Author| async move {
-            let name = self.writable_name(&author, &asked.name).await?;
-            let image = self.describe(name, &text("config", &asked.config)?, &author).await?;
+        let apply = |request: v1::PushImageRequest, author: Author| async move {
+            let name = self.writable_name(&author, &request.name).await?;
+            let image = self.describe(name, &text("config", &request.config)?, &author).await?;
 
             let digests: Vec<_> = image.blobs().map(|blob| blob.digest.to_string()).collect();
             let managers = self.manager.blobs.replicate(&self.manager.raft, &digests).await?;
             copies.get_or_init(|| u32::try_from(managers).unwrap_or(u32::MAX));
-            self.commit(&author, Command::PushImage(Box::new(image))).await
+            self.commit_as(&author, Command::PushImage(Box::new(image))).await
         };
 
-        let show = |written: &Written| {
-            let majority = u32::try_from(written.look.raft.voters.len() / 2 + 1).unwrap_or(1);
+        let respond = |written: &Written| {
+            let majority = u32::try_from(written.snapshot.raft.voters.len() / 2 + 1).unwrap_or(1);
             Ok(v1::PushImageResponse { managers: copies.get().copied().unwrap_or(majority) })
         };
-        self.write("PushImage", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        self.write("PushImage", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn list_images(
         &self,
         request: Request<v1::ListImagesRequest>,
     ) -> RpcResult<v1::ListImagesResponse> {
-        self.read("ListImages", request, |look, _| {
-            let used = look.state.used_images();
-            let images = look.state.images().map(|image| {
+        self.read("ListImages", request, |snapshot, _| {
+            let used = snapshot.state.used_images();
+            let images = snapshot.state.images().map(|image| {
                 let users = used.iter().filter(|(pinned, _)| *pinned == image.pinned());
                 v1::PushedImage {
                     name: image.name.to_string(),
@@ -104,13 +104,13 @@ impl Images for Api {
         &self,
         request: Request<v1::DeleteImageRequest>,
     ) -> RpcResult<v1::DeleteImageResponse> {
-        let make = |asked: v1::DeleteImageRequest, author: Author| async move {
-            let name = self.writable_name(&author, &asked.name).await?;
+        let apply = |request: v1::DeleteImageRequest, author: Author| async move {
+            let name = self.writable_name(&author, &request.name).await?;
             let by = author.by.clone();
-            self.commit(&author, Command::RemoveImage { name, by }).await
+            self.commit_as(&author, Command::RemoveImage { name, by }).await
         };
-        let show = |_: &Written| Ok(v1::DeleteImageResponse {});
-        self.write("DeleteImage", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::DeleteImageResponse {});
+        self.write("DeleteImage", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn inspect_image(
@@ -118,17 +118,17 @@ impl Images for Api {
         request: Request<v1::InspectImageRequest>,
     ) -> RpcResult<v1::InspectImageResponse> {
         let scope = principal(&request).scope();
-        let asked = request.into_inner();
+        let request = request.into_inner();
         let work = Box::pin(async move {
-            let image: Image = text("image", &asked.image)?;
+            let image: Image = text("image", &request.image)?;
             if let Some(scope) = &scope {
                 scoped::check_image(scope, &image)?;
             }
 
-            self.look().await?;
-            let pinned = self.resolve("", &image, asked.pull.parse().unwrap_or_default()).await?;
+            self.linearizable_read().await?;
+            let pinned = self.resolve("", &image, request.pull.parse().unwrap_or_default()).await?;
             Ok(v1::InspectImageResponse {
-                config: self.image_config(&asked.app, &image, &pinned).await?,
+                config: self.image_config(&request.app, &image, &pinned).await?,
             })
         });
         self.call("InspectImage", super::UPLOAD_TIMEOUT, work).await
@@ -164,7 +164,7 @@ impl Api {
             tracing::warn!(image = %template.image, "cannot find out the platforms of an image");
             return Ok(());
         };
-        self.agree(Command::RecordPlatforms { image: pinned.clone(), platforms }).await
+        self.commit(Command::RecordPlatforms { image: pinned.clone(), platforms }).await
     }
 
     /// Parses the name of a pushed image that the caller may change, and gives it its tag.
@@ -180,7 +180,7 @@ impl Api {
             scoped::check_image(&scope, &name)?;
         }
 
-        self.look().await?;
+        self.linearizable_read().await?;
         let (repository, tag) = name.repository_and_tag();
         // The next update of such a service would run the new image.
         for service in self.state().services() {

@@ -3,7 +3,7 @@
 //! it may be.
 
 use super::actor::principal;
-use super::{Api, CALL_TIMEOUT, Look, RpcResult};
+use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot};
 use crate::access::Permission;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -11,12 +11,13 @@ use warren_core::time::millis;
 use warren_wire::status::{AGE, APPLIED, ApiError, Code, STALE};
 
 /// The hint for reads while there is no leader.
-pub(crate) const OR_OLDER: &str = "--stale shows what this manager knows, and how old that may be";
+pub(crate) const STALE_HINT: &str =
+    "--stale shows what this manager knows, and how old that may be";
 
 /// Adds a hint about stale reads to errors caused by a missing leader.
 fn with_stale_hint(error: ApiError) -> ApiError {
     let leaderless = matches!(error.code, Code::Unavailable | Code::DeadlineExceeded);
-    if leaderless { error.hint(OR_OLDER) } else { error }
+    if leaderless { error.hint(STALE_HINT) } else { error }
 }
 
 impl Api {
@@ -25,28 +26,31 @@ impl Api {
         &self,
         method: &'static str,
         request: Request<M>,
-        show: impl FnOnce(&Look, M) -> Result<T, ApiError>,
+        respond: impl FnOnce(&Snapshot, M) -> Result<T, ApiError>,
     ) -> RpcResult<T> {
         let is_stale = request.metadata().contains_key(STALE);
-        let deploys = principal(&request).may(Permission::Deploy);
+        let may_deploy = principal(&request).may(Permission::Deploy);
         let message = request.into_inner();
-        let for_caller = |look: Look| Look { deploys, ..look };
+        let for_caller = |snapshot: Snapshot| Snapshot { may_deploy, ..snapshot };
 
         if !is_stale {
             let work = Box::pin(async {
-                show(&for_caller(self.look().await.map_err(with_stale_hint)?), message)
+                respond(
+                    &for_caller(self.linearizable_read().await.map_err(with_stale_hint)?),
+                    message,
+                )
             });
             return self.call(method, CALL_TIMEOUT, work).await;
         }
 
         // Take the age before reading the state, so that anything the state lacks was acknowledged later.
         let age = self.manager.raft.age();
-        let look = for_caller(self.glance());
-        let result = std::future::ready(show(&look, message));
+        let snapshot = for_caller(self.local_read());
+        let result = std::future::ready(respond(&snapshot, message));
         let mut response = self.call(method, CALL_TIMEOUT, result).await?;
 
         let metadata = response.metadata_mut();
-        metadata.insert(APPLIED, MetadataValue::from(look.state.applied().0));
+        metadata.insert(APPLIED, MetadataValue::from(snapshot.state.applied().0));
         if let Some(age) = age {
             metadata.insert(AGE, MetadataValue::from(millis(age)));
         }

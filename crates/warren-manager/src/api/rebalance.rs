@@ -1,6 +1,6 @@
 //! Finds tasks that would be better on another node, and moves them.
 
-use super::{Api, lookup, proposed};
+use super::{Api, lookup, propose_error};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_core::State;
@@ -13,7 +13,7 @@ use warren_wire::v1;
 
 impl Api {
     /// Returns the moves that a rebalance would make, for one service or for all.
-    pub(super) async fn planned_rebalance(
+    pub(super) async fn preview_rebalance(
         &self,
         service: &str,
     ) -> Result<v1::RebalancePlan, ApiError> {
@@ -23,7 +23,7 @@ impl Api {
 
     /// Moves the tasks. A service that changed in the meantime is skipped and named in the response. The call is safe
     /// to retry: tasks that are already moving aren't moved again.
-    pub(super) async fn rebalanced(
+    pub(super) async fn apply_rebalance(
         &self,
         service: &str,
         by: &Actor,
@@ -36,7 +36,7 @@ impl Api {
                 continue;
             };
             let command = Command::MoveTasks { service, expect, moves, by: by.clone() };
-            let outcome = self.manager.raft.write(command).await.map_err(proposed)?;
+            let outcome = self.manager.raft.write(command).await.map_err(propose_error)?;
             if let Err(refused) = outcome {
                 found.moves.retain(|relocation| relocation.service != service);
                 let service = name(&state, service);
@@ -52,14 +52,15 @@ impl Api {
 
     /// Finds the moves, on a blocking thread because it's slow in a large cluster.
     async fn find_moves(&self, service: &str) -> Result<(Arc<State>, Rebalance), ApiError> {
-        let look = self.look().await?;
-        let state = Arc::clone(&look.state);
-        let observed = look.sources().observed.clone();
+        let snapshot = self.linearizable_read().await?;
+        let state = Arc::clone(&snapshot.state);
+        let observed = snapshot.sources().observed.clone();
         let only = match service {
             "" => None,
             name => Some(lookup::service(&state, name)?.id),
         };
-        let found = tokio::task::spawn_blocking(move || rebalance(&look.state, &observed, only));
+        let found =
+            tokio::task::spawn_blocking(move || rebalance(&snapshot.state, &observed, only));
         let found = found.await.map_err(|error| {
             ApiError::new(Code::Internal, format!("looking for moves failed: {error}"))
         })?;

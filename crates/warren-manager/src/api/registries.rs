@@ -1,7 +1,7 @@
 //! Calls that store and list registry logins.
 
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot};
 use tonic::Request;
 use v1::registries_server::Registries;
 use warren_core::command::Command;
@@ -20,32 +20,34 @@ impl Registries for Api {
         &self,
         request: Request<v1::SetRegistryLoginRequest>,
     ) -> RpcResult<v1::SetRegistryLoginResponse> {
-        let make = |asked, author| self.log_in(asked, author);
-        let show = |_: &Written| Ok(v1::SetRegistryLoginResponse {});
-        self.write("SetRegistryLogin", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        let apply = |request, author| self.log_in(request, author);
+        let respond = |_: &Written| Ok(v1::SetRegistryLoginResponse {});
+        self.write("SetRegistryLogin", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn delete_registry_login(
         &self,
         request: Request<v1::DeleteRegistryLoginRequest>,
     ) -> RpcResult<v1::DeleteRegistryLoginResponse> {
-        let make = |asked: v1::DeleteRegistryLoginRequest, author: Author| async move {
-            let prefix = text("prefix", &asked.prefix)?;
+        let apply = |request: v1::DeleteRegistryLoginRequest, author: Author| async move {
+            let prefix = text("prefix", &request.prefix)?;
             let by = author.by.clone();
             let change = LoginChange::Removed;
-            self.commit(&author, Command::ChangeLogin { prefix, change, by }).await
+            self.commit_as(&author, Command::ChangeLogin { prefix, change, by }).await
         };
-        let show = |_: &Written| Ok(v1::DeleteRegistryLoginResponse {});
-        self.write("DeleteRegistryLogin", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::DeleteRegistryLoginResponse {});
+        self.write("DeleteRegistryLogin", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn list_registry_logins(
         &self,
         request: Request<v1::ListRegistryLoginsRequest>,
     ) -> RpcResult<v1::ListRegistryLoginsResponse> {
-        self.read("ListRegistryLogins", request, |look, _| {
-            let logins =
-                look.state.logins().map(|(prefix, login)| render_login(look, prefix, login));
+        self.read("ListRegistryLogins", request, |snapshot, _| {
+            let logins = snapshot
+                .state
+                .logins()
+                .map(|(prefix, login)| render_login(snapshot, prefix, login));
             Ok(v1::ListRegistryLoginsResponse { logins: logins.collect() })
         })
         .await
@@ -86,12 +88,16 @@ impl Api {
 
         let change = LoginChange::Set { username, password: sealed };
         let by = author.by.clone();
-        self.commit(&author, Command::ChangeLogin { prefix, change, by }).await
+        self.commit_as(&author, Command::ChangeLogin { prefix, change, by }).await
     }
 }
 
-fn render_login(look: &Look, prefix: &RegistryPrefix, login: &RegistryLogin) -> v1::RegistryLogin {
-    let state = &look.state;
+fn render_login(
+    snapshot: &Snapshot,
+    prefix: &RegistryPrefix,
+    login: &RegistryLogin,
+) -> v1::RegistryLogin {
+    let state = &snapshot.state;
     let was_rejected = |task: &Task| {
         task.changed >= login.since
             && task.end.as_ref().is_some_and(|end| end.message.contains(LOGIN_REJECTED))
@@ -103,6 +109,6 @@ fn render_login(look: &Look, prefix: &RegistryPrefix, login: &RegistryLogin) -> 
         username: login.username.clone(),
         by: login.by.to_string(),
         set_unix_ms: login.wall.0,
-        rejected_ago_ms: rejected.map(|at| millis(look.now.since(at))),
+        rejected_ago_ms: rejected.map(|at| millis(snapshot.now.since(at))),
     }
 }

@@ -55,14 +55,14 @@ type Versions = BTreeMap<(FileKind, FileName), FileVersion>;
 impl Api {
     /// Validates and authorizes a release, and tries it on a copy of the state. `commit` is set if it comes from a
     /// source.
-    pub(super) async fn prepare(
+    pub(super) async fn prepare_release(
         &self,
         request: v1::ReleaseRequest,
         principal: &Principal,
         commit: Option<SourceCommit>,
     ) -> Result<Prepared, ApiError> {
         let app = check_request(&request, principal)?;
-        let look = self.look().await?;
+        let snapshot = self.linearizable_read().await?;
         let before = self.state();
         let mut state = State::clone(&before);
 
@@ -107,7 +107,7 @@ impl Api {
         }
 
         let warnings = self.check_data(principal, &state, &app, &request.project, &members).await?;
-        choose_homes(&state, look.sources().observed, &mut members);
+        choose_homes(&state, snapshot.sources().observed, &mut members);
 
         let name = app.clone();
         let by = principal.actor();
@@ -143,13 +143,13 @@ impl Api {
             for step in &release.steps {
                 let spec = &step.member.spec;
                 let current = before.service_named(&spec.name).map(|service| &service.spec);
-                self.send_new_secrets(principal, state, current, spec).await?;
+                self.authorize_new_secrets(principal, state, current, spec).await?;
             }
         }
         self.record_release_platforms(&prepared).await?;
 
         for upload in prepared.uploads {
-            self.agree(upload).await?;
+            self.commit(upload).await?;
         }
         Ok(prepared.release)
     }
@@ -238,7 +238,7 @@ impl Api {
         let existing = state.item(kind, &name).cloned();
         if let Some(existing) = &existing {
             for (version, stored) in existing.versions.iter().rev() {
-                if *secrets.open(kind, &name, *version, &stored.body)? == upload.content {
+                if *secrets.unseal_file(kind, &name, *version, &stored.body)? == upload.content {
                     versions.insert((kind, name), *version);
                     return Ok(None);
                 }
@@ -248,7 +248,7 @@ impl Api {
         super::certificates::check_secret(state, kind, &name, &upload.content)?;
         let version =
             FileVersion(existing.as_ref().map_or(1, |file| file.newest.0.saturating_add(1)));
-        let body = secrets.close(kind, &name, version, &upload.content)?;
+        let body = secrets.seal_file(kind, &name, version, &upload.content)?;
         let bytes = u32::try_from(upload.content.len()).unwrap_or(u32::MAX);
         let file = NewVersion { kind, name: name.clone(), body, bytes, by: principal.actor() };
         let command = match existing {
@@ -351,7 +351,7 @@ impl Api {
 /// Checks the request's limits and the caller's scope, and returns the app's name.
 fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<AppName, ApiError> {
     let app: AppName = text("app", &request.app)?;
-    super::rollouts::bounded("reason", &request.reason)?;
+    super::rollouts::check_reason("reason", &request.reason)?;
     words("project", &request.project, 256)?;
     Rejection::limit("services in an app", request.members.len(), MEMBERS_MAX)?;
     Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;

@@ -2,7 +2,7 @@
 
 use super::actor::principal;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
+use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use crate::access::Permission;
 use crate::leader::freeze::is_window;
 use futures::stream::BoxStream;
@@ -23,9 +23,9 @@ impl Rollouts for Api {
         &self,
         request: Request<v1::GetRolloutRequest>,
     ) -> RpcResult<v1::GetRolloutResponse> {
-        self.read("GetRollout", request, |look, asked| {
-            let service = lookup::service(&look.state, &asked.service_id)?;
-            Ok(v1::GetRolloutResponse { rollout: Some(look.rollout(&service, None)?) })
+        self.read("GetRollout", request, |snapshot, request| {
+            let service = lookup::service(&snapshot.state, &request.service_id)?;
+            Ok(v1::GetRolloutResponse { rollout: Some(snapshot.rollout(&service, None)?) })
         })
         .await
     }
@@ -34,14 +34,14 @@ impl Rollouts for Api {
         &self,
         request: Request<v1::WatchRolloutRequest>,
     ) -> RpcResult<Self::WatchRolloutStream> {
-        let deploys = principal(&request).may(Permission::Deploy);
+        let may_deploy = principal(&request).may(Permission::Deploy);
         let v1::WatchRolloutRequest { service_id, rollout_id } = request.into_inner();
         let work = Box::pin(async move {
             let id = Some(rollout_id).filter(|id| !id.is_empty());
             let rollout = id.map(|id| id.parse::<RolloutId>()).transpose();
             let rollout = rollout.map_err(|error| ApiError::field("rollout_id", error))?;
-            let service = lookup::service(&self.look().await?.state, &service_id)?;
-            Ok(self.watched::<v1::WatchRolloutResponse>(service.id, rollout, deploys))
+            let service = lookup::service(&self.linearizable_read().await?.state, &service_id)?;
+            Ok(self.stream_changes::<v1::WatchRolloutResponse>(service.id, rollout, may_deploy))
         });
         self.call("WatchRollout", CALL_TIMEOUT, work).await
     }
@@ -50,9 +50,9 @@ impl Rollouts for Api {
         &self,
         request: Request<v1::ListRolloutsRequest>,
     ) -> RpcResult<v1::ListRolloutsResponse> {
-        self.read("ListRollouts", request, |look, asked| {
-            let service = lookup::service(&look.state, &asked.service_id)?;
-            Ok(v1::ListRolloutsResponse { rollouts: look.sources().rollouts(&service) })
+        self.read("ListRollouts", request, |snapshot, request| {
+            let service = lookup::service(&snapshot.state, &request.service_id)?;
+            Ok(v1::ListRolloutsResponse { rollouts: snapshot.sources().rollouts(&service) })
         })
         .await
     }
@@ -61,68 +61,69 @@ impl Rollouts for Api {
         &self,
         request: Request<v1::PauseRolloutRequest>,
     ) -> RpcResult<v1::PauseRolloutResponse> {
-        let make = |asked: v1::PauseRolloutRequest, author: Author| async move {
-            bounded("reason", &asked.reason)?;
-            let pause = RolloutAction::Pause { reason: asked.reason };
-            self.steer(&asked.service_id, pause, author).await
+        let apply = |request: v1::PauseRolloutRequest, author: Author| async move {
+            check_reason("reason", &request.reason)?;
+            let pause = RolloutAction::Pause { reason: request.reason };
+            self.steer(&request.service_id, pause, author).await
         };
-        let show =
+        let respond =
             |written: &Written| Ok(v1::PauseRolloutResponse { rollout: Some(written.rollout()?) });
-        self.write("PauseRollout", CALL_TIMEOUT, request, make, show).await
+        self.write("PauseRollout", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn resume_rollout(
         &self,
         request: Request<v1::ResumeRolloutRequest>,
     ) -> RpcResult<v1::ResumeRolloutResponse> {
-        let make = |asked: v1::ResumeRolloutRequest, author: Author| async move {
-            bounded("reason", &asked.reason)?;
-            let steer = RolloutAction::Resume { reason: asked.reason };
-            self.steer(&asked.service_id, steer, author).await
+        let apply = |request: v1::ResumeRolloutRequest, author: Author| async move {
+            check_reason("reason", &request.reason)?;
+            let steer = RolloutAction::Resume { reason: request.reason };
+            self.steer(&request.service_id, steer, author).await
         };
-        let show =
+        let respond =
             |written: &Written| Ok(v1::ResumeRolloutResponse { rollout: Some(written.rollout()?) });
-        self.write("ResumeRollout", CALL_TIMEOUT, request, make, show).await
+        self.write("ResumeRollout", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn promote_rollout(
         &self,
         request: Request<v1::PromoteRolloutRequest>,
     ) -> RpcResult<v1::PromoteRolloutResponse> {
-        let make = |asked: v1::PromoteRolloutRequest, author: Author| async move {
-            bounded("reason", &asked.reason)?;
-            if let Some(step) = asked.step {
-                self.expect_step(&asked.service_id, step).await?;
+        let apply = |request: v1::PromoteRolloutRequest, author: Author| async move {
+            check_reason("reason", &request.reason)?;
+            if let Some(step) = request.step {
+                self.expect_step(&request.service_id, step).await?;
             }
-            let steer = RolloutAction::Promote { how: promotion(&asked)?, reason: asked.reason };
-            self.steer(&asked.service_id, steer, author).await
+            let steer =
+                RolloutAction::Promote { how: promotion(&request)?, reason: request.reason };
+            self.steer(&request.service_id, steer, author).await
         };
-        let show = |written: &Written| {
+        let respond = |written: &Written| {
             Ok(v1::PromoteRolloutResponse { rollout: Some(written.rollout()?) })
         };
-        self.write("PromoteRollout", CALL_TIMEOUT, request, make, show).await
+        self.write("PromoteRollout", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn rollback_service(
         &self,
         request: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::RollbackServiceResponse> {
-        let make = |asked, author| self.rollback(asked, author);
-        self.write("RollbackService", CALL_TIMEOUT, request, make, rolled_back).await
+        let apply = |request, author| self.rollback(request, author);
+        self.write("RollbackService", CALL_TIMEOUT, request, apply, rolled_back).await
     }
 
     async fn retry_rollout(
         &self,
         request: Request<v1::RetryRolloutRequest>,
     ) -> RpcResult<v1::RetryRolloutResponse> {
-        let make = |asked: v1::RetryRolloutRequest, author: Author| async move {
-            bounded("reason", &asked.reason)?;
-            let steer = RolloutAction::Retry { reason: asked.reason };
-            self.steer(&asked.service_id, steer, author).await
+        let apply = |request: v1::RetryRolloutRequest, author: Author| async move {
+            check_reason("reason", &request.reason)?;
+            let steer = RolloutAction::Retry { reason: request.reason };
+            self.steer(&request.service_id, steer, author).await
         };
-        let show =
+        let respond =
             |written: &Written| Ok(v1::RetryRolloutResponse { rollout: Some(written.rollout()?) });
-        self.write("RetryRollout", CALL_TIMEOUT, request, make, show).await
+        self.write("RetryRollout", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn approve_rollout(
@@ -130,19 +131,20 @@ impl Rollouts for Api {
         request: Request<v1::ApproveRolloutRequest>,
     ) -> RpcResult<v1::ApproveRolloutResponse> {
         let principal = principal(&request);
-        let make = |asked: v1::ApproveRolloutRequest, author: Author| async move {
-            bounded("comment", &asked.comment)?;
-            let state = self.look().await?.state;
-            let service = lookup::service(&state, &asked.service_id)?;
+        let apply = |request: v1::ApproveRolloutRequest, author: Author| async move {
+            check_reason("comment", &request.comment)?;
+            let state = self.linearizable_read().await?.state;
+            let service = lookup::service(&state, &request.service_id)?;
             let wanted = service.rollout.as_ref().and_then(|live| live.approval_wanted());
             let roles = wanted.map_or_else(Vec::new, |(_, rule)| principal.roles(&rule.roles));
-            let steer = RolloutAction::Approve { roles, comment: asked.comment, step: asked.step };
-            self.steer(&asked.service_id, steer, author).await
+            let steer =
+                RolloutAction::Approve { roles, comment: request.comment, step: request.step };
+            self.steer(&request.service_id, steer, author).await
         };
-        let show = |written: &Written| {
+        let respond = |written: &Written| {
             Ok(v1::ApproveRolloutResponse { rollout: Some(written.rollout()?) })
         };
-        self.write("ApproveRollout", CALL_TIMEOUT, request, make, show).await
+        self.write("ApproveRollout", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn set_freeze(
@@ -150,18 +152,18 @@ impl Rollouts for Api {
         request: Request<v1::SetFreezeRequest>,
     ) -> RpcResult<v1::SetFreezeResponse> {
         let name = request.get_ref().service_id.clone();
-        let make = |asked, author| self.freeze(asked, author);
-        let show =
+        let apply = |request, author| self.freeze(request, author);
+        let respond =
             |written: &Written| Ok(v1::SetFreezeResponse { replaced: written.freeze(&name) });
-        self.write("SetFreeze", CALL_TIMEOUT, request, make, show).await
+        self.write("SetFreeze", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn list_freezes(
         &self,
         request: Request<v1::ListFreezesRequest>,
     ) -> RpcResult<v1::ListFreezesResponse> {
-        self.read("ListFreezes", request, |look, _| {
-            let state = &look.state;
+        self.read("ListFreezes", request, |snapshot, _| {
+            let state = &snapshot.state;
             let mut services: Vec<_> = state.services().collect();
             services.sort_by_key(|service| &service.spec.name);
             let all = state.freeze().map(|freeze| render::freeze(freeze, ""));
@@ -177,9 +179,9 @@ impl Rollouts for Api {
 impl Api {
     /// Refuses a promotion if the rollout has moved on since the caller looked at it.
     async fn expect_step(&self, service: &str, expected: u32) -> Result<(), ApiError> {
-        let look = self.look().await?;
-        let service = lookup::service(&look.state, service)?;
-        let step = look.rollout(&service, None)?.step;
+        let snapshot = self.linearizable_read().await?;
+        let service = lookup::service(&snapshot.state, service)?;
+        let step = snapshot.rollout(&service, None)?.step;
         if step == expected {
             return Ok(());
         }
@@ -195,9 +197,9 @@ impl Api {
         steer: RolloutAction,
         author: Author,
     ) -> Result<Written, ApiError> {
-        let service = lookup::service(&self.look().await?.state, text)?.id;
+        let service = lookup::service(&self.linearizable_read().await?.state, text)?.id;
         let by = author.by.clone();
-        self.commit(&author, Command::SteerRollout { service, steer, by }).await
+        self.commit_as(&author, Command::SteerRollout { service, steer, by }).await
     }
 
     async fn rollback(
@@ -205,13 +207,14 @@ impl Api {
         request: v1::RollbackServiceRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
-        bounded("reason", &request.reason)?;
+        check_reason("reason", &request.reason)?;
         if request.now && request.gradual {
             let problem = "conflicts with now: set only one of them";
             return Err(ApiError::field("gradual", problem));
         }
 
-        let service = lookup::service(&self.look().await?.state, &request.service_id)?.id;
+        let service =
+            lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
         let command = Command::RollbackService {
             service,
             to: (request.to_revision != 0).then_some(RevisionNumber(request.to_revision)),
@@ -220,7 +223,7 @@ impl Api {
             by: author.by.clone(),
             reason: request.reason,
         };
-        self.commit(&author, command).await
+        self.commit_as(&author, command).await
     }
 
     async fn freeze(
@@ -228,13 +231,13 @@ impl Api {
         request: v1::SetFreezeRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
-        bounded("reason", &request.reason)?;
+        check_reason("reason", &request.reason)?;
         if request.frozen && request.reason.trim().is_empty() {
             let problem = "is empty: give a reason, so that others know why their rollouts wait";
             return Err(ApiError::field("reason", problem));
         }
 
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let (service, current) = match request.service_id.as_str() {
             "" => (None, state.freeze().cloned()),
             text => {
@@ -247,11 +250,11 @@ impl Api {
         // A freeze by a person replaces one by a freeze window, but not one by another person.
         let seen = current.filter(|current| !request.frozen || is_window(current));
         let by = author.by.clone();
-        self.commit(&author, Command::SetFreeze { service, reason, by, seen }).await
+        self.commit_as(&author, Command::SetFreeze { service, reason, by, seen }).await
     }
 }
 
-impl Look {
+impl Snapshot {
     /// Returns the rollout `id` of a service. Without an ID: the current rollout or, if there is none, the last one.
     pub(super) fn rollout(
         &self,
@@ -293,6 +296,6 @@ fn promotion(request: &v1::PromoteRolloutRequest) -> Result<Promotion, ApiError>
 }
 
 /// Checks the length of a string that's stored with a rollout.
-pub(super) fn bounded(field: &str, text: &str) -> Result<(), ApiError> {
+pub(super) fn check_reason(field: &str, text: &str) -> Result<(), ApiError> {
     Ok(convert::words(field, text, REASON_BYTES_MAX)?)
 }

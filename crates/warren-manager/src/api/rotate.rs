@@ -18,9 +18,9 @@ impl Api {
             self.replace_trust(by).await?;
         }
 
-        let look = self.look().await?;
-        let state = &look.state;
-        let sources = look.sources();
+        let snapshot = self.linearizable_read().await?;
+        let state = &snapshot.state;
+        let sources = snapshot.sources();
         let ca = state.trust().map(|trust| trust.authority.as_slice()).unwrap_or_default();
         let current_signer = ca_key(ca).unwrap_or_default();
 
@@ -28,7 +28,7 @@ impl Api {
             let report = sources.observed.nodes.get(&node.id);
             report.is_none_or(|report| report.signer != current_signer)
         };
-        let responds = |node: &&Arc<Node>| node.up && look.silence(node).is_none();
+        let responds = |node: &&Arc<Node>| node.up && snapshot.silence(node).is_none();
         let (responsive, unresponsive): (Vec<_>, Vec<_>) =
             state.nodes().filter(needs_renewal).partition(responds);
         let names = |nodes: Vec<&Arc<Node>>| {
@@ -51,7 +51,7 @@ impl Api {
     }
 
     async fn replace_trust(&self, by: Actor) -> Result<(), ApiError> {
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let (Some(cluster), Some(old)) = (state.cluster(), state.trust()) else {
             return Err(ApiError::unavailable("the cluster has no CA yet: try again shortly"));
         };
@@ -64,6 +64,6 @@ impl Api {
         tracing::info!(by = by.name, "replacing the CA");
         let trust = Box::new(trust);
         let replaces = old.authority.clone();
-        self.agree(Command::SetTrust { trust, replaces, by }).await
+        self.commit(Command::SetTrust { trust, replaces, by }).await
     }
 }

@@ -1,6 +1,6 @@
 //! Explains how a request would be routed.
 
-use super::Look;
+use super::Snapshot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -19,10 +19,10 @@ const REQUESTS: u64 = 1_000;
 /// # Errors
 /// No service has such a route, or the address of the client is invalid.
 pub(super) fn explain(
-    look: &Look,
-    asked: v1::ExplainRouteRequest,
+    snapshot: &Snapshot,
+    request: v1::ExplainRouteRequest,
 ) -> Result<v1::ExplainRouteResponse, ApiError> {
-    let client = match asked.client.as_str() {
+    let client = match request.client.as_str() {
         "" => None,
         text => Some(
             text.parse::<IpAddr>()
@@ -30,14 +30,14 @@ pub(super) fn explain(
         ),
     };
 
-    let view = view(look, client.is_some());
+    let view = view(snapshot, client.is_some());
     let find = |own| {
         let routes = Routes::new(&view, own, &BTreeSet::new());
-        routes.find_host(&asked.host, &asked.path).cloned()
+        routes.find_host(&request.host, &request.path).cloned()
     };
     let found = find(NodeId(0)).and_then(|route| Some((view.services.get(&route.service)?, route)));
     let (service, route) = found.ok_or_else(|| {
-        let place = format!("{}{}", asked.host, asked.path);
+        let place = format!("{}{}", request.host, request.path);
         ApiError::new(Code::NotFound, format!("no service has a route for {place}"))
             .hint("`warren route ls` shows all routes")
     })?;
@@ -46,8 +46,9 @@ pub(super) fn explain(
     let home = service.endpoints.iter().find(|task| task.ready).map(|task| task.node);
     let route = home.and_then(find).unwrap_or(route);
 
-    let headers =
-        |name: &str| asked.headers.get(name).map(|value| vec![value.as_str()]).unwrap_or_default();
+    let headers = |name: &str| {
+        request.headers.get(name).map(|value| vec![value.as_str()]).unwrap_or_default()
+    };
     let address = client.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let caller = Caller { address, headers: &headers, new_id: None };
     let shares = shares(&route, &caller);
@@ -58,7 +59,7 @@ pub(super) fn explain(
 
     let (place, tls) = match &route.ingress {
         Some(ingress) => {
-            let routes = look.state.services().flat_map(|service| &service.spec.routes);
+            let routes = snapshot.state.services().flat_map(|service| &service.spec.routes);
             (ingress.place(), RouteTls::of_host(&ingress.host, routes).to_string())
         }
         None => (String::new(), String::new()),
@@ -73,11 +74,11 @@ pub(super) fn explain(
 }
 
 /// The traffic view, restricted to services with routes. Without a client address, address stickiness is turned off.
-fn view(look: &Look, knows_client: bool) -> TrafficView {
-    let observed = look.sources().observed;
-    let services = look.state.services().filter(|service| !service.deleting);
+fn view(snapshot: &Snapshot, knows_client: bool) -> TrafficView {
+    let observed = snapshot.sources().observed;
+    let services = snapshot.state.services().filter(|service| !service.deleting);
     let services = services.filter(|service| !service.spec.routes.is_empty()).map(|service| {
-        let mut traffic = service_traffic(&look.state, observed, service);
+        let mut traffic = service_traffic(&snapshot.state, observed, service);
         if let Some(split) = &mut traffic.split
             && split.sticky == Sticky::Address
             && !knows_client
@@ -86,7 +87,7 @@ fn view(look: &Look, knows_client: bool) -> TrafficView {
         }
         (service.spec.name.clone(), Arc::new(traffic))
     });
-    let hosts = look.state.nodes().map(|node| (node.facts.hostname.clone(), Host::of(node)));
+    let hosts = snapshot.state.nodes().map(|node| (node.facts.hostname.clone(), Host::of(node)));
     TrafficView { services: services.collect(), hosts: hosts.collect(), ..TrafficView::default() }
 }
 

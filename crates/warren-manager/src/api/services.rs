@@ -2,7 +2,7 @@
 
 use super::actor::{actor, principal};
 use super::admission::Origin;
-use super::rollouts::bounded;
+use super::rollouts::check_reason;
 use super::update::Resolved;
 use super::write::{Author, Written};
 use super::{
@@ -40,10 +40,10 @@ impl Services for Api {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        let make = |asked, author| self.create(asked, author);
-        let show =
+        let apply = |request, author| self.create(request, author);
+        let respond =
             |written: &Written| Ok(v1::CreateServiceResponse { service: Some(written.service()?) });
-        self.write("CreateService", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        self.write("CreateService", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn update_service(
@@ -51,60 +51,62 @@ impl Services for Api {
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
         let planned = &OnceLock::new();
-        let make = |asked, author| self.update(asked, author, planned);
-        let show = |written: &Written| update_response(written, planned.get().cloned());
-        self.write("UpdateService", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        let apply = |request, author| self.update(request, author, planned);
+        let respond = |written: &Written| update_response(written, planned.get().cloned());
+        self.write("UpdateService", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn scale_service(
         &self,
         request: Request<v1::ScaleServiceRequest>,
     ) -> RpcResult<v1::ScaleServiceResponse> {
-        let make = |asked, author| self.scale(asked, author);
-        let show =
+        let apply = |request, author| self.scale(request, author);
+        let respond =
             |written: &Written| Ok(v1::ScaleServiceResponse { service: Some(written.service()?) });
-        self.write("ScaleService", CALL_TIMEOUT, request, make, show).await
+        self.write("ScaleService", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn restart_service(
         &self,
         request: Request<v1::RestartServiceRequest>,
     ) -> RpcResult<v1::RestartServiceResponse> {
-        let make = |asked: v1::RestartServiceRequest, author: Author| async move {
-            let service = lookup::service(&self.look().await?.state, &asked.service_id)?.id;
+        let apply = |request: v1::RestartServiceRequest, author: Author| async move {
+            let service =
+                lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
             let by = author.by.clone();
-            self.commit(&author, Command::RestartService { service, by }).await
+            self.commit_as(&author, Command::RestartService { service, by }).await
         };
-        let show = |written: &Written| {
+        let respond = |written: &Written| {
             Ok(v1::RestartServiceResponse { service: Some(written.service()?) })
         };
-        self.write("RestartService", CALL_TIMEOUT, request, make, show).await
+        self.write("RestartService", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn delete_service(
         &self,
         request: Request<v1::DeleteServiceRequest>,
     ) -> RpcResult<v1::DeleteServiceResponse> {
-        let make = |asked: v1::DeleteServiceRequest, author: Author| async move {
-            let service = lookup::service(&self.look().await?.state, &asked.service_id)?;
+        let apply = |request: v1::DeleteServiceRequest, author: Author| async move {
+            let service =
+                lookup::service(&self.linearizable_read().await?.state, &request.service_id)?;
             self.may_change(&author.principal, &service)?;
             let service = service.id;
             let by = author.by.clone();
-            self.commit(&author, Command::DeleteService { service, by }).await
+            self.commit_as(&author, Command::DeleteService { service, by }).await
         };
-        let show = |_: &Written| Ok(v1::DeleteServiceResponse {});
-        self.write("DeleteService", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::DeleteServiceResponse {});
+        self.write("DeleteService", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn get_service(
         &self,
         request: Request<v1::GetServiceRequest>,
     ) -> RpcResult<v1::GetServiceResponse> {
-        self.read("GetService", request, |look, asked| {
-            let service = lookup::service(&look.state, &asked.service_id)?;
-            let sources = look.sources();
+        self.read("GetService", request, |snapshot, request| {
+            let service = lookup::service(&snapshot.state, &request.service_id)?;
+            let sources = snapshot.sources();
             Ok(v1::GetServiceResponse {
-                service: Some(look.with_traffic(service.id, sources.service(&service))),
+                service: Some(snapshot.with_traffic(service.id, sources.service(&service))),
                 tasks: sources.tasks_of(&service),
                 waits: sources.waits(&service),
             })
@@ -116,13 +118,13 @@ impl Services for Api {
         &self,
         request: Request<v1::ListServicesRequest>,
     ) -> RpcResult<v1::ListServicesResponse> {
-        self.read("ListServices", request, |look, _| {
-            let sources = look.sources();
-            let mut services: Vec<_> = look.state.services().collect();
+        self.read("ListServices", request, |snapshot, _| {
+            let sources = snapshot.sources();
+            let mut services: Vec<_> = snapshot.state.services().collect();
             services.sort_by_key(|service| &service.spec.name);
             let services = services
                 .into_iter()
-                .map(|service| look.with_traffic(service.id, sources.service(service)));
+                .map(|service| snapshot.with_traffic(service.id, sources.service(service)));
             Ok(v1::ListServicesResponse { services: services.collect() })
         })
         .await
@@ -132,11 +134,11 @@ impl Services for Api {
         &self,
         request: Request<v1::WatchServiceRequest>,
     ) -> RpcResult<Self::WatchServiceStream> {
-        let deploys = principal(&request).may(Permission::Deploy);
+        let may_deploy = principal(&request).may(Permission::Deploy);
         let text = request.into_inner().service_id;
         let work = Box::pin(async move {
-            let service = lookup::service(&self.look().await?.state, &text)?;
-            Ok(self.watched::<v1::WatchServiceResponse>(service.id, None, deploys))
+            let service = lookup::service(&self.linearizable_read().await?.state, &text)?;
+            Ok(self.stream_changes::<v1::WatchServiceResponse>(service.id, None, may_deploy))
         });
         self.call("WatchService", CALL_TIMEOUT, work).await
     }
@@ -164,7 +166,7 @@ impl Services for Api {
         request: Request<v1::PlanRebalanceRequest>,
     ) -> RpcResult<v1::RebalancePlan> {
         let service = request.into_inner().service_id;
-        let work = Box::pin(async move { self.planned_rebalance(&service).await });
+        let work = Box::pin(async move { self.preview_rebalance(&service).await });
         self.call("PlanRebalance", CALL_TIMEOUT, work).await
     }
 
@@ -174,7 +176,7 @@ impl Services for Api {
     ) -> RpcResult<v1::RebalancePlan> {
         let by = actor(&request);
         let service = request.into_inner().service_id;
-        let work = Box::pin(async move { self.rebalanced(&service, &by).await });
+        let work = Box::pin(async move { self.apply_rebalance(&service, &by).await });
         self.call("Rebalance", CALL_TIMEOUT, work).await
     }
 
@@ -235,8 +237,10 @@ impl Services for Api {
         &self,
         request: Request<v1::ExplainServiceRequest>,
     ) -> RpcResult<v1::ExplainServiceResponse> {
-        self.read("ExplainService", request, |look, asked| self.explain(look, &asked.service_id))
-            .await
+        self.read("ExplainService", request, |snapshot, request| {
+            self.explain(snapshot, &request.service_id)
+        })
+        .await
     }
 }
 
@@ -246,13 +250,13 @@ impl Api {
         request: v1::CreateServiceRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let spec = self.new_spec(&author.principal, &state, request).await?;
         self.check_policy(None, &spec.template).await?;
         self.record_platforms(&spec.template).await?;
-        self.send_new_secrets(&author.principal, &state, None, &spec).await?;
+        self.authorize_new_secrets(&author.principal, &state, None, &spec).await?;
         let by = author.by.clone();
-        self.commit(&author, Command::CreateService { spec: Box::new(spec), by }).await
+        self.commit_as(&author, Command::CreateService { spec: Box::new(spec), by }).await
     }
 
     /// Returns the spec of a new service, with its image resolved.
@@ -293,9 +297,9 @@ impl Api {
         author: Author,
         planned: &OnceLock<v1::PlanUpdateResponse>,
     ) -> Result<Written, ApiError> {
-        bounded("reason", &request.reason)?;
-        bounded("override_freeze", &request.override_freeze)?;
-        let id = lookup::service(&self.look().await?.state, &request.service_id)?.id;
+        check_reason("reason", &request.reason)?;
+        check_reason("override_freeze", &request.override_freeze)?;
+        let id = lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
 
         // Unless the caller expects a generation, a conflict is retried on top of the other writer's change.
         let is_unconditional = request.expect_generation == 0;
@@ -304,11 +308,12 @@ impl Api {
         loop {
             let state = self.state();
             let service = state.service(id).ok_or(Rejection::NoService(id))?;
-            let spec =
-                self.intent(&author.principal, &state, service, &request, &mut resolved).await?;
+            let spec = self
+                .resolved_spec(&author.principal, &state, service, &request, &mut resolved)
+                .await?;
             self.check_policy(Some(service), &spec.template).await?;
             if attempt == 1 {
-                self.send_new_secrets(&author.principal, &state, Some(&service.spec), &spec)
+                self.authorize_new_secrets(&author.principal, &state, Some(&service.spec), &spec)
                     .await?;
                 self.record_platforms(&spec.template).await?;
                 self.try_new_metrics(&state, service, &spec).await?;
@@ -336,7 +341,7 @@ impl Api {
                 cause: request.reason.clone(),
                 freeze_override,
             };
-            match self.commit(&author, command).await {
+            match self.commit_as(&author, command).await {
                 Err(error)
                     if error.code == Code::Aborted
                         && is_unconditional
@@ -355,7 +360,7 @@ impl Api {
     }
 
     /// Returns the spec that an update asks for, with its image resolved.
-    pub(super) async fn intent(
+    pub(super) async fn resolved_spec(
         &self,
         principal: &Principal,
         state: &State,
@@ -365,7 +370,7 @@ impl Api {
     ) -> Result<ServiceSpec, ApiError> {
         let named = !request.image.is_empty();
         let field = if named { "image" } else { "spec.image" };
-        let mut spec = self.draft(principal, state, service, request)?;
+        let mut spec = self.draft_spec(principal, state, service, request)?;
         if let Some((image, pull)) = update::resolution(&service.spec, &spec, named) {
             // A new version must not run the old version's migration under the same tag.
             for step in &mut spec.template.pre_start {
@@ -397,7 +402,7 @@ impl Api {
     }
 
     /// Returns the spec that an update asks for. Its image keeps the digest of the current one.
-    pub(super) fn draft(
+    pub(super) fn draft_spec(
         &self,
         principal: &Principal,
         state: &State,
@@ -440,7 +445,7 @@ impl Api {
             return Err(ApiError::field("replicas", problem));
         }
 
-        let service = lookup::service(&self.look().await?.state, &request.service_id)?;
+        let service = lookup::service(&self.linearizable_read().await?.state, &request.service_id)?;
         if !matches!(service.spec.mode, Mode::Replicated { .. }) {
             return Err(Rejection::NotScalable(service.spec.name.clone()).into());
         }
@@ -455,9 +460,9 @@ impl Api {
         if request.for_ms > 0 {
             let span = Duration::from_millis(request.for_ms).min(SPAN_MAX);
             let change = ScaleChange::Fixed { replicas, span, by };
-            return self.commit(&author, Command::Autoscale { service, change }).await;
+            return self.commit_as(&author, Command::Autoscale { service, change }).await;
         }
-        self.commit(&author, Command::ScaleService { service, expect, replicas, by }).await
+        self.commit_as(&author, Command::ScaleService { service, expect, replicas, by }).await
     }
 
     /// Pins the images that `pre_start` steps name. Call it after the template's own image is pinned.

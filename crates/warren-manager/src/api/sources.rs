@@ -1,9 +1,9 @@
 //! Calls that add, steer and show sources, and the release path that their poller submits commits to.
 
 use super::actor::principal;
-use super::rollouts::bounded;
+use super::rollouts::check_reason;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult, apps};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, apps};
 use crate::access::{Permission, Principal};
 use crate::sources::{
     POLL_TIMEOUT, ReleaseClient, SourceCommit, failed_precondition, held_message,
@@ -38,44 +38,47 @@ impl v1::sources_server::Sources for Api {
         let name = request.get_ref().name.clone();
         let fingerprints = &OnceLock::new();
 
-        let make = |asked: v1::AddSourceRequest, author: Author| async move {
-            let name = text("name", &asked.name)?;
-            let adopt = asked.adopt;
+        let apply = |request: v1::AddSourceRequest, author: Author| async move {
+            let name = text("name", &request.name)?;
+            let adopt = request.adopt;
             let CheckedSettings { settings, host_keys } =
-                Box::pin(self.check_settings(&name, asked)).await?;
+                Box::pin(self.check_settings(&name, request)).await?;
             fingerprints.get_or_init(|| host_keys);
             self.change_source(&author, name, SourceChange::Set { settings, adopt }).await
         };
 
-        let show = |written: &Written| {
+        let respond = |written: &Written| {
             let deploy_key =
-                written.look.state.source(&text("name", &name)?)?.settings.deploy_key.clone();
+                written.snapshot.state.source(&text("name", &name)?)?.settings.deploy_key.clone();
             Ok(v1::AddSourceResponse {
                 deploy_key,
                 host_keys: fingerprints.get().cloned().unwrap_or_default(),
             })
         };
 
-        self.write("AddSource", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        self.write("AddSource", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn delete_source(
         &self,
         request: Request<v1::SourceRequest>,
     ) -> RpcResult<v1::DeleteSourceResponse> {
-        let make = |asked: v1::SourceRequest, author: Author| async move {
-            self.change_source(&author, text("name", &asked.name)?, SourceChange::Remove).await
+        let apply = |request: v1::SourceRequest, author: Author| async move {
+            self.change_source(&author, text("name", &request.name)?, SourceChange::Remove).await
         };
-        self.write("DeleteSource", CALL_TIMEOUT, request, make, |_| Ok(v1::DeleteSourceResponse {}))
-            .await
+        self.write("DeleteSource", CALL_TIMEOUT, request, apply, |_| {
+            Ok(v1::DeleteSourceResponse {})
+        })
+        .await
     }
 
     async fn list_sources(
         &self,
         request: Request<v1::ListSourcesRequest>,
     ) -> RpcResult<v1::ListSourcesResponse> {
-        self.read("ListSources", request, |look, _| {
-            let sources = look.state.sources().map(|source| self.render_source(look, source));
+        self.read("ListSources", request, |snapshot, _| {
+            let sources =
+                snapshot.state.sources().map(|source| self.render_source(snapshot, source));
             Ok(v1::ListSourcesResponse { sources: sources.collect() })
         })
         .await
@@ -87,7 +90,7 @@ impl v1::sources_server::Sources for Api {
     ) -> RpcResult<v1::PlanReleaseResponse> {
         let work = Box::pin(async move {
             let name = text("name", &request.get_ref().name)?;
-            self.look().await?.state.source(&name)?;
+            self.linearizable_read().await?.state.source(&name)?;
             self.manager.source_poller.plan(self, &name).await
         });
         self.call("PlanSource", POLL_TIMEOUT, work).await
@@ -104,15 +107,15 @@ impl v1::sources_server::Sources for Api {
         request: Request<v1::SteerSourceRequest>,
     ) -> RpcResult<v1::Source> {
         let name = request.get_ref().name.clone();
-        let make = |asked: v1::SteerSourceRequest, author: Author| async move {
-            let change = parse_action(&asked)?;
-            self.change_source(&author, text("name", &asked.name)?, change).await
+        let apply = |request: v1::SteerSourceRequest, author: Author| async move {
+            let change = parse_action(&request)?;
+            self.change_source(&author, text("name", &request.name)?, change).await
         };
-        let show = |written: &Written| {
-            let source = written.look.state.source(&text("name", &name)?)?;
-            Ok(self.render_source(&written.look, source))
+        let respond = |written: &Written| {
+            let source = written.snapshot.state.source(&text("name", &name)?)?;
+            Ok(self.render_source(&written.snapshot, source))
         };
-        self.write("SteerSource", CALL_TIMEOUT, request, make, show).await
+        self.write("SteerSource", CALL_TIMEOUT, request, apply, respond).await
     }
 }
 
@@ -137,7 +140,7 @@ impl ReleaseClient for Api {
         principal: &Principal,
         commit: SourceCommit,
     ) -> Result<v1::PlanReleaseResponse, ApiError> {
-        let prepared = Box::pin(self.prepare(request, principal, Some(commit))).await?;
+        let prepared = Box::pin(self.prepare_release(request, principal, Some(commit))).await?;
         let app = prepared.app.clone();
         let after = prepared.state.clone();
         let mut plan = apps::plan(prepared)?;
@@ -161,9 +164,9 @@ impl ReleaseClient for Api {
         principal: &Principal,
         commit: SourceCommit,
     ) -> Result<(), ApiError> {
-        let prepared = Box::pin(self.prepare(request, principal, Some(commit))).await?;
+        let prepared = Box::pin(self.prepare_release(request, principal, Some(commit))).await?;
         let release = self.store_uploads(prepared, principal).await?;
-        self.agree(release).await
+        self.commit(release).await
     }
 
     async fn record_commit(
@@ -180,7 +183,8 @@ impl ReleaseClient for Api {
             node: None,
             is_confirmed,
         });
-        self.agree(Command::ChangeSource { name: app.clone(), change, by: principal.actor() }).await
+        self.commit(Command::ChangeSource { name: app.clone(), change, by: principal.actor() })
+            .await
     }
 }
 
@@ -192,28 +196,28 @@ impl Api {
         change: SourceChange,
     ) -> Result<Written, ApiError> {
         let by = author.by.clone();
-        self.commit(author, Command::ChangeSource { name, change: Box::new(change), by }).await
+        self.commit_as(author, Command::ChangeSource { name, change: Box::new(change), by }).await
     }
 
     /// Checks a source's settings and tries its repository.
     async fn check_settings(
         &self,
         name: &AppName,
-        asked: v1::AddSourceRequest,
+        request: v1::AddSourceRequest,
     ) -> Result<CheckedSettings, ApiError> {
-        let login = asked.login;
+        let login = request.login;
         words("login", &login, 16 << 10)?;
         let mut settings = SourceSettings {
-            url: asked.url,
-            branch: asked.branch,
-            path: asked.path,
+            url: request.url,
+            branch: request.branch,
+            path: request.path,
             credential: StoredContent(Vec::new()),
             deploy_key: String::new(),
-            trust: asked.trust,
-            env: asked.env,
-            every: Duration::from_millis(asked.every_ms),
-            allow_host: asked.allow_host,
-            prune: asked.prune,
+            trust: request.trust,
+            env: request.env,
+            every: Duration::from_millis(request.every_ms),
+            allow_host: request.allow_host,
+            prune: request.prune,
         };
         settings.check()?;
         if !settings.is_https() && !login.is_empty() {
@@ -226,7 +230,7 @@ impl Api {
         let mut credential = Zeroizing::new(login.into_bytes());
 
         // A source that keeps its URL also keeps the credential and trust settings that the request leaves out.
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         if let Ok(old) = state.source(name)
             && old.settings.url == settings.url
         {
@@ -255,14 +259,14 @@ impl Api {
 
     async fn sync(
         &self,
-        asked: v1::SyncSourceRequest,
+        request: v1::SyncSourceRequest,
         principal: &Principal,
     ) -> Result<v1::Source, ApiError> {
-        let name: AppName = text("name", &asked.name)?;
-        let look = self.look().await?;
-        let source = look.state.source(&name)?;
+        let name: AppName = text("name", &request.name)?;
+        let snapshot = self.linearizable_read().await?;
+        let source = snapshot.state.source(&name)?;
 
-        if !asked.confirm.is_empty() && !principal.may(Permission::Deploy) {
+        if !request.confirm.is_empty() && !principal.may(Permission::Deploy) {
             let message = "deleting services needs the permission `deploy`";
             return Err(ApiError::new(Code::PermissionDenied, message));
         }
@@ -272,26 +276,26 @@ impl Api {
         }
 
         // The poller skips an overridden source, so end the override first.
-        if source.is_overridden(look.now) {
+        if source.is_overridden(snapshot.now) {
             let change = Box::new(SourceChange::Override(Duration::ZERO, "sync".to_owned()));
             let by = principal.actor();
-            self.agree(Command::ChangeSource { name: name.clone(), change, by }).await?;
+            self.commit(Command::ChangeSource { name: name.clone(), change, by }).await?;
         }
-        self.manager.source_poller.sync(self, &name, &asked.confirm).await?;
+        self.manager.source_poller.sync(self, &name, &request.confirm).await?;
 
-        let look = self.glance();
-        Ok(self.render_source(&look, look.state.source(&name)?))
+        let snapshot = self.local_read();
+        Ok(self.render_source(&snapshot, snapshot.state.source(&name)?))
     }
 
-    fn render_source(&self, look: &Look, source: &Source) -> v1::Source {
+    fn render_source(&self, snapshot: &Snapshot, source: &Source) -> v1::Source {
         let Source { name, settings, .. } = source;
         let poll = self.manager.source_poller.last_poll(name);
-        let SourceStatus { state, detail } = SourceStatus::of(look, source, poll.error);
+        let SourceStatus { state, detail } = SourceStatus::of(snapshot, source, poll.error);
         let applied = source.applied.as_ref().map(|applied| applied.commit.clone());
 
         let mut orphaned = Vec::new();
         if applied.is_some() {
-            for service in look.state.services_of(name) {
+            for service in snapshot.state.services_of(name) {
                 if !service.deleting && !source.declares(&service.spec.name) {
                     orphaned.push(service.spec.name.to_string());
                 }
@@ -314,10 +318,10 @@ impl Api {
     }
 
     /// A line for each source that doesn't follow its branch.
-    pub(super) fn source_waits(&self, look: &Look) -> Vec<v1::Wait> {
+    pub(super) fn source_waits(&self, snapshot: &Snapshot) -> Vec<v1::Wait> {
         let mut waits = Vec::new();
-        for source in look.state.sources() {
-            let v1::Source { name, state, detail, .. } = self.render_source(look, source);
+        for source in snapshot.state.sources() {
+            let v1::Source { name, state, detail, .. } = self.render_source(snapshot, source);
             if matches!(state.as_str(), "paused" | "overridden" | "error" | "held") {
                 let reason = format!("source {state}: {detail}").trim_end_matches(": ").to_owned();
                 waits.push(v1::Wait { subject: name, reason, ..v1::Wait::default() });
@@ -335,16 +339,16 @@ struct SourceStatus {
 
 impl SourceStatus {
     /// Several states can apply at once. They are checked in order of precedence.
-    fn of(look: &Look, source: &Source, poll_error: Option<String>) -> Self {
+    fn of(snapshot: &Snapshot, source: &Source, poll_error: Option<String>) -> Self {
         let status = |state: &str, detail: String| Self { state: state.to_owned(), detail };
 
         if source.is_paused {
             return status("paused", String::new());
         }
         if let Some((until, why)) = &source.overridden
-            && source.is_overridden(look.now)
+            && source.is_overridden(snapshot.now)
         {
-            let left = Span(Duration::from_secs(until.since(look.now).as_secs()));
+            let left = Span(Duration::from_secs(until.since(snapshot.now).as_secs()));
             return status("overridden", format!("for another {left}: {why}"));
         }
         if let Some(error) = poll_error {
@@ -357,8 +361,8 @@ impl SourceStatus {
             return status("pending", String::new());
         }
 
-        let app = look.state.app(&source.name).ok();
-        let latest = app.and_then(|app| look.sources().app(app, 1).releases.pop());
+        let app = snapshot.state.app(&source.name).ok();
+        let latest = app.and_then(|app| snapshot.sources().app(app, 1).releases.pop());
         match latest {
             Some(release) if release.number == source.release && release.status != "succeeded" => {
                 Self { state: release.status, detail: release.failure }
@@ -369,7 +373,7 @@ impl SourceStatus {
 }
 
 fn parse_action(request: &v1::SteerSourceRequest) -> Result<SourceChange, ApiError> {
-    bounded("reason", &request.reason)?;
+    check_reason("reason", &request.reason)?;
     match request.action.as_str() {
         "pause" => Ok(SourceChange::Pause(true)),
         "resume" => Ok(SourceChange::Pause(false)),

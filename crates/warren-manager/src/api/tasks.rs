@@ -1,7 +1,7 @@
 //! Calls that list tasks, read their output and run commands in them.
 
 use super::actor::principal;
-use super::{Api, CALL_TIMEOUT, Look, RpcResult, lookup};
+use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use futures::stream::BoxStream;
 use tonic::{Request, Status, Streaming};
 use v1::tasks_server::Tasks;
@@ -22,7 +22,7 @@ impl Tasks for Api {
     async fn logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let principal = principal(&request);
         let request = request.into_inner();
-        self.call("Logs", CALL_TIMEOUT, Box::pin(self.lines(request, principal))).await
+        self.call("Logs", CALL_TIMEOUT, Box::pin(self.stream_logs(request, principal))).await
     }
 
     async fn exec(
@@ -31,30 +31,33 @@ impl Tasks for Api {
     ) -> RpcResult<Self::ExecStream> {
         let principal = principal(&request);
         let requests = request.into_inner();
-        self.call("Exec", CALL_TIMEOUT, Box::pin(self.executed(requests, principal))).await
+        self.call("Exec", CALL_TIMEOUT, Box::pin(self.start_exec(requests, principal))).await
     }
 }
 
-fn list(look: &Look, asked: v1::ListTasksRequest) -> Result<v1::ListTasksResponse, ApiError> {
-    let state = &look.state;
-    let node = match asked.node_id.as_str() {
+fn list(
+    snapshot: &Snapshot,
+    request: v1::ListTasksRequest,
+) -> Result<v1::ListTasksResponse, ApiError> {
+    let state = &snapshot.state;
+    let node = match request.node_id.as_str() {
         "" => None,
         text => Some(lookup::node(state, text)?.id),
     };
-    let mut services = match asked.service_id.as_str() {
+    let mut services = match request.service_id.as_str() {
         "" => state.services().cloned().collect(),
         text => vec![lookup::service(state, text)?],
     };
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
 
-    let sources = look.sources();
+    let sources = snapshot.sources();
     let node_id = node.map(|id| id.to_string());
     let on_node = |task: &v1::Task| node_id.as_ref().is_none_or(|id| task.node_id == *id);
 
     let mut tasks = Vec::new();
     for service in &services {
         tasks.extend(sources.tasks_of(service).into_iter().filter(on_node));
-        if asked.include_runs {
+        if request.include_runs {
             let of_runs = service.runs.kept.iter().rev().filter_map(|run| state.task(run.task?));
             tasks.extend(of_runs.map(|task| sources.task(task)).filter(on_node));
         }

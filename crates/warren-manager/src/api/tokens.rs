@@ -3,7 +3,7 @@
 
 use super::nodes::node_labels;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, RpcResult, proposed};
+use super::{Api, CALL_TIMEOUT, RpcResult, propose_error};
 use crate::access::opens_calls;
 use crate::wall_clock::wall_now;
 use std::collections::BTreeSet;
@@ -41,31 +41,31 @@ struct NewToken {
 }
 
 impl Api {
-    pub(super) async fn make_token(
+    pub(super) async fn issue_join_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> RpcResult<v1::CreateJoinTokenResponse> {
         let issued = &OnceLock::new();
-        let make = |asked: v1::CreateJoinTokenRequest, author: Author| async move {
-            let role = text("role", &asked.role)?;
-            let labels = node_labels("labels", asked.labels)?;
+        let apply = |request: v1::CreateJoinTokenRequest, author: Author| async move {
+            let role = text("role", &request.role)?;
+            let labels = node_labels("labels", request.labels)?;
             let new_token =
-                self.generate_token(asked.lifetime_ms, JOIN_LIFETIME, JOIN_LIFETIME_MAX).await?;
+                self.generate_token(request.lifetime_ms, JOIN_LIFETIME, JOIN_LIFETIME_MAX).await?;
             let by = || author.by.clone();
             let hash = new_token.secret.hash();
             let expires = new_token.expires;
             let token = JoinToken { hash, role, labels, expires, by: by() };
 
-            if asked.rotate {
+            if request.rotate {
                 // Revocation is idempotent, so this is safe to retry.
                 let revoke = Command::RevokeJoinTokens { role, by: by() };
-                self.manager.raft.write(revoke).await.map_err(proposed)??;
+                self.manager.raft.write(revoke).await.map_err(propose_error)??;
             }
-            let written = self.commit(&author, Command::AddJoinToken { token }).await?;
+            let written = self.commit_as(&author, Command::AddJoinToken { token }).await?;
             Ok(keep_for_response(written, issued, new_token))
         };
 
-        let show = |_: &Written| {
+        let respond = |_: &Written| {
             let issued = issued.get().ok_or_else(|| response_lost("`warren cluster token`"))?;
             let authority = issued.authority;
             let secret = issued.secret.clone();
@@ -75,31 +75,31 @@ impl Api {
                 managers: self.addresses(),
             })
         };
-        self.write("CreateJoinToken", CALL_TIMEOUT, request, make, show).await
+        self.write("CreateJoinToken", CALL_TIMEOUT, request, apply, respond).await
     }
 
-    pub(super) async fn make_access(
+    pub(super) async fn issue_access_token(
         &self,
         request: Request<v1::CreateAccessTokenRequest>,
     ) -> RpcResult<v1::CreateAccessTokenResponse> {
         let issued = &OnceLock::new();
-        let make = |asked: v1::CreateAccessTokenRequest, author: Author| async move {
-            let name = access_name(&asked.name)?;
-            let roles = access_roles(&asked.roles)?;
-            let scope = super::scoped::parse(&asked, &roles)?;
+        let apply = |request: v1::CreateAccessTokenRequest, author: Author| async move {
+            let name = access_name(&request.name)?;
+            let roles = access_roles(&request.roles)?;
+            let scope = super::scoped::parse(&request, &roles)?;
             let new_token = self
-                .generate_token(asked.lifetime_ms, ACCESS_LIFETIME, ACCESS_LIFETIME_MAX)
+                .generate_token(request.lifetime_ms, ACCESS_LIFETIME, ACCESS_LIFETIME_MAX)
                 .await?;
             let hash = new_token.secret.hash();
             let expires = new_token.expires;
             let token = AccessToken { name, hash, roles, scope, expires, by: author.by.clone() };
 
-            let written = self.commit(&author, Command::AddAccessToken { token }).await?;
+            let written = self.commit_as(&author, Command::AddAccessToken { token }).await?;
             Ok(keep_for_response(written, issued, new_token))
         };
 
         let name = request.get_ref().name.clone();
-        let show = |_: &Written| {
+        let respond = |_: &Written| {
             let again = format!("`warren token rm {name}` and `warren token create {name}`");
             let issued = issued.get().ok_or_else(|| response_lost(&again))?;
             let authority = issued.authority;
@@ -110,11 +110,11 @@ impl Api {
                 managers: self.addresses(),
             })
         };
-        self.write("CreateAccessToken", CALL_TIMEOUT, request, make, show).await
+        self.write("CreateAccessToken", CALL_TIMEOUT, request, apply, respond).await
     }
 
     pub(super) async fn access_tokens(&self) -> Result<v1::ListAccessTokensResponse, ApiError> {
-        let state = self.look().await?.state;
+        let state = self.linearizable_read().await?.state;
         let now = wall_now();
         let valid = state.access_tokens().filter(|token| token.expires > now);
         let tokens = valid.map(|token| v1::AccessTokenInfo {
@@ -151,8 +151,8 @@ impl Api {
             ));
         }
 
-        let look = self.look().await?;
-        let trust = look.state.trust().ok_or_else(|| {
+        let snapshot = self.linearizable_read().await?;
+        let trust = snapshot.state.trust().ok_or_else(|| {
             ApiError::unavailable("the cluster has no authority yet: try again shortly")
         })?;
 
@@ -165,7 +165,7 @@ impl Api {
 
     /// The managers' addresses. Those that are up come first, because users are shown the first one.
     fn addresses(&self) -> Vec<String> {
-        let mut managers = self.glance().managers();
+        let mut managers = self.local_read().managers();
         managers.retain(|manager| !manager.address.is_empty());
         managers.sort_by_key(|manager| !manager.up);
         managers.into_iter().map(|manager| manager.address).collect()
@@ -179,7 +179,7 @@ fn keep_for_response(
     new_token: NewToken,
 ) -> Written {
     let hash = new_token.secret.hash();
-    let state = &written.look.state;
+    let state = &written.snapshot.state;
     let is_kept = state.join_tokens().any(|token| token.hash == hash)
         || state.access_tokens().any(|token| token.hash == hash);
     if is_kept {

@@ -33,7 +33,7 @@ impl Api {
         &self,
         text: &str,
     ) -> Result<BoxStream<'static, Result<WatchTrafficResponse, Status>>, ApiError> {
-        let service = lookup::service(&self.look().await?.state, text)?;
+        let service = lookup::service(&self.linearizable_read().await?.state, text)?;
         let name = &service.spec.name;
         if !service.spec.is_proxied() {
             let message =
@@ -61,7 +61,7 @@ impl Api {
         &self,
         text: &str,
     ) -> Result<GetTrafficHistoryResponse, ApiError> {
-        let service = lookup::service(&self.look().await?.state, text)?;
+        let service = lookup::service(&self.linearizable_read().await?.state, text)?;
         let now = self.manager.raft.now();
         let samples = self.manager.watched.history(&service.spec.name, now);
         Ok(GetTrafficHistoryResponse { samples })

@@ -146,6 +146,7 @@ fn apply_shorthand(
             }
         }
     }
+
     let count =
         |field, count: Option<i32>| count.map(|n| number(field, n.into(), u32::MAX)).transpose();
     let seconds = |field, seconds: Option<i64>| {
@@ -172,6 +173,7 @@ fn apply_shorthand(
     if let Some(action) = config.failure_action.as_ref().filter(|action| !action.is_empty()) {
         update.failure_action = text("update_config.failure_action", action)?;
     }
+
     let steps = config.canary_steps.iter().map(|percent| weight("canary_steps", *percent));
     update.shape_canary(
         &steps.collect::<Result<Vec<_>, _>>()?,

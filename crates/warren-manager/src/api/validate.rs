@@ -18,8 +18,8 @@ impl Api {
         principal: &Principal,
         last: &mut String,
     ) -> Result<v1::ValidateServicesResponse, ApiError> {
-        let look = self.look().await?;
-        let mut state = State::clone(&look.state);
+        let snapshot = self.linearizable_read().await?;
+        let mut state = State::clone(&snapshot.state);
         let skip_resolve = request.skip_resolve;
         if skip_resolve {
             state.forget_image_policy();
@@ -38,7 +38,7 @@ impl Api {
             {
                 self.check_policy_on(&mut state, spec).await?;
             }
-            state.apply(Entry { index, at: look.now, wall: wall_now(), command })?;
+            state.apply(Entry { index, at: snapshot.now, wall: wall_now(), command })?;
 
             // A large file must not starve other tasks on this thread.
             tokio::task::yield_now().await;
@@ -68,7 +68,7 @@ impl Api {
             skip_resolve,
             ..Default::default()
         };
-        let spec = self.intent(principal, state, &service, &request, &mut None).await?;
+        let spec = self.resolved_spec(principal, state, &service, &request, &mut None).await?;
         Ok(Command::UpdateService {
             service: service.id,
             expect: service.generation,

@@ -1,17 +1,17 @@
 //! Shows the stored revisions of a service.
 
-use super::{Look, lookup};
+use super::{Snapshot, lookup};
 use warren_core::id::RevisionNumber;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
 /// Returns one revision.
 pub(super) fn one(
-    look: &Look,
-    asked: v1::GetServiceVersionRequest,
+    snapshot: &Snapshot,
+    request: v1::GetServiceVersionRequest,
 ) -> Result<v1::GetServiceVersionResponse, ApiError> {
-    let service = lookup::service(&look.state, &asked.service_id)?;
-    let number = match asked.version {
+    let service = lookup::service(&snapshot.state, &request.service_id)?;
+    let number = match request.version {
         0 => service.current,
         version => RevisionNumber(version),
     };
@@ -22,17 +22,17 @@ pub(super) fn one(
         let hint = format!("`warren service versions {}` shows them", service.spec.name);
         ApiError::new(Code::NotFound, message).hint(hint)
     })?;
-    let revision = look.sources().revision(&service, revision);
+    let revision = snapshot.sources().revision(&service, revision);
     Ok(v1::GetServiceVersionResponse { revision: Some(revision) })
 }
 
 /// Returns all revisions, newest first.
 pub(super) fn all(
-    look: &Look,
-    asked: v1::ListVersionsRequest,
+    snapshot: &Snapshot,
+    request: v1::ListVersionsRequest,
 ) -> Result<v1::ListVersionsResponse, ApiError> {
-    let service = lookup::service(&look.state, &asked.service_id)?;
-    let sources = look.sources();
+    let service = lookup::service(&snapshot.state, &request.service_id)?;
+    let sources = snapshot.sources();
     let newest_first = service.revisions.values().rev();
     let revisions = newest_first.map(|revision| sources.revision(&service, revision)).collect();
     Ok(v1::ListVersionsResponse { revisions })

@@ -1,7 +1,7 @@
 //! Calls that show, create and delete volumes.
 
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, Look, RESOLVE_CALL_TIMEOUT, RpcResult, lookup};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use crate::access::Permission;
 use tonic::Request;
 use v1::volumes_server::Volumes;
@@ -18,10 +18,10 @@ impl Volumes for Api {
         request: Request<v1::CreateVolumeRequest>,
     ) -> RpcResult<v1::CreateVolumeResponse> {
         let name = request.get_ref().name.clone();
-        let make = |asked: v1::CreateVolumeRequest, author: Author| async move {
-            let name: VolumeName = text("name", &asked.name)?;
-            let state = self.look().await?.state;
-            let node = match (asked.node_id.as_str(), asked.all_nodes) {
+        let apply = |request: v1::CreateVolumeRequest, author: Author| async move {
+            let name: VolumeName = text("name", &request.name)?;
+            let state = self.linearizable_read().await?.state;
+            let node = match (request.node_id.as_str(), request.all_nodes) {
                 ("", true) => None,
                 ("", false) => {
                     let problem = "is empty: name the node that has the data, or will have it";
@@ -35,7 +35,7 @@ impl Volumes for Api {
             };
 
             self.may_change_volume(&author.principal, &state, &name)?;
-            let change = match (asked.adopt, node) {
+            let change = match (request.adopt, node) {
                 (false, node) => VolumeChange::Created(node),
                 (true, None) => {
                     return Err(ApiError::field("adopt", "needs the node that has the volume"));
@@ -51,20 +51,20 @@ impl Volumes for Api {
             self.change_volume(&author, name, change).await
         };
 
-        let show = |written: &Written| {
-            let volume = written.look.volume(&text("name", &name)?)?;
+        let respond = |written: &Written| {
+            let volume = written.snapshot.volume(&text("name", &name)?)?;
             Ok(v1::CreateVolumeResponse { volume: Some(volume) })
         };
-        self.write("CreateVolume", CALL_TIMEOUT, request, make, show).await
+        self.write("CreateVolume", CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn list_volumes(
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> RpcResult<v1::ListVolumesResponse> {
-        self.read("ListVolumes", request, |look, _| {
-            let sources = look.sources();
-            let volumes = look.state.volumes().map(|volume| sources.volume(volume)).collect();
+        self.read("ListVolumes", request, |snapshot, _| {
+            let sources = snapshot.sources();
+            let volumes = snapshot.state.volumes().map(|volume| sources.volume(volume)).collect();
             Ok(v1::ListVolumesResponse { volumes })
         })
         .await
@@ -74,8 +74,8 @@ impl Volumes for Api {
         &self,
         request: Request<v1::GetVolumeRequest>,
     ) -> RpcResult<v1::GetVolumeResponse> {
-        self.read("GetVolume", request, |look, asked| {
-            let volume = look.volume(&text("name", &asked.name)?)?;
+        self.read("GetVolume", request, |snapshot, request| {
+            let volume = snapshot.volume(&text("name", &request.name)?)?;
             Ok(v1::GetVolumeResponse { volume: Some(volume) })
         })
         .await
@@ -85,9 +85,9 @@ impl Volumes for Api {
         &self,
         request: Request<v1::DeleteVolumeRequest>,
     ) -> RpcResult<v1::DeleteVolumeResponse> {
-        let make = |asked: v1::DeleteVolumeRequest, author: Author| async move {
-            let name: VolumeName = text("name", &asked.name)?;
-            self.look().await?.state.unused_volume(&name)?;
+        let apply = |request: v1::DeleteVolumeRequest, author: Author| async move {
+            let name: VolumeName = text("name", &request.name)?;
+            self.linearizable_read().await?.state.unused_volume(&name)?;
             // Services that the caller can't see may use it too.
             let state = self.state();
             let volume = state.unused_volume(&name)?;
@@ -111,22 +111,22 @@ impl Volumes for Api {
             self.change_volume(&author, name, VolumeChange::Deleted).await
         };
 
-        let show = |_: &Written| Ok(v1::DeleteVolumeResponse {});
-        self.write("DeleteVolume", RESOLVE_CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::DeleteVolumeResponse {});
+        self.write("DeleteVolume", RESOLVE_CALL_TIMEOUT, request, apply, respond).await
     }
 
     async fn forget_volume(
         &self,
         request: Request<v1::ForgetVolumeRequest>,
     ) -> RpcResult<v1::ForgetVolumeResponse> {
-        let make = |asked: v1::ForgetVolumeRequest, author: Author| async move {
-            let name: VolumeName = text("name", &asked.name)?;
-            self.look().await?;
+        let apply = |request: v1::ForgetVolumeRequest, author: Author| async move {
+            let name: VolumeName = text("name", &request.name)?;
+            self.linearizable_read().await?;
             self.may_change_volume(&author.principal, &self.state(), &name)?;
             self.change_volume(&author, name, VolumeChange::Forgotten).await
         };
-        let show = |_: &Written| Ok(v1::ForgetVolumeResponse {});
-        self.write("ForgetVolume", CALL_TIMEOUT, request, make, show).await
+        let respond = |_: &Written| Ok(v1::ForgetVolumeResponse {});
+        self.write("ForgetVolume", CALL_TIMEOUT, request, apply, respond).await
     }
 }
 
@@ -138,11 +138,11 @@ impl Api {
         change: VolumeChange,
     ) -> Result<Written, ApiError> {
         let by = author.by.clone();
-        self.commit(author, Command::ChangeVolume { name, change, by }).await
+        self.commit_as(author, Command::ChangeVolume { name, change, by }).await
     }
 }
 
-impl Look {
+impl Snapshot {
     /// Renders one volume.
     pub(super) fn volume(&self, name: &VolumeName) -> Result<v1::Volume, ApiError> {
         let volume = self.state.volume(name).ok_or_else(|| Rejection::NoVolume(name.clone()))?;

@@ -2,7 +2,7 @@
 //! ones, and nothing is queued for it.
 
 use super::metrics::OpenStream;
-use super::{Api, Look, errors};
+use super::{Api, Snapshot, errors};
 use crate::leader::term::Published;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -44,7 +44,7 @@ struct Watch<P> {
     /// The rollout that the caller named.
     rollout: Option<RolloutId>,
     /// Whether the caller has permission to deploy.
-    deploys: bool,
+    may_deploy: bool,
     states: watch::Receiver<Arc<State>>,
     published: watch::Receiver<Option<Arc<Published>>>,
     /// The last message, without the fields that change with time alone.
@@ -56,17 +56,17 @@ struct Watch<P> {
 
 impl Api {
     /// Sends the current message, and another one after each change until the service is deleted.
-    pub(super) fn watched<P: WatchMessage>(
+    pub(super) fn stream_changes<P: WatchMessage>(
         &self,
         id: ServiceId,
         rollout: Option<RolloutId>,
-        deploys: bool,
+        may_deploy: bool,
     ) -> BoxStream<'static, Result<P, Status>> {
         let watch = Watch {
             api: self.clone(),
             id,
             rollout,
-            deploys,
+            may_deploy,
             states: self.manager.raft.state(),
             published: self.manager.published.clone(),
             last: None,
@@ -117,9 +117,9 @@ impl<P: WatchMessage> Watch<P> {
     fn render(&mut self) -> (P, bool) {
         self.states.mark_unchanged();
         self.published.mark_unchanged();
-        let look = Look { deploys: self.deploys, ..self.api.glance() };
-        let service = look.state.service(self.id).map(AsRef::as_ref);
-        let message = P::of(look.state.applied().0, service, self.rollout, &look.sources());
+        let snapshot = Snapshot { may_deploy: self.may_deploy, ..self.api.local_read() };
+        let service = snapshot.state.service(self.id).map(AsRef::as_ref);
+        let message = P::of(snapshot.state.applied().0, service, self.rollout, &snapshot.sources());
         (message, service.is_none())
     }
 }

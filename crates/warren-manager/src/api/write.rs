@@ -2,7 +2,7 @@
 //! it's applied once, and every retry gets the original result.
 
 use super::actor::principal;
-use super::{Api, Look, RpcResult, dashboard, lookup, proposed};
+use super::{Api, RpcResult, Snapshot, dashboard, lookup, propose_error};
 use crate::access::{Permission, Principal};
 use std::cell::Cell;
 use std::time::Duration;
@@ -90,19 +90,19 @@ pub(super) struct Written {
     /// The changed object, as it was right after the command.
     record: Option<Record>,
     /// The state right after the change, or a later one.
-    pub(super) look: Look,
+    pub(super) snapshot: Snapshot,
 }
 
 impl Written {
     /// The changed service.
     pub(super) fn service(&self) -> Result<v1::Service, ApiError> {
-        Ok(self.look.sources().service(self.service_record()?))
+        Ok(self.snapshot.sources().service(self.service_record()?))
     }
 
     /// The rollout that was started or acted on. A retry returns the same one, even if it has since ended.
     pub(super) fn rollout(&self) -> Result<v1::Rollout, ApiError> {
         let id = if let Applied::Rollout { id, .. } = &self.applied { Some(*id) } else { None };
-        self.look.rollout(self.service_record()?, id)
+        self.snapshot.rollout(self.service_record()?, id)
     }
 
     fn service_record(&self) -> Result<&Service, ApiError> {
@@ -116,7 +116,7 @@ impl Written {
     pub(super) fn freeze(&self, service: &str) -> Option<v1::Freeze> {
         match &self.applied {
             Applied::Freeze { replaced: Some(freeze) } => {
-                let service = lookup::service(&self.look.state, service).ok();
+                let service = lookup::service(&self.snapshot.state, service).ok();
                 let name = service.map(|service| service.spec.name.to_string());
                 Some(render::freeze(freeze, &name.unwrap_or_default()))
             }
@@ -127,7 +127,7 @@ impl Written {
     /// The changed node.
     pub(super) fn node(&self) -> Result<v1::Node, ApiError> {
         match &self.record {
-            Some(Record::Node(node)) => Ok(self.look.node(node)),
+            Some(Record::Node(node)) => Ok(self.snapshot.node(node)),
             Some(Record::Service(_) | Record::File(_)) | None => Err(gone()),
         }
     }
@@ -138,7 +138,7 @@ impl Written {
             Some(Record::File(file)) => file,
             Some(Record::Service(_) | Record::Node(_)) | None => return Err(gone()),
         };
-        Ok(convert::file::info(&self.look.state, file))
+        Ok(convert::file::info(&self.snapshot.state, file))
     }
 }
 
@@ -148,15 +148,15 @@ fn gone() -> ApiError {
 }
 
 impl Api {
-    /// Handles a mutating call. `make` applies the change, and `show` builds the response, both for the original
+    /// Handles a mutating call. `apply` applies the change, and `respond` builds the response, both for the original
     /// request and for retries.
     pub(super) async fn write<M, W, T>(
         &self,
         method: &'static str,
         limit: Duration,
         request: tonic::Request<M>,
-        make: impl FnOnce(M, Author) -> W + Send,
-        show: impl FnOnce(&Written) -> Result<T, ApiError> + Send,
+        apply: impl FnOnce(M, Author) -> W + Send,
+        respond: impl FnOnce(&Written) -> Result<T, ApiError> + Send,
     ) -> RpcResult<T>
     where
         M: Message,
@@ -165,16 +165,16 @@ impl Api {
         let work = Box::pin(async {
             let author = Author::of(method, &request)?;
             if let Some(earlier) = self.earlier_result(&author) {
-                return show(&earlier?);
+                return respond(&earlier?);
             }
 
             let written =
-                match self.with_leader_check(make(request.into_inner(), author.clone())).await {
+                match self.with_leader_check(apply(request.into_inner(), author.clone())).await {
                     Ok(written) => written,
                     // A concurrent duplicate of the request may have succeeded in the meantime.
                     Err(error) => self.earlier_result(&author).unwrap_or(Err(error))?,
                 };
-            show(&written)
+            respond(&written)
         });
         self.call(method, limit, work).await
     }
@@ -187,13 +187,13 @@ impl Api {
         let change = async { (change.await, STAGE.with(Cell::get)) };
         let (result, stage) = STAGE.scope(Cell::new(Stage::Started), change).await;
         if stage == Stage::Unconfirmed {
-            self.look().await?;
+            self.linearizable_read().await?;
         }
         result
     }
 
     /// Commits a command, at most once per request ID. Rejects it if the caller may not change the dashboard's service.
-    pub(super) async fn commit(
+    pub(super) async fn commit_as(
         &self,
         author: &Author,
         command: Command,
@@ -213,20 +213,22 @@ impl Api {
             None => command,
         };
         let _ = STAGE.try_with(|stage| stage.set(Stage::Proposed));
-        let outcome = self.manager.raft.write(command).await.map_err(proposed)?;
+        let outcome = self.manager.raft.write(command).await.map_err(propose_error)?;
         let (applied, record) = outcome?;
 
-        let look = Look { deploys: author.principal.may(Permission::Deploy), ..self.glance() };
-        Ok(Written { applied, record, look })
+        let snapshot =
+            Snapshot { may_deploy: author.principal.may(Permission::Deploy), ..self.local_read() };
+        Ok(Written { applied, record, snapshot })
     }
 
     /// Returns the result of an earlier request with the same id.
     fn earlier_result(&self, author: &Author) -> Option<Result<Written, ApiError>> {
-        let look = Look { deploys: author.principal.may(Permission::Deploy), ..self.glance() };
-        let outcome = look.state.outcome(author.request.as_ref()?)?;
+        let snapshot =
+            Snapshot { may_deploy: author.principal.may(Permission::Deploy), ..self.local_read() };
+        let outcome = snapshot.state.outcome(author.request.as_ref()?)?;
         Some(outcome.map_err(Rejection::into).map(|applied| {
-            let record = look.state.record_of(&applied);
-            Written { applied, record, look }
+            let record = snapshot.state.record_of(&applied);
+            Written { applied, record, snapshot }
         }))
     }
 }

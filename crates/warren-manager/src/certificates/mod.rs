@@ -93,7 +93,7 @@ impl CertificateLoop {
     fn look(&mut self) {
         let state = Arc::clone(&self.raft.state().borrow());
         // Entry points would lose the certificates that this manager cannot open yet.
-        if !self.secrets.can_open(&state) {
+        if !self.secrets.can_unseal(&state) {
             return;
         }
         let hosts = state.https_hosts();

@@ -63,6 +63,6 @@ pub(crate) fn open(
     let (version, body) = newest(state, name).ok_or_else(|| {
         refuse(format!("there is no secret {name}: `htpasswd -nB USER | warren secret create {name} -` creates it"))
     })?;
-    let text = secrets.open(FileKind::Secret, name, version, body)?;
+    let text = secrets.unseal_file(FileKind::Secret, name, version, body)?;
     htpasswd::parse(&text).map_err(|why| refuse(format!("secret {name}: {why}")))
 }

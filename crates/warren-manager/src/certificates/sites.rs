@@ -112,7 +112,7 @@ pub(crate) fn open(
             })?;
             let content = secret.versions.get(&secret.newest);
             let content = content.ok_or_else(|| refuse(format!("secret {name} is empty")))?;
-            let text = secrets.open(FileKind::Secret, name, secret.newest, &content.body)?;
+            let text = secrets.unseal_file(FileKind::Secret, name, secret.newest, &content.body)?;
             fitting(&text, host).map_err(|why| refuse(format!("secret {name}: {why}")))
         }
         RouteTls::Auto | RouteTls::Inherit | RouteTls::Off => {

@@ -47,7 +47,7 @@ impl MetricClient {
         let newest =
             secret.and_then(|secret| Some((secret.newest, secret.versions.get(&secret.newest)?)));
         let (version, content) = newest.ok_or_else(|| format!("there is no secret {name}"))?;
-        let opened = self.secrets.open(FileKind::Secret, name, version, &content.body);
+        let opened = self.secrets.unseal_file(FileKind::Secret, name, version, &content.body);
         let opened = opened.map_err(|error| error.to_string())?;
         let text =
             std::str::from_utf8(&opened).map_err(|_| format!("secret {name} is not text"))?;

@@ -2,7 +2,7 @@
 
 use crate::access::token_bucket::{NodeBuckets, TokenBucket};
 use crate::access::{AuthThrottle, Principal, Remote};
-use crate::api::{check_leave, proposed};
+use crate::api::{check_leave, propose_error};
 use crate::leader::ManagerHandle;
 use crate::leader::raft_membership;
 use crate::wall_clock::wall_now;
@@ -201,7 +201,7 @@ impl NodeCa {
         }
         self.tries.wrong(from)?;
         // A leader that has just been elected may not have applied the token yet.
-        self.raft.barrier().await.map_err(proposed)?;
+        self.raft.barrier().await.map_err(propose_error)?;
         let role = self.state().role_of_token(hash, wall_now());
         role.map(drop).map_err(|refused| ApiError::from(refused).into())
     }
@@ -235,7 +235,7 @@ impl NodeCa {
         let from = from.map(|address| address.to_string()).unwrap_or_default();
         let by = Actor { name: "a join token".to_owned(), from };
         let command = Command::JoinNode { token: secret.hash(), key, facts, subnet, labels, by };
-        let joined = self.raft.write(command).await.map_err(proposed)?;
+        let joined = self.raft.write(command).await.map_err(propose_error)?;
         let (Applied::Node { id: node }, _) = joined.map_err(ApiError::from)? else {
             return Err(ApiError::new(Code::Internal, "the join gave no node").into());
         };
@@ -338,7 +338,7 @@ impl NodeCa {
         if let Some(node) = self.state().node_with_key(&key.to_string()) {
             self.buckets.take(node.id, 1)?;
         }
-        self.raft.barrier().await.map_err(proposed)?;
+        self.raft.barrier().await.map_err(propose_error)?;
         let state = self.state();
         let node = state.node_with_key(&key.to_string()).cloned();
         let node = node.ok_or_else(|| ApiError::new(Code::NotFound, "it is no longer a node"))?;
@@ -350,7 +350,7 @@ impl NodeCa {
         let tasks = state.tasks_on(node.id).filter(|task| task.is_live()).count();
         if request.done {
             let force = true;
-            self.agree(Command::RemoveNode { node: node.id, force, by }).await?;
+            self.commit(Command::RemoveNode { node: node.id, force, by }).await?;
         } else {
             if !request.force {
                 state.check_without_volumes(node.id)?;
@@ -361,11 +361,11 @@ impl NodeCa {
             if node.availability != Availability::Drain {
                 let availability = Availability::Drain;
                 let (node, within) = (node.id, None);
-                self.agree(Command::SetAvailability { node, availability, within, by }).await?;
+                self.commit(Command::SetAvailability { node, availability, within, by }).await?;
             } else if tasks == 0 && node.role == Role::Manager {
                 raft_membership::transfer_leadership_first(&self.raft, node.id).await?;
                 let role = Role::Worker;
-                self.agree(Command::SetRole { node: node.id, role, by }).await?;
+                self.commit(Command::SetRole { node: node.id, role, by }).await?;
                 warning = raft_membership::warning(&self.raft, node.id);
             }
         }
@@ -379,8 +379,8 @@ impl NodeCa {
         })
     }
 
-    async fn agree(&self, command: Command) -> Result<(), ApiError> {
-        self.raft.write(command).await.map_err(proposed)??;
+    async fn commit(&self, command: Command) -> Result<(), ApiError> {
+        self.raft.write(command).await.map_err(propose_error)??;
         Ok(())
     }
 }
@@ -436,7 +436,7 @@ impl Membership for NodeCa {
         _request: Request<internal::GetManagersRequest>,
     ) -> Result<Response<v1::Managers>, Status> {
         // An outdated list could still name a manager that was stolen and removed.
-        self.raft.barrier().await.map_err(|error| Status::from(proposed(error)))?;
+        self.raft.barrier().await.map_err(|error| Status::from(propose_error(error)))?;
         Ok(Response::new(managers::message(&self.state(), &self.raft.status())))
     }
 }

@@ -130,7 +130,7 @@ impl internal::sessions_server::Sessions for Sessions {
         self.limit(principal.as_ref(), 1)?;
         let raft = &self.manager.raft;
         let (state, own) = (Arc::clone(&raft.state().borrow()), raft.status().node);
-        let content = self.manager.secrets.hand_out(&state, principal.as_ref(), own, &request);
+        let content = self.manager.secrets.file_for_node(&state, principal.as_ref(), own, &request);
         let outcome = if content.is_ok() { "given" } else { "refused" };
         metrics::warren_files_fetched_total(outcome).increment(1);
         let mut content = content?;
@@ -146,7 +146,7 @@ impl internal::sessions_server::Sessions for Sessions {
         let task = text("task_id", &request.get_ref().task_id).map_err(ApiError::from)?;
         let raft = &self.manager.raft;
         let (state, own) = (Arc::clone(&raft.state().borrow()), raft.status().node);
-        let login = self.manager.secrets.hand_out_login(&state, principal, own, task)?;
+        let login = self.manager.secrets.login_for_node(&state, principal, own, task)?;
         Ok(Response::new(internal::FetchRegistryLoginResponse { login }))
     }
 

@@ -1,7 +1,7 @@
 //! Audits the traffic splits that root set directly on nodes while the leader was unreachable.
 
 use crate::access::Principal;
-use crate::api::proposed;
+use crate::api::propose_error;
 use std::time::Duration;
 use warren_core::command::{Command, Witnessed};
 use warren_core::objects::service::Actor;
@@ -50,6 +50,8 @@ pub(crate) async fn record(
     let detail = format!("{shares} for {seconds}s, by {user}, while no leader responded");
     let (action, target) = (Witnessed::TrafficSet, service.to_string());
     let command = Command::Witness { by, action, target, detail };
-    raft.write(Command::Once { request, command: Box::new(command) }).await.map_err(proposed)??;
+    raft.write(Command::Once { request, command: Box::new(command) })
+        .await
+        .map_err(propose_error)??;
     Ok(())
 }

@@ -34,14 +34,14 @@ impl Reseal {
         loop {
             let state = self.raft.state().borrow().clone();
             // Without the newest key, every round would write the same secrets to the log, and change nothing.
-            if self.secrets.can_open(&state) {
-                self.seal_again(&state).await;
+            if self.secrets.can_unseal(&state) {
+                self.reseal(&state).await;
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn seal_again(&self, state: &State) {
+    async fn reseal(&self, state: &State) {
         for commands in [self.secrets(state), self.certificates(state), self.logins(state)] {
             match commands {
                 Ok(commands) if commands.is_empty() => {}
@@ -67,14 +67,13 @@ impl Reseal {
     fn logins(&self, state: &State) -> Result<Vec<Command>, ApiError> {
         // A password may have 16 KiB.
         let logins = state.logins_sealed_before().take(BATCH_BYTES >> 14).map(|(prefix, login)| {
-            let password = self.secrets.seal_again(&prefix.purpose(), &login.password)?;
+            let password = self.secrets.reseal(&prefix.purpose(), &login.password)?;
             let (prefix, change) = (prefix.clone(), LoginChange::Resealed(password));
             Ok(Command::ChangeLogin { prefix, change, by: Actor::warren() })
         });
         let sources = state.sources_sealed_before().take(BATCH_BYTES >> 14).map(|source| {
             let (name, old) = (source.name.clone(), &source.settings.credential);
-            let change =
-                SourceChange::Resealed(self.secrets.seal_again(&Source::purpose(&name), old)?);
+            let change = SourceChange::Resealed(self.secrets.reseal(&Source::purpose(&name), old)?);
             Ok(Command::ChangeSource { name, change: Box::new(change), by: Actor::warren() })
         });
         logins.chain(sources).collect()
@@ -83,12 +82,11 @@ impl Reseal {
     /// Seals the private keys of certificates and the ACME account with the current key.
     fn certificates(&self, state: &State) -> Result<Vec<Command>, ApiError> {
         let keys = state.certificates_sealed_before().map(|(host, key)| {
-            let key = self.secrets.seal_again(&IssuedCertificate::purpose(host), key)?;
+            let key = self.secrets.reseal(&IssuedCertificate::purpose(host), key)?;
             Ok(CertificateChange::Resealed { host: host.clone(), key })
         });
         let account = state.account_sealed_before().map(|account| {
-            let credentials =
-                self.secrets.seal_again(AcmeAccount::PURPOSE, &account.credentials)?;
+            let credentials = self.secrets.reseal(AcmeAccount::PURPOSE, &account.credentials)?;
             let directory = account.directory.clone();
             Ok(CertificateChange::Account(AcmeAccount { directory, credentials }))
         });
@@ -100,7 +98,7 @@ impl Reseal {
     fn batch(&self, state: &State) -> Result<Vec<Resealed>, ApiError> {
         let (mut bytes, mut batch) = (0, Vec::new());
         for (name, version, body) in state.sealed_before() {
-            let body = self.secrets.reseal(name, version, body)?;
+            let body = self.secrets.reseal_file(name, version, body)?;
             bytes += body.0.len();
             batch.push(Resealed { name: name.clone(), version, body });
             if bytes >= BATCH_BYTES {

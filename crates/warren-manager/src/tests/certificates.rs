@@ -36,7 +36,7 @@ fn certificate() -> String {
 pub(super) async fn create_routes(site: &Site, secrets: &Secrets) {
     let (kind, name, by) = (FileKind::Secret, FileName::parse("own").unwrap(), Actor::named("ann"));
     let text = certificate();
-    let body = secrets.close(kind, &name, FileVersion(1), text.as_bytes()).unwrap();
+    let body = secrets.seal_file(kind, &name, FileVersion(1), text.as_bytes()).unwrap();
     let file = NewVersion { kind, name, body, bytes: 1, by: by.clone() };
     site.apply(Command::CreateFile { file, labels: BTreeMap::new() }).await.unwrap();
     let mut spec = Box::new(service("web", 1));

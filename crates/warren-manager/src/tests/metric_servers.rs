@@ -24,7 +24,7 @@ async fn webhook_metric_fails_a_version() {
     let secrets = &site.handle.secrets;
     secrets.unlock(SealKeys::new(SealKey::generate().unwrap()), Zeroizing::default());
     let (kind, name, by) = (FileKind::Secret, FileName::parse("key").unwrap(), Actor::named("ann"));
-    let body = secrets.close(kind, &name, FileVersion(1), b"Bearer canary\n").unwrap();
+    let body = secrets.seal_file(kind, &name, FileVersion(1), b"Bearer canary\n").unwrap();
     let file = NewVersion { kind, name: name.clone(), body, bytes: 14, by };
     site.apply(Command::CreateFile { file, labels: BTreeMap::new() }).await.unwrap();
     let web = site.create("web", 1).await;

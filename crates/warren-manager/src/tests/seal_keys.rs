@@ -64,7 +64,7 @@ async fn secrets_are_resealed_once_the_leader_has_the_new_key() {
     let (_home, site, mut node) = with_node("a").await;
     let keys = new_keys();
     let (kind, name, by) = (FileKind::Secret, FileName::parse("db").unwrap(), Actor::named("ann"));
-    let body = sealer(&keys).close(kind, &name, FileVersion(1), b"old").unwrap();
+    let body = sealer(&keys).seal_file(kind, &name, FileVersion(1), b"old").unwrap();
     let file = NewVersion { kind, name, body, bytes: 3, by };
     site.apply(Command::CreateFile { file, labels: BTreeMap::new() }).await.unwrap();
     let newest = replace_key(&site, &keys).await;
