@@ -21,7 +21,7 @@ impl Health {
     }
 
     /// Checks this manager. `leading` says whether its loops run, and `wedged` names the loop that has failed.
-    pub(crate) fn look(raft: &Raft, leading: bool, wedged: Option<&'static str>) -> Self {
+    pub(crate) fn check(raft: &Raft, leading: bool, wedged: Option<&'static str>) -> Self {
         let status = raft.status();
         let mut problems: Vec<String> = status.fault.into_iter().collect();
         match status.leadership {

@@ -27,8 +27,8 @@ pub(crate) fn silence(status: &Status, manager: NodeId) -> Option<String> {
 pub(crate) fn missing(state: &State, status: &Status) -> Vec<String> {
     let is_silent = |id: &NodeId| silence(status, *id).is_some();
     let silent: Vec<_> = status.voters.iter().filter(|(id, _)| is_silent(id)).collect();
-    let answering = status.voters.len() - silent.len();
-    if answering > status.voters.len() / 2 {
+    let responsive = status.voters.len() - silent.len();
+    if responsive > status.voters.len() / 2 {
         return Vec::new();
     }
     let shown = silent.into_iter().map(|(id, address)| format!("{} ({address})", state.host(*id)));
@@ -75,10 +75,10 @@ pub(crate) fn message(state: &State, status: &Status) -> v1::Managers {
 fn known(node: &Node, status: &Status) -> Option<KnownManager> {
     let voter = status.voters.get(&node.id);
     let counted = voter.or_else(|| status.learners.get(&node.id)).filter(|at| !at.is_empty());
-    let told = SocketAddr::new(node.facts.address, node.facts.port);
+    let advertised = SocketAddr::new(node.facts.address, node.facts.port);
     let address = match node.facts.port {
         0 => counted?.clone(),
-        _ => told.to_string(),
+        _ => advertised.to_string(),
     };
     Some(KnownManager { node: node.id, address, key: node.key.clone(), votes: voter.is_some() })
 }

@@ -70,6 +70,7 @@ impl FreezeWindow {
         let incomplete = || FreezeWindowError::Incomplete(text.to_owned());
         let (fields, rest) = words.split_at_checked(FIELDS).ok_or_else(incomplete)?;
         let (length, reason) = rest.split_first().ok_or_else(incomplete)?;
+
         let refuse = |field, value: &str, why: String| FreezeWindowError::Field {
             window: text.to_owned(),
             field,
@@ -78,11 +79,15 @@ impl FreezeWindow {
         };
         let time = fields.join(" ");
         let opens = calendar::Calendar::parse(&time).map_err(|why| refuse("time", &time, why))?;
-        let known = humantime::parse_duration(length).ok();
-        let length =
-            known.filter(|known| (LENGTH_MIN..=LENGTH_MAX).contains(known)).ok_or_else(|| {
-                refuse("duration", length, "write 1m to 62d, as in 90m, 62h or 15d".to_owned())
-            })?;
+
+        let length = match humantime::parse_duration(length) {
+            Ok(length) if (LENGTH_MIN..=LENGTH_MAX).contains(&length) => length,
+            _ => {
+                let why = "write 1m to 62d, as in 90m, 62h or 15d".to_owned();
+                return Err(refuse("duration", length, why));
+            }
+        };
+
         let reason = reason.join(" ");
         if reason.is_empty() {
             return Err(incomplete());
@@ -117,8 +122,8 @@ pub(crate) fn is_window(freeze: &Freeze) -> bool {
 
 /// The command to propose at `now`, if any. `freeze` is the current freeze of all rollouts.
 fn due(windows: &[FreezeWindow], freeze: Option<&Freeze>, now: WallTime) -> Option<Command> {
-    let mine = freeze.is_none_or(is_window);
-    if !mine {
+    let is_manual = freeze.is_some_and(|freeze| !is_window(freeze));
+    if is_manual {
         return None;
     }
     // If a person has set a freeze since, `seen` is outdated and the command is refused.

@@ -24,24 +24,25 @@ pub(crate) struct Attached(Arc<Mutex<BTreeMap<(ServiceId, u32), Instant>>>);
 
 impl Attached {
     pub(crate) fn keep_alive(&self, service: ServiceId, number: u32) {
-        self.heard().insert((service, number), Instant::now());
+        self.last_seen().insert((service, number), Instant::now());
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<(ServiceId, u32), Instant>> {
+    fn last_seen(&self) -> MutexGuard<'_, BTreeMap<(ServiceId, u32), Instant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The commands that stop the runs of silent clients. A run counts from the first call that sees it.
     fn abandoned(&self, state: &State, now: Instant) -> Vec<Command> {
-        let mut heard = self.heard();
-        let before = std::mem::take(&mut *heard);
+        let mut last_seen = self.last_seen();
+        let before = std::mem::take(&mut *last_seen);
         let mut commands = Vec::new();
         for service in state.services() {
             for run in service.runs.live().filter(|run| run.attach.is_some()) {
-                let (service, number) = (service.id, run.number);
+                let service = service.id;
+                let number = run.number;
                 let at = before.get(&(service, number)).copied().unwrap_or(now);
                 if now.saturating_duration_since(at) < CLIENT_TIMEOUT {
-                    heard.insert((service, number), at);
+                    last_seen.insert((service, number), at);
                 } else {
                     let change = RunChange::Stop { number, by: Actor::warren() };
                     commands.push(Command::ChangeRuns { service, change });
@@ -54,12 +55,13 @@ impl Attached {
 
 /// Runs for one term of leadership. Each round starts from the state, so a failed proposal is repeated.
 pub(crate) async fn run(raft: Raft, attached: Attached) {
-    attached.heard().clear();
+    attached.last_seen().clear();
     loop {
         let state = Arc::clone(&raft.state().borrow());
         let mut commands = schedules::due(&state, wall_now());
         commands.extend(attached.abandoned(&state, Instant::now()));
         drop(state);
+
         let written =
             futures::future::join_all(commands.into_iter().map(|command| raft.write(command)));
         for error in written.await.into_iter().filter_map(Result::err) {

@@ -47,7 +47,7 @@ use warren_outbound::metric_server::MetricServers;
 use warren_raft::{Leadership, Raft};
 
 /// How often the watchdog checks the loops.
-const WATCH: Duration = Duration::from_secs(1);
+const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a reconciler round may take before it counts as stuck. Planning the largest cluster takes 2s, and a
 /// proposal times out after 10s.
 const ROUND_MAX: Duration = Duration::from_secs(60);
@@ -98,7 +98,7 @@ pub(crate) enum Ended {
     /// The process is shutting down.
     Stop,
     /// This manager lost leadership.
-    Led,
+    Deposed,
     /// A loop exited unexpectedly or is stuck.
     Broken(&'static str),
 }
@@ -108,7 +108,7 @@ impl Ended {
     pub(crate) fn broken(&self) -> Option<&'static str> {
         match self {
             Self::Broken(which) => Some(which),
-            Self::Stop | Self::Led => None,
+            Self::Stop | Self::Deposed => None,
         }
     }
 }
@@ -124,18 +124,17 @@ impl Manager {
         blobs: Blobs,
     ) -> (Self, ManagerHandle) {
         let leadership = raft.leadership();
-        let (term, term_seen) = watch::channel(None);
-        let (published, published_seen) = watch::channel(None);
-        let (wedged, wedged_seen) = watch::channel(None);
+        let (term, term_rx) = watch::channel(None);
+        let (published, published_rx) = watch::channel(None);
+        let (wedged, wedged_rx) = watch::channel(None);
         let secrets = Secrets::default();
-        let source_poller =
-            SourcePoller::new(raft.clone(), secrets.clone(), published_seen.clone());
+        let source_poller = SourcePoller::new(raft.clone(), secrets.clone(), published_rx.clone());
 
         let handle = ManagerHandle {
             raft,
-            term: term_seen,
-            published: published_seen,
-            wedged: wedged_seen,
+            term: term_rx,
+            published: published_rx,
+            wedged: wedged_rx,
             metric_client: MetricClient::new(servers, secrets.clone()),
             secrets,
             requests: Requests::default(),
@@ -188,13 +187,15 @@ impl Manager {
                 self.pause(&shutdown).await;
                 continue;
             }
+
             tracing::info!(term, "leading");
             let ended = self.lead(term, &shutdown).await;
             self.published.send_replace(None);
             self.handle.known_certificates.clear();
+
             match ended {
                 Ended::Stop => break,
-                Ended::Led => tracing::info!(term, "no longer leading"),
+                Ended::Deposed => tracing::info!(term, "no longer leading"),
                 Ended::Broken(which) => {
                     tracing::error!(term, which, "a loop of the leader failed, restarting");
                     metrics::warren_manager_wedged().set(1.0);
@@ -230,37 +231,41 @@ impl Manager {
         let stop = CancellationToken::new();
         let mut loops = JoinSet::new();
         let (events, queue) = mpsc::channel(EVENTS_QUEUED);
-        let (observed, observed_seen) = watch::channel(Observed::default());
+        let (observed, observed_rx) = watch::channel(Observed::default());
         let (alive, dispatcher_alive) = watch::channel(Instant::now());
         let (busy, busy_since) = watch::channel(None);
+
         let ManagerHandle { raft, secrets, metric_client, watched, known_certificates, .. } =
             self.handle.clone();
         let outputs = Outputs { observed, watched, alive };
-        let (served, served_seen) = watch::channel(None);
+        let (served, served_rx) = watch::channel(None);
         let dispatcher = Dispatcher::new(
             raft.clone(),
             self.options.clone(),
             term,
             (events.clone(), queue),
-            served_seen,
+            served_rx,
             MetricQueries::new(metric_client),
             outputs,
         );
+
         let reconciler = Reconciler {
             raft: raft.clone(),
             options: self.options.clone(),
             term,
             states: raft.state(),
-            observed: observed_seen.clone(),
+            observed: observed_rx.clone(),
             published: self.published.clone(),
             busy,
             schedule: Schedule::default(),
             last: None,
         };
+
         // Accept sessions before the reconciler's first report shows this manager as the leader.
-        self.term.send_replace(Some(Term { dispatcher: events, observed: observed_seen.clone() }));
+        self.term.send_replace(Some(Term { dispatcher: events, observed: observed_rx.clone() }));
         loops.spawn(named("dispatcher", dispatcher.run(stop.clone())));
         loops.spawn(named("reconciler", reconciler.run(stop.clone())));
+
         let hooks = Arc::clone(&self.hooks);
         let outbox = Outbox::new(raft.clone(), hooks, self.options.clone());
         loops.spawn(named("outbox", outbox.run(stop.clone())));
@@ -272,20 +277,23 @@ impl Manager {
         loops.spawn(named("members", until(stop.clone(), raft_membership.run())));
         let reseal = Reseal { raft: raft.clone(), secrets: secrets.clone() };
         loops.spawn(named("reseal", until(stop.clone(), reseal.run())));
+
         let certificates = CertificateLoop {
             raft: raft.clone(),
             secrets,
             acme: self.acme.clone(),
             term,
-            observed: observed_seen,
+            observed: observed_rx,
             served,
             known: known_certificates,
             work: Work::default(),
         };
         loops.spawn(named("certificates", until(stop.clone(), certificates.run())));
+
         loops.spawn(named("rollout counter", RolloutCounter::new(raft.state()).run(stop.clone())));
         let sizes = VolumeSizes { raft, relay: self.handle.relay(), pause: self.options.slow };
         loops.spawn(named("volume sizes", until(stop.clone(), sizes.run())));
+
         let ended = self.watch(term, shutdown, &mut loops, &dispatcher_alive, &busy_since).await;
         self.term.send_replace(None);
         stop.cancel();
@@ -309,14 +317,15 @@ impl Manager {
                 changed = self.leadership.changed() => {
                     let leads = *self.leadership.borrow() == Leadership::Leader { term };
                     if changed.is_err() || !leads {
-                        return Ended::Led;
+                        return Ended::Deposed;
                     }
                 }
                 ended = loops.join_next() => {
                     return Ended::Broken(ended.and_then(Result::ok).unwrap_or("leader's"));
                 }
-                () = sleep(WATCH) => {}
+                () = sleep(WATCHDOG_INTERVAL) => {}
             }
+
             if dispatcher_alive.borrow().elapsed() > DISPATCHER_ROUND_MAX {
                 return Ended::Broken("dispatcher");
             }
@@ -324,6 +333,8 @@ impl Manager {
             if busy.is_some_and(|since| since.elapsed() > ROUND_MAX) {
                 return Ended::Broken("reconciler");
             }
+
+            // Both loops are making progress, so an earlier failure is over.
             if self.wedged.send_if_modified(|wedged| wedged.take().is_some()) {
                 metrics::warren_manager_wedged().set(0.0);
             }
@@ -384,7 +395,7 @@ impl ManagerHandle {
     /// Whether this manager can do its work.
     #[must_use]
     pub fn health(&self) -> Health {
-        Health::look(&self.raft, self.term.borrow().is_some(), *self.wedged.borrow())
+        Health::check(&self.raft, self.term.borrow().is_some(), *self.wedged.borrow())
     }
 
     /// The committed state, and the way to change it.

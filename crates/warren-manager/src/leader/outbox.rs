@@ -39,7 +39,7 @@ struct Failure {
     /// The reason, which anyone may read.
     why: String,
     /// The hook's response, which only callers with deploy permission may read.
-    said: Option<String>,
+    body: Option<String>,
 }
 
 /// The result of a child task.
@@ -105,7 +105,7 @@ impl Outbox {
 
     fn handle(&mut self, done: Done) {
         match done {
-            Done::Called(id, response) => self.queue.answered(id, response),
+            Done::Called(id, response) => self.queue.finish(id, response),
             Done::Settled(outcome) => {
                 self.settling = false;
                 if let Err(error) = outcome {
@@ -123,7 +123,7 @@ impl Outbox {
         match self.calls.remove(&error.id()) {
             Some(call) => {
                 let why = "the call failed because of an internal error".to_owned();
-                self.queue.answered(call, Some(Failure { why, said: None }));
+                self.queue.finish(call, Some(Failure { why, body: None }));
             }
             None => self.settling = false,
         }
@@ -139,14 +139,17 @@ impl Outbox {
             let call = deliver(Arc::clone(&self.hooks), hook_call, self.options.hook_back_off);
             self.calls.insert(self.work.spawn(call).id(), id);
         }
+
         if self.settling || self.queue.responses.is_empty() || Instant::now() < self.not_before {
             return;
         }
-        let settled = || self.queue.responses.iter().take(RESULTS_AT_ONCE);
-        let why = |response: &CallResult| response.as_ref().map(|no| no.why.clone());
-        let results = settled().map(|(id, response)| (*id, why(response))).collect();
-        let words = |response: &CallResult| response.as_ref().and_then(|no| no.said.clone());
-        let said = settled().filter_map(|(id, response)| Some((*id, words(response)?))).collect();
+
+        let batch = || self.queue.responses.iter().take(RESULTS_AT_ONCE);
+        let reason = |result: &CallResult| result.as_ref().map(|failure| failure.why.clone());
+        let body = |result: &CallResult| result.as_ref().and_then(|failure| failure.body.clone());
+        let results = batch().map(|(id, result)| (*id, reason(result))).collect();
+        let said = batch().filter_map(|(id, result)| Some((*id, body(result)?))).collect();
+
         let raft = self.raft.clone();
         self.settling = true;
         self.work.spawn(async move {
@@ -166,24 +169,28 @@ async fn deliver(
     let mut attempts = 1_u32;
     let failure = loop {
         let Err(error) = hooks.call(&hook_call).await else { break None };
-        let pause = pauses.next().filter(|_| error.may_pass());
-        let (hook, service) = (hook_call.id, &hook_call.name);
+        let pause = if error.may_pass() { pauses.next() } else { None };
+        let hook = hook_call.id;
+        let service = &hook_call.name;
         tracing::debug!(%hook, %service, %error, attempts, "a hook call was not successful");
         let Some(pause) = pause else { break Some(error) };
         sleep(*pause).await;
         attempts += 1;
     };
+
     let on = hook_call.hook.on;
     let outcome = if failure.is_none() { "delivered" } else { "failed" };
     metrics::warren_hooks_total(on.to_string(), outcome).increment(1);
+
     let Some(error) = failure else { return Done::Called(hook_call.id, None) };
     let why = match attempts {
         1 => error.to_string(),
         _ => format!("{error} ({attempts} attempts)"),
     };
-    let (service, rollout) = (&hook_call.name, hook_call.rollout);
+    let service = &hook_call.name;
+    let rollout = hook_call.rollout;
     tracing::warn!(%service, %rollout, point = %on, error = why, "a hook failed");
-    Done::Called(hook_call.id, Some(Failure { why, said: error.response() }))
+    Done::Called(hook_call.id, Some(Failure { why, body: error.response() }))
 }
 
 /// The open calls, and the results that are not written yet.
@@ -202,6 +209,7 @@ impl CallQueue {
         for (service, _) in self.in_progress.values() {
             *counts.entry(*service).or_default() += 1;
         }
+
         let mut due = Vec::new();
         for hook_call in hook_calls {
             if self.in_progress.len() + due.len() >= CALLS_MAX {
@@ -226,7 +234,7 @@ impl CallQueue {
         self.in_progress.insert(hook_call.id, (hook_call.service, hook_call.hook.url.clone()));
     }
 
-    fn answered(&mut self, id: HookCallId, response: CallResult) {
+    fn finish(&mut self, id: HookCallId, response: CallResult) {
         self.in_progress.remove(&id);
         self.responses.insert(id, response);
     }
@@ -288,7 +296,7 @@ mod tests {
         assert_eq!(due(&queue, &all), [1, 3, 4]);
         queue.begin(&all[0]);
         assert_eq!(due(&queue, &all), [3, 4]);
-        queue.answered(HookCallId(1), None);
+        queue.finish(HookCallId(1), None);
         assert_eq!(due(&queue, &all), [2, 3, 4], "a call with an unwritten result is not repeated");
     }
 

@@ -29,15 +29,16 @@ impl RaftMembership {
             self.raise_level().await;
             if let Some(change) = self.next() {
                 tracing::info!(?change, "changing raft members");
-                self.make(change).await;
+                self.apply(change).await;
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     fn next(&self) -> Option<MembershipChange> {
-        let (state, status) = (self.raft.state().borrow().clone(), self.raft.status());
-        membership::next(&candidates(&state, &status), &seen(&state, &status))
+        let state = self.raft.state().borrow().clone();
+        let status = self.raft.status();
+        membership::next(&candidates(&state, &status), &raft_members(&state, &status))
     }
 
     /// Raises the cluster's level once the last node has been upgraded.
@@ -51,8 +52,8 @@ impl RaftMembership {
         }
     }
 
-    async fn make(&self, change: MembershipChange) {
-        let made = match &change {
+    async fn apply(&self, change: MembershipChange) {
+        let result = match &change {
             MembershipChange::AddLearner { node, address }
             | MembershipChange::Move { node, address } => {
                 self.raft.add_learner(*node, address).await.map_err(|error| error.to_string())
@@ -67,9 +68,10 @@ impl RaftMembership {
                 self.raft.transfer_leader().await.map(drop).map_err(|error| error.to_string())
             }
         };
-        let outcome = if made.is_ok() { "made" } else { "failed" };
+
+        let outcome = if result.is_ok() { "made" } else { "failed" };
         metrics::warren_member_changes_total(outcome).increment(1);
-        if let Err(why) = made {
+        if let Err(why) = result {
             tracing::warn!(?change, why, "raft members were not changed, trying again");
         }
     }
@@ -88,10 +90,12 @@ pub(crate) async fn transfer_leadership_first(
     if status.node != demoted || !matches!(status.leadership, Leadership::Leader { .. }) {
         return Ok(());
     }
+
     match raft.transfer_leader().await {
         Ok(leader) => {
             let state = raft.state().borrow().clone();
-            let (leader, demoted) = (state.host(leader), state.host(demoted));
+            let leader = state.host(leader);
+            let demoted = state.host(demoted);
             let message = format!("{leader} is the leader now, because {demoted} is being demoted");
             Err(ApiError::unavailable(message))
         }
@@ -117,19 +121,20 @@ fn quorum_ahead(state: &State, status: &Status) -> Quorum {
     for candidate in &mut candidates {
         candidate.up &= managers::silence(status, candidate.node).is_none();
     }
-    Quorum::ahead(&candidates, &seen(state, status))
+    Quorum::ahead(&candidates, &raft_members(state, status))
 }
 
 /// All nodes, with the facts that matter for voting. A node without a known address is left out.
 fn candidates(state: &State, status: &Status) -> Vec<VoterCandidate> {
     let nodes = state.nodes().filter_map(|node| {
-        let told = SocketAddr::new(node.facts.address, node.facts.port).to_string();
+        let advertised = SocketAddr::new(node.facts.address, node.facts.port).to_string();
         let known = status.voters.get(&node.id).or_else(|| status.learners.get(&node.id));
         let address = match (node.facts.port, known) {
             (0, None) => return None,
             (0, Some(known)) => known.clone(),
-            (_, _) => told,
+            (_, _) => advertised,
         };
+
         let silence = status.silent.get(&node.id).map(|silence| silence.lasts);
         let lost_after = state.timings().leases.down_after();
         // A manager that has moved will respond again once Raft has its new address.
@@ -144,12 +149,12 @@ fn candidates(state: &State, status: &Status) -> Vec<VoterCandidate> {
 /// Whether the node is a demoted manager that's unresponsive but still marked up. It keeps its vote as if it were down,
 /// because the leader takes a few seconds to notice a dead node.
 fn is_in_doubt(state: &State, status: &Status, node: NodeId) -> bool {
-    let is_called = status.voters.get(&node).is_some_and(|address| !address.is_empty());
+    let has_address = status.voters.get(&node).is_some_and(|address| !address.is_empty());
     let found = state.node(node).filter(|found| found.up && found.role == Role::Worker);
-    found.is_some() && is_called && status.silent.contains_key(&node)
+    found.is_some() && has_address && status.silent.contains_key(&node)
 }
 
-fn seen(state: &State, status: &Status) -> RaftMembers {
+fn raft_members(state: &State, status: &Status) -> RaftMembers {
     let mut voters = status.voters.clone();
     for (node, address) in &mut voters {
         // Core would delete a lost voter's address. Hide it from core, so that Raft keeps it in case the node comes
@@ -210,7 +215,7 @@ mod tests {
     fn follower_that_accepts_no_entries_has_not_caught_up_with_a_short_log() {
         let followers = [(2, 3), (3, 3), (4, 0)].map(|(id, index)| (NodeId(id), LogIndex(index)));
         let status = Status { followers: followers.into(), ..status(Duration::ZERO) };
-        assert_eq!(seen(&three_managers(), &status).caught_up, [NodeId(2)].into());
+        assert_eq!(raft_members(&three_managers(), &status).caught_up, [NodeId(2)].into());
     }
 
     #[test]

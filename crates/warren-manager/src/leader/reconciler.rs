@@ -28,7 +28,8 @@ const GAP: Duration = Duration::from_millis(10);
 /// talk to nodes.
 const REST_MAX: Duration = Duration::from_millis(500);
 /// Initial and maximum backoff after a round whose commands were all rejected. The next round will see why.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACK_OFF_MIN: Duration = Duration::from_millis(100);
+const BACK_OFF_MAX: Duration = Duration::from_secs(5);
 /// Maximum commands per proposal. A command holds up to 1,000 placements, and a log entry at most 1 MiB.
 const COMMANDS_AT_ONCE: usize = 64;
 
@@ -60,7 +61,7 @@ pub(crate) struct Schedule {
 pub(crate) struct Round {
     state: Arc<State>,
     observed: Observed,
-    found: reconcile::Reconciliation,
+    decision: reconcile::Reconciliation,
     /// How long planning took.
     took: Duration,
 }
@@ -78,7 +79,7 @@ impl Reconciler {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         loop {
             self.busy.send_replace(Some(Instant::now()));
-            let round = self.look().await;
+            let round = self.plan_round().await;
             if let Some(round) = round {
                 self.publish(&round);
                 let commands = commands(&round, self.schedule.failed);
@@ -113,20 +114,25 @@ impl Reconciler {
 
     /// When to plan again if nothing happens.
     fn deadline(&self) -> Instant {
-        let (now, slow, last) = (self.raft.now(), self.options.slow, self.last.as_ref());
-        let wake_at = last.and_then(|last| last.found.wake_at(&self.states.borrow()));
+        let now = self.raft.now();
+        let slow = self.options.slow;
+        let last = self.last.as_ref();
+        let wake_at = last.and_then(|last| last.decision.wake_at(&self.states.borrow()));
         Instant::now() + wake_at.map_or(slow, |at| at.since(now).min(slow))
     }
 
     /// Plans from the current state and reports, on a blocking thread because it's slow in a large cluster.
-    async fn look(&mut self) -> Option<Round> {
+    async fn plan_round(&mut self) -> Option<Round> {
         let state = Arc::clone(&self.states.borrow_and_update());
         let observed = self.observed.borrow_and_update().clone();
         let now = self.raft.now();
-        let (begun, last) = (Instant::now(), self.last.take());
+
+        let begun = Instant::now();
+        let last = self.last.take();
         let round =
             tokio::task::spawn_blocking(move || decide(last.as_ref(), state, observed, now)).await;
         metrics::warren_plan_seconds().record(begun.elapsed());
+
         match round {
             Ok(round) => Some(round),
             Err(error) => {
@@ -140,18 +146,21 @@ impl Reconciler {
 
     fn publish(&self, round: &Round) {
         let was_held = self.published.borrow().as_ref().is_some_and(|last| last.held.is_some());
-        if let Some(held) = round.found.changes.held.as_ref().filter(|_| !was_held) {
+        if let Some(held) = &round.decision.changes.held
+            && !was_held
+        {
             tracing::error!(%held, "rescheduling is held");
         }
-        self.log_suspects(&round.found.changes);
+        self.log_suspects(&round.decision.changes);
+
         self.published.send_replace(Some(Arc::new(Published {
             term: self.term,
             state: Arc::clone(&round.state),
             observed: round.observed.clone(),
-            report: round.found.plan.report.clone(),
-            suspects: round.found.changes.suspects.clone(),
-            held: round.found.changes.held.clone(),
-            at: round.found.now,
+            report: round.decision.plan.report.clone(),
+            suspects: round.decision.changes.suspects.clone(),
+            held: round.decision.changes.held.clone(),
+            at: round.decision.now,
         })));
     }
 
@@ -159,8 +168,9 @@ impl Reconciler {
     fn log_suspects(&self, changes: &LeaseChanges) {
         let last = self.published.borrow().clone();
         for suspect in &changes.suspects {
-            let before = last.as_ref().map(|last| last.suspects.iter());
-            let before = before.and_then(|mut all| all.find(|one| one.node == suspect.node));
+            let before = last
+                .as_ref()
+                .and_then(|last| last.suspects.iter().find(|earlier| earlier.node == suspect.node));
             let node = suspect.node;
             if before.is_none() {
                 tracing::warn!(%node, known = %suspect, "node is silent");
@@ -174,6 +184,7 @@ impl Reconciler {
 
     async fn perform(&self, commands: Vec<Command>) -> ProposalResults {
         let mut outcome = ProposalResults::default();
+        // A stack of batches. When one is split, its tail is pushed first, so the commands stay in order.
         let mut waiting = vec![commands];
         while let Some(mut batch) = waiting.pop() {
             if batch.is_empty() {
@@ -182,6 +193,7 @@ impl Reconciler {
             if batch.len() > COMMANDS_AT_ONCE {
                 waiting.push(batch.split_off(COMMANDS_AT_ONCE));
             }
+
             match self.raft.propose(batch.clone()).await {
                 Ok(results) => {
                     for rejection in results.iter().filter_map(|result| result.as_ref().err()) {
@@ -202,15 +214,16 @@ impl Reconciler {
                 }
             }
         }
+
         metrics::warren_reconcile_commands_total("applied").increment(outcome.applied as u64);
         metrics::warren_reconcile_commands_total("rejected").increment(outcome.rejected as u64);
-        metrics::warren_reconcile_rounds_total(outcome.word()).increment(1);
+        metrics::warren_reconcile_rounds_total(outcome.label()).increment(1);
         outcome
     }
 }
 
 impl ProposalResults {
-    fn word(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self { failed: true, .. } => "failed",
             Self { applied: 0, rejected: 0, .. } => "idle",
@@ -222,18 +235,18 @@ impl ProposalResults {
 
 fn decide(last: Option<&Round>, state: Arc<State>, observed: Observed, now: ClusterTime) -> Round {
     let begun = Instant::now();
-    let found = match last.filter(|last| Arc::ptr_eq(&last.state, &state)) {
+    let decision = match last.filter(|last| Arc::ptr_eq(&last.state, &state)) {
         Some(last) => {
-            let last = (&last.observed, &last.found);
+            let last = (&last.observed, &last.decision);
             reconcile::decide_again(last, &state, &observed, now)
         }
         None => reconcile::decide(&state, &observed, now),
     };
-    Round { state, observed, found, took: begun.elapsed() }
+    Round { state, observed, decision, took: begun.elapsed() }
 }
 
 fn commands(round: &Round, failed: u32) -> Vec<Command> {
-    let commands = round.found.commands(&round.state, failed > 0);
+    let commands = round.decision.commands(&round.state, failed > 0);
     if commands == [Command::Checkpoint] {
         metrics::warren_reconcile_checkpoints_total().increment(1);
     }
@@ -241,9 +254,9 @@ fn commands(round: &Round, failed: u32) -> Vec<Command> {
 }
 
 fn schedule(round: &Round, outcome: ProposalResults, last: Schedule) -> Schedule {
-    let in_vain = outcome.failed || (outcome.applied == 0 && outcome.rejected > 0);
-    let failed = if in_vain { last.failed.saturating_add(1) } else { 0 };
-    let wait = if in_vain { back_off(failed) } else { rest(round.took) };
+    let made_no_progress = outcome.failed || (outcome.applied == 0 && outcome.rejected > 0);
+    let failed = if made_no_progress { last.failed.saturating_add(1) } else { 0 };
+    let wait = if made_no_progress { back_off(failed) } else { rest(round.took) };
     Schedule { not_before: Some(Instant::now() + wait), failed }
 }
 
@@ -253,7 +266,7 @@ fn rest(took: Duration) -> Duration {
 
 fn back_off(failed: u32) -> Duration {
     let factor = 1_u32 << failed.saturating_sub(1).min(10);
-    BACK_OFF.0.saturating_mul(factor).min(BACK_OFF.1)
+    BACK_OFF_MIN.saturating_mul(factor).min(BACK_OFF_MAX)
 }
 
 #[cfg(test)]
@@ -268,8 +281,8 @@ mod tests {
         let now = ClusterTime::from_ms(time + now);
         let wake_at = wake_at.map(|at| ClusterTime::from_ms(time + at));
         let plan = Plan { wake_at, ..Plan::default() };
-        let found = reconcile::Reconciliation { now, changes: LeaseChanges::default(), plan };
-        Round { state, observed: Observed::default(), found, took: Duration::ZERO }
+        let decision = reconcile::Reconciliation { now, changes: LeaseChanges::default(), plan };
+        Round { state, observed: Observed::default(), decision, took: Duration::ZERO }
     }
 
     #[test]
@@ -279,7 +292,7 @@ mod tests {
         assert_eq!(commands(&round(Some(90_000), 5_000), 0), [Command::Checkpoint]);
         assert_eq!(commands(&round(Some(90_000), 5_000), 1), [], "the disk refuses writes");
         let mut busy = round(Some(90_000), 5_000);
-        busy.found.plan.commands = vec![Command::ForgetTasks { tasks: Vec::new() }];
+        busy.decision.plan.commands = vec![Command::ForgetTasks { tasks: Vec::new() }];
         assert_eq!(commands(&busy, 0).len(), 1, "any entry records time");
     }
 
@@ -309,7 +322,7 @@ mod tests {
     #[test]
     fn outcomes_have_metric_labels() {
         let outcome =
-            |applied, rejected, failed| ProposalResults { applied, rejected, failed }.word();
+            |applied, rejected, failed| ProposalResults { applied, rejected, failed }.label();
         assert_eq!(outcome(0, 0, false), "idle");
         assert_eq!(outcome(1, 1, false), "proposed");
         assert_eq!(outcome(0, 1, false), "rejected");

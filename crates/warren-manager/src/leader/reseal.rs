@@ -68,11 +68,13 @@ impl Reseal {
         // A password may have 16 KiB.
         let logins = state.logins_sealed_before().take(BATCH_BYTES >> 14).map(|(prefix, login)| {
             let password = self.secrets.reseal(&prefix.purpose(), &login.password)?;
-            let (prefix, change) = (prefix.clone(), LoginChange::Resealed(password));
+            let prefix = prefix.clone();
+            let change = LoginChange::Resealed(password);
             Ok(Command::ChangeLogin { prefix, change, by: Actor::warren() })
         });
         let sources = state.sources_sealed_before().take(BATCH_BYTES >> 14).map(|source| {
-            let (name, old) = (source.name.clone(), &source.settings.credential);
+            let name = source.name.clone();
+            let old = &source.settings.credential;
             let change = SourceChange::Resealed(self.secrets.reseal(&Source::purpose(&name), old)?);
             Ok(Command::ChangeSource { name, change: Box::new(change), by: Actor::warren() })
         });
@@ -96,7 +98,8 @@ impl Reseal {
 
     /// The next secrets, sealed with the current key.
     fn batch(&self, state: &State) -> Result<Vec<Resealed>, ApiError> {
-        let (mut bytes, mut batch) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut batch = Vec::new();
         for (name, version, body) in state.sealed_before() {
             let body = self.secrets.reseal_file(name, version, body)?;
             bytes += body.0.len();

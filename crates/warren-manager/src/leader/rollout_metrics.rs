@@ -86,7 +86,7 @@ impl RolloutCounter {
         register();
         loop {
             let state = Arc::clone(&self.states.borrow_and_update());
-            self.look(&state);
+            self.count_new_events(&state);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -95,15 +95,17 @@ impl RolloutCounter {
         }
     }
 
-    fn look(&mut self, state: &State) {
+    fn count_new_events(&mut self, state: &State) {
         if state.events_compacted() > self.seen {
             tracing::warn!(
                 "events came faster than they were counted, some are missing in metrics"
             );
         }
+
         let events = since(state, self.seen);
         let Some(newest) = events.last() else { return };
         self.seen = newest.index;
+
         for count in counts(state, &events) {
             count.record();
         }
@@ -121,10 +123,12 @@ fn register() {
         }
         drop(warren_deployment_duration_seconds(strategy.to_string()));
     }
+
     for trigger in Trigger::iter() {
         warren_rollbacks_total(trigger.to_string()).increment(0);
     }
     warren_deployments_rolled_back_total().increment(0);
+
     warren_canary_analysis_total().increment(0);
     warren_canary_analysis_failed().increment(0);
     for verdict in Verdict::iter() {
@@ -132,9 +136,11 @@ fn register() {
     }
     warren_canary_promotion_steps_total().increment(0);
     warren_canary_rollback_total().increment(0);
+
     warren_bluegreen_switch_total().increment(0);
     drop(warren_bluegreen_switch_duration_seconds());
     warren_bluegreen_rollback_total().increment(0);
+
     for point in HookPoint::iter() {
         for outcome in ["delivered", "failed"] {
             warren_hooks_total(point.to_string(), outcome).increment(0);
@@ -221,8 +227,10 @@ pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
     let mut aborted: Option<(RolloutId, Trigger)> = None;
     for event in events {
         let EventKind::Rollout { id, service, strategy, what, .. } = &event.kind else { continue };
-        let (id, strategy) = (*id, *strategy);
+        let id = *id;
+        let strategy = *strategy;
         let rollout = rollout(state, *service, id);
+
         match what {
             RolloutEvent::Started => {
                 if rollout.is_some_and(|rollout| rollout.kind == Kind::Rollback) {
@@ -231,9 +239,11 @@ pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
             }
             RolloutEvent::Aborted { trigger, .. } => aborted = Some((id, *trigger)),
             RolloutEvent::Entered { phase: Phase::RollingBack, .. } => {
-                let trigger =
-                    aborted.take().filter(|(of, _)| *of == id).map(|(_, trigger)| trigger);
-                counts.extend(trigger.map(|trigger| Count::RolledBack { strategy, trigger }));
+                if let Some((aborted_id, trigger)) = aborted.take()
+                    && aborted_id == id
+                {
+                    counts.push(Count::RolledBack { strategy, trigger });
+                }
             }
             RolloutEvent::Entered { phase: Phase::Scaling | Phase::Promoting, step }
                 if strategy == Strategy::Canary && *step > 0 =>
@@ -243,9 +253,9 @@ pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
             RolloutEvent::Entered { phase: Phase::Monitoring, .. }
                 if strategy == Strategy::BlueGreen =>
             {
-                let switched = rollout.and_then(|rollout| switched(rollout, event));
-                let took = switched.map(|switched| event.at.since(switched.at));
-                counts.extend(took.map(Count::SwitchSeen));
+                if let Some(switch) = rollout.and_then(|rollout| switched(rollout, event)) {
+                    counts.push(Count::SwitchSeen(event.at.since(switch.at)));
+                }
             }
             RolloutEvent::Shifted { weight: Weight::FULL, .. }
                 if strategy == Strategy::BlueGreen =>
@@ -304,6 +314,7 @@ fn log(state: &State, event: &Event) {
     let EventKind::Rollout { id, service, name, from, to, strategy, by, what } = &event.kind else {
         return;
     };
+
     let rollout = rollout(state, *service, *id);
     let (phase, step) = if let RolloutEvent::Entered { phase, step } = what {
         (Some(*phase), *step)
@@ -316,6 +327,7 @@ fn log(state: &State, event: &Event) {
     } else {
         rollout.map(|rollout| rollout.weight)
     };
+
     tracing::info!(
         event = what.word(),
         service = %name,
@@ -340,12 +352,13 @@ pub(crate) fn set_gauges(state: &State) {
             let percent = f64::from(weight.per_mille()) / 10.0;
             warren_canary_traffic_weight(name(), version).set(percent);
         }
-        if let Some(latest) = service
-            .latest_rollout()
-            .filter(|latest| latest.alert.is_some() && latest.to == service.current)
+        if let Some(latest) = service.latest_rollout()
+            && latest.alert.is_some()
+            && latest.to == service.current
         {
             warren_release_alert(name(), latest.to.to_string()).set(1.0);
         }
+
         let Some(live) = &service.rollout else { continue };
         warren_rollout_phase(name(), live.phase.to_string()).set(1.0);
         if service.active_rollout().is_none() {
@@ -359,13 +372,16 @@ pub(crate) fn set_gauges(state: &State) {
             let requests = &evidence.requests;
             let versions = [(Some(live.to), requests.new), (live.from, requests.stable)];
             for (version, Requests { all, bad }) in versions {
-                if let Some(version) = version.filter(|_| all > 0) {
+                if let Some(version) = version
+                    && all > 0
+                {
                     let percent = 100.0 * bad[0] as f64 / all as f64;
                     warren_canary_error_rate(name(), version.to_string()).set(percent);
                 }
             }
         }
         set_metrics(service, live);
+
         if live.strategy == Strategy::Canary {
             let tasks = match service.spec.mode {
                 Mode::Replicated { replicas } => replicas,
@@ -387,9 +403,11 @@ fn set_metrics(service: &Service, live: &Rollout) {
     for (rule, tally) in rules.iter().zip(tallies).rev() {
         let Some(last) = &tally.last else { continue };
         for (version, value) in [(Some(live.to), last.canary), (live.from, last.stable)] {
-            if let Some((version, value)) = version.zip(value) {
-                let (service, metric) = (&service.spec.name, &rule.check.name);
-                let [service, metric] = [service.to_string(), metric.to_string()];
+            if let Some(version) = version
+                && let Some(value) = value
+            {
+                let service = service.spec.name.to_string();
+                let metric = rule.check.name.to_string();
                 warren_canary_metric(service, metric, version.to_string()).set(value);
             }
         }

@@ -56,15 +56,15 @@ impl VolumeSizes {
             sleep(self.pause).await;
             let state = Arc::clone(&self.raft.state().borrow());
             let due = schedule.due(measurable(&state), Instant::now());
-            let asked = due.into_iter().map(|(node, names)| self.ask(node, names));
-            let responses = stream::iter(asked).buffer_unordered(NODES_AT_ONCE);
+            let requests = due.into_iter().map(|(node, names)| self.measure(node, names));
+            let responses = stream::iter(requests).buffer_unordered(NODES_AT_ONCE);
             let measured: Vec<Vec<Measured>> = responses.collect().await;
-            let commands = schedule.news(&state, measured.into_iter().flatten());
+            let commands = schedule.changes_to_record(&state, measured.into_iter().flatten());
             self.record(commands).await;
         }
     }
 
-    async fn ask(&self, node: NodeId, names: Vec<VolumeName>) -> Vec<Measured> {
+    async fn measure(&self, node: NodeId, names: Vec<VolumeName>) -> Vec<Measured> {
         let mut measured = Vec::new();
         for name in names {
             match self.relay.measure_volume(node, &name).await {
@@ -79,8 +79,8 @@ impl VolumeSizes {
     }
 
     async fn record(&self, commands: Vec<Command>) {
-        for some in commands.chunks(SIZES_AT_ONCE) {
-            if let Err(error) = self.raft.propose(some.to_vec()).await {
+        for batch in commands.chunks(SIZES_AT_ONCE) {
+            if let Err(error) = self.raft.propose(batch.to_vec()).await {
                 tracing::warn!(%error, "sizes of volumes were not recorded");
             }
         }
@@ -128,13 +128,18 @@ impl Schedule {
             }
             turns.insert(name.clone(), turn);
         }
+
         // The others are gone, or their nodes are.
         self.0 = turns;
         due
     }
 
     /// The commands for the sizes that are worth a log entry.
-    fn news(&mut self, state: &State, measured: impl Iterator<Item = Measured>) -> Vec<Command> {
+    fn changes_to_record(
+        &mut self,
+        state: &State,
+        measured: impl Iterator<Item = Measured>,
+    ) -> Vec<Command> {
         let now = Instant::now();
         let mut commands = Vec::new();
         for Measured { name, node, size } in measured {
@@ -177,8 +182,8 @@ mod tests {
         let mut rounds = Vec::new();
         loop {
             let due = schedule.due(names.iter().map(|name| (name, NodeId(1))), now);
-            let Some(some) = due.into_values().next() else { break };
-            rounds.push(some.len());
+            let Some(batch) = due.into_values().next() else { break };
+            rounds.push(batch.len());
         }
         assert_eq!(rounds, [4, 4, 2]);
         assert_eq!(schedule.due(std::iter::empty(), now), BTreeMap::new());
