@@ -220,7 +220,7 @@ impl Api {
                 secret: check.secret.clone(),
                 window: measuring.window,
             };
-            self.manager.metric_client.ask(state, query)
+            self.manager.metric_client.query(state, query)
         });
         let queries: Vec<_> = queries.collect();
         join_all(queries).await.into_iter().map(MetricResponse::in_full).collect()

@@ -45,20 +45,31 @@ pub(crate) fn affected(
     new: &State,
     changes: &Changes,
 ) -> BTreeMap<NodeId, BTreeSet<TaskId>> {
+    let mut affected: BTreeMap<NodeId, BTreeSet<TaskId>> = BTreeMap::new();
+
     // Most changes only concern a task's phase, which its node reported itself.
     let want = |state: &State, task| state.task(task).map(|task| assignment::want(task));
-    let changed = changes.tasks.iter().filter(|(id, _, _)| want(old, *id) != want(new, *id));
+    for (task, _, node) in &changes.tasks {
+        if want(old, *task) != want(new, *task) {
+            affected.entry(*node).or_default().insert(*task);
+        }
+    }
+
     // A node must know which volumes have data.
-    let with_volumes = changes.volumes.iter().flat_map(|node| new.tasks_on(*node));
-    let services = changes.services.iter().filter(|id| {
-        let both = old.service(**id).zip(new.service(**id));
-        both.is_none_or(|(before, after)| affects_tasks(before, after, new.timings()))
-    });
-    let others = with_volumes.chain(services.flat_map(|id| new.all_tasks_of(*id)));
-    let others = others.map(|task| (task.node, task.id));
-    let mut affected: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for (node, task) in changed.map(|(task, _, node)| (*node, *task)).chain(others) {
-        affected.entry(node).or_default().insert(task);
+    for task in changes.volumes.iter().flat_map(|node| new.tasks_on(*node)) {
+        affected.entry(task.node).or_default().insert(task.id);
+    }
+
+    for id in &changes.services {
+        if let Some(before) = old.service(*id)
+            && let Some(after) = new.service(*id)
+            && !affects_tasks(before, after, new.timings())
+        {
+            continue;
+        }
+        for task in new.all_tasks_of(*id) {
+            affected.entry(task.node).or_default().insert(task.id);
+        }
     }
     affected
 }
@@ -85,23 +96,37 @@ pub(crate) fn delta(
     tasks: &BTreeSet<TaskId>,
     from: Position,
 ) -> Option<(internal::AssignmentDelta, Position)> {
-    let (mut set, mut remove, mut digest) = (Vec::new(), Vec::new(), from.digest);
+    let mut set = Vec::new();
+    let mut remove = Vec::new();
+    let mut digest = from.digest;
     for id in tasks {
         let assigned = |state: &State| assignment::of(state, state.task(*id)?);
-        let (before, after) = (assigned(old), assigned(new));
+        let before = assigned(old);
+        let after = assigned(new);
+        if before == after {
+            continue;
+        }
+
         match &after {
-            _ if before == after => continue,
             Some(after) => set.push(convert::assignment::render(after)),
             None => remove.push(id.to_string()),
         }
+        // The digest is incremental: toggle the old assignment out, and the new one in.
         digest = before.iter().chain(&after).fold(digest, assignment::toggle);
     }
     if set.is_empty() && remove.is_empty() {
         return None;
     }
+
     let to = Position { revision: new.applied().0, digest };
-    let (applies_to, results_in, digest) = (from.revision, to.revision, digest.to_vec());
-    Some((internal::AssignmentDelta { applies_to, results_in, set, remove, digest }, to))
+    let delta = internal::AssignmentDelta {
+        applies_to: from.revision,
+        results_in: to.revision,
+        set,
+        remove,
+        digest: digest.to_vec(),
+    };
+    Some((delta, to))
 }
 
 /// All assignments of `node`.

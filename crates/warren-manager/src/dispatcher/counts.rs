@@ -25,19 +25,23 @@ const CHARTED_NODES_MAX: usize = 100;
 impl Dispatcher {
     /// Chooses the services whose requests nodes count, and broadcasts the list if it changed.
     pub(super) fn choose_reports(&mut self) {
-        let (state, now) = (Arc::clone(&self.state), self.raft.now());
+        let state = Arc::clone(&self.state);
+        let now = self.raft.now();
         let analysed = state.services().filter(|service| service.needs_counts());
         let is_released =
             |service: &&Arc<Service>| service.spec.is_proxied() && service.released(now).is_some();
         let counted = analysed.chain(state.services().filter(is_released)).take(ANALYSED_MAX);
         let counted = counted.map(|service| service.spec.name.to_string());
-        let mut asked = BTreeMap::new();
+
+        let mut counted_services = BTreeMap::new();
         // The time makes a number that no earlier leader has used.
-        let fresh = self.asked.values().fold(now.as_ms(), |fresh, old| fresh.max(*old)) + 1;
+        let fresh =
+            self.counted_services.values().fold(now.as_ms(), |fresh, old| fresh.max(*old)) + 1;
         for name in self.outputs.watched.names().into_iter().chain(counted) {
-            let number = self.asked.get(&name).copied().filter(|number| *number != 0);
-            asked.insert(name, number.unwrap_or(fresh));
+            let number = self.counted_services.get(&name).copied().filter(|number| *number != 0);
+            counted_services.insert(name, number.unwrap_or(fresh));
         }
+
         // Each rollout and each baseline needs the history as of its start.
         let before = std::mem::take(&mut self.analysed);
         for service in state.services() {
@@ -46,26 +50,33 @@ impl Dispatcher {
             for start in rollout.into_iter().chain(baseline) {
                 self.analysed.insert((service.id, start));
                 if !before.contains(&(service.id, start)) {
-                    asked.entry(service.spec.name.to_string()).and_modify(|number| *number = fresh);
+                    counted_services
+                        .entry(service.spec.name.to_string())
+                        .and_modify(|number| *number = fresh);
                 }
             }
         }
-        if state.nodes().nth(CHARTED_NODES_MAX).is_none() {
+
+        // Any room that is left goes to the dashboard's charts.
+        if state.nodes().len() <= CHARTED_NODES_MAX {
             let charted = state.services().filter(|service| service.spec.is_proxied());
-            for service in charted.take(CHARTED_MAX.min(SERVICES_MAX - asked.len())) {
-                asked.entry(service.spec.name.to_string()).or_insert(0);
+            for service in charted.take(CHARTED_MAX.min(SERVICES_MAX - counted_services.len())) {
+                counted_services.entry(service.spec.name.to_string()).or_insert(0);
             }
         }
-        if asked != self.asked {
-            self.asked = asked;
+
+        if counted_services != self.counted_services {
+            self.counted_services = counted_services;
             let nodes: Vec<NodeId> = self.sessions.keys().copied().collect();
-            nodes.into_iter().for_each(|node| self.ask_for_counts(node));
+            for node in nodes {
+                self.request_counts_from(node);
+            }
         }
     }
 
     /// Tells a node which services' requests to report.
-    pub(super) fn ask_for_counts(&mut self, node: NodeId) {
-        let services = self.asked.clone();
+    pub(super) fn request_counts_from(&mut self, node: NodeId) {
+        let services = self.counted_services.clone();
         self.send(node, ToAgent::CountRequests(internal::CountRequests { services }));
     }
 
@@ -81,24 +92,24 @@ impl Dispatcher {
                 wanted.entry(node).or_default().push(Arc::clone(&query));
             }
         }
-        let mut news = Vec::new();
+
+        let mut updates = Vec::new();
         for (node, session) in &mut self.sessions {
             let next = wanted.remove(node).unwrap_or_default();
             if session.queries != next {
-                news.push((
-                    *node,
-                    next.iter().map(|query| internal::TaskQuery::clone(query)).collect(),
-                ));
+                let queries = next.iter().map(|query| internal::TaskQuery::clone(query)).collect();
+                updates.push((*node, queries));
                 session.queries = next;
             }
         }
-        for (node, queries) in news {
+
+        for (node, queries) in updates {
             self.send(node, ToAgent::MeasureTasks(internal::MeasureTasks { queries }));
         }
     }
 
     /// Passes on a node's proxy counts, dropping tasks that don't belong to the service.
-    pub(super) fn take_counts(&mut self, node: NodeId, mut counts: ServiceCounts) {
+    pub(super) fn handle_counts(&mut self, node: NodeId, mut counts: ServiceCounts) {
         let service = self.state.service_named(&counts.service).map(|service| service.id);
         counts.tasks.retain(|counted| {
             let task = self.state.task(counted.task);
@@ -113,20 +124,23 @@ impl Dispatcher {
 
     /// Judges new versions by request counts, task metrics and query results, once per cell.
     pub(super) fn judge(&mut self) {
-        if self.judged.elapsed() >= CELL {
-            self.judged = Instant::now();
-            self.choose_queries();
-            // A release's monitoring period ends without a log entry.
-            if !self.asked.is_empty() {
-                self.choose_reports();
-            }
-            let now = self.raft.now();
-            while let Some((question, response)) = self.questions.next_response() {
-                self.observer.answered(&self.state, &question, response, now);
-            }
-            self.observer.judge(&self.state, now);
-            self.questions.ask(&self.state, self.observer.questions(&self.state, now));
-            rollout_metrics::analysed(self.observer.observed());
+        if self.judged.elapsed() < CELL {
+            return;
         }
+        self.judged = Instant::now();
+
+        self.choose_queries();
+        // A release's monitoring period ends without a log entry.
+        if !self.counted_services.is_empty() {
+            self.choose_reports();
+        }
+
+        let now = self.raft.now();
+        while let Some((query, response)) = self.metric_queries.next_response() {
+            self.observer.answered(&self.state, &query, response, now);
+        }
+        self.observer.judge(&self.state, now);
+        self.metric_queries.start(&self.state, self.observer.questions(&self.state, now));
+        rollout_metrics::analysed(self.observer.observed());
     }
 }

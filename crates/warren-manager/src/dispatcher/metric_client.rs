@@ -21,16 +21,16 @@ impl MetricClient {
     }
 
     /// Runs one query, with a timeout of [`TIMEOUT`](warren_outbound::metric_server::TIMEOUT).
-    pub fn ask(
+    pub fn query(
         &self,
         state: &State,
-        question: MetricQuery,
+        query: MetricQuery,
     ) -> impl Future<Output = MetricResponse> + use<> {
-        let secret = self.authorization(state, &question);
+        let secret = self.authorization(state, &query);
         let servers = Arc::clone(&self.servers);
         async move {
             match secret {
-                Ok(secret) => servers.ask(&question, secret.as_deref().map(String::as_str)).await,
+                Ok(secret) => servers.ask(&query, secret.as_deref().map(String::as_str)).await,
                 Err(why) => MetricResponse { sample: Sample::Error(why), said: String::new() },
             }
         }
@@ -40,13 +40,14 @@ impl MetricClient {
     fn authorization(
         &self,
         state: &State,
-        question: &MetricQuery,
+        query: &MetricQuery,
     ) -> Result<Option<Zeroizing<String>>, String> {
-        let Some(name) = &question.secret else { return Ok(None) };
+        let Some(name) = &query.secret else { return Ok(None) };
         let secret = state.item(FileKind::Secret, name);
         let newest =
             secret.and_then(|secret| Some((secret.newest, secret.versions.get(&secret.newest)?)));
         let (version, content) = newest.ok_or_else(|| format!("there is no secret {name}"))?;
+
         let opened = self.secrets.unseal_file(FileKind::Secret, name, version, &content.body);
         let opened = opened.map_err(|error| error.to_string())?;
         let text =

@@ -157,13 +157,13 @@ pub(crate) struct Dispatcher {
     /// Fires when someone starts or stops watching a service.
     watchers: watch::Receiver<Services>,
     /// The services whose requests all nodes count, as in `CountRequests`.
-    asked: BTreeMap<String, u64>,
+    counted_services: BTreeMap<String, u64>,
     /// The services whose history nodes were asked for, each with the start of the rollout or baseline that needs it.
     analysed: BTreeSet<(ServiceId, ClusterTime)>,
     /// When these counts were last judged.
     judged: Instant,
     /// In-flight queries to metrics servers.
-    questions: MetricQueries,
+    metric_queries: MetricQueries,
     outputs: Outputs,
 }
 
@@ -188,7 +188,7 @@ impl Dispatcher {
         term: u64,
         events: (mpsc::Sender<SessionEvent>, mpsc::Receiver<SessionEvent>),
         certificates: watch::Receiver<ServedCertificates>,
-        questions: MetricQueries,
+        metric_queries: MetricQueries,
         outputs: Outputs,
     ) -> Self {
         let states = raft.state();
@@ -199,6 +199,7 @@ impl Dispatcher {
         // The other loops start after this, and need to know when the leader started listening.
         outputs.observed.send_replace(observer.observed().clone());
         let traffic = Traffic::new(&state, observer.observed());
+
         Self {
             raft,
             term,
@@ -226,10 +227,10 @@ impl Dispatcher {
             readers: JoinSet::new(),
             work: JoinSet::new(),
             watchers: outputs.watched.subscribe(),
-            asked: BTreeMap::new(),
+            counted_services: BTreeMap::new(),
             analysed: BTreeSet::new(),
             judged: Instant::now(),
-            questions,
+            metric_queries,
             outputs,
         }
     }
@@ -275,7 +276,7 @@ impl Dispatcher {
         let now = Instant::now();
         // The watchdog expects regular rounds, even if there is nothing to wait for.
         let mut deadline = now + Duration::from_secs(1);
-        if !self.asked.is_empty() {
+        if !self.counted_services.is_empty() {
             deadline = deadline.min(self.judged + CELL);
         }
         if let Some(due) = self.batcher.due() {
@@ -309,13 +310,13 @@ impl Dispatcher {
         match event {
             SessionEvent::Arrival(arrival) => self.arrive(arrival),
             SessionEvent::Message { node, session, report } => {
-                if self.sessions.get(&node).is_some_and(|open| open.id == session) {
+                if self.is_current_session(node, session) {
                     self.observer.heard(node, self.raft.now());
                     self.handle_report(node, *report);
                 }
             }
             SessionEvent::Gone { node, session, closed, why } => {
-                if self.sessions.get(&node).is_some_and(|open| open.id == session) {
+                if self.is_current_session(node, session) {
                     if matches!(closed, Closed::Protocol) {
                         tracing::warn!(%node, session, why, "session closed: the node violated the protocol");
                     } else {
@@ -332,12 +333,18 @@ impl Dispatcher {
         }
     }
 
+    /// Whether `session` is still the node's session. Events of one that has been replaced may arrive late.
+    fn is_current_session(&self, node: NodeId, session: u64) -> bool {
+        self.sessions.get(&node).is_some_and(|open| open.id == session)
+    }
+
     /// Reads the newest committed state, and sends the changes to nodes whose assignments differ.
     fn follow_state(&mut self) {
         let begun = Instant::now();
         let new = Arc::clone(&self.states.borrow_and_update());
         let old = std::mem::replace(&mut self.state, Arc::clone(&new));
         let changes = new.changes_since(&old);
+
         for (task, _, _) in &changes.tasks {
             if new.task(*task).is_none_or(|task| !task.is_live()) {
                 self.observer.forget(*task);
@@ -347,6 +354,7 @@ impl Dispatcher {
         for (node, why) in session::ended(&old, &new, &changes) {
             self.close(node, why);
         }
+
         for (node, tasks) in assignments::affected(&old, &new, &changes) {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
             let Some((delta, to)) = assignments::delta(&old, &new, &tasks, session.at) else {
@@ -357,6 +365,7 @@ impl Dispatcher {
             session.sent = Instant::now();
             self.send(node, ToAgent::AssignmentDelta(delta));
         }
+
         if !changes.services.is_empty() {
             self.choose_reports();
         }
@@ -369,6 +378,7 @@ impl Dispatcher {
             return;
         }
         self.managers_checked = Instant::now();
+
         let managers = managers::message(&self.state, &self.raft.status());
         if managers == self.managers {
             return;
@@ -414,12 +424,14 @@ impl Dispatcher {
         if !self.warm || now < self.traffic_due {
             return;
         }
+
         let changed = self.traffic.refresh(&self.state, self.observer.observed());
         if first {
             self.observer.published_traffic(self.raft.now());
         } else if changed.is_none() {
             return;
         }
+
         let view = Arc::clone(self.traffic.sent());
         self.views.send_replace(Some(Arc::new(EncodedView::new(view))));
         self.traffic_due = now + pause(changed.unwrap_or(0), self.sessions.len());
@@ -440,7 +452,7 @@ impl Dispatcher {
 
     fn acknowledge(&mut self, acks: Vec<Ack>) {
         for Ack { node, session, seq } in acks {
-            if self.sessions.get(&node).is_some_and(|open| open.id == session) {
+            if self.is_current_session(node, session) {
                 self.send(node, ToAgent::StatusAck(internal::StatusAck { seq }));
             }
         }
@@ -482,7 +494,7 @@ impl Dispatcher {
         let Some(session) = self.sessions.remove(&node) else { return };
         session.reader.abort();
         self.observer.connected(node, false);
-        metrics::warren_sessions_closed_total(why.word()).increment(1);
+        metrics::warren_sessions_closed_total(why.label()).increment(1);
         metrics::warren_sessions().set(self.sessions.len() as f64);
     }
 }

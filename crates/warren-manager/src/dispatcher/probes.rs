@@ -21,26 +21,28 @@ impl Dispatcher {
             return;
         }
         self.probed_at = Instant::now();
-        let (now, own) = (self.raft.now(), self.raft.status().node);
-        let asks = probe::due(&self.state, self.observer.observed(), now, leases, own);
-        for Ask { suspect, address, peers } in asks {
+
+        let now = self.raft.now();
+        let own = self.raft.status().node;
+        let due = probe::due(&self.state, self.observer.observed(), now, leases, own);
+        for Ask { suspect, address, peers } in due {
             let Some(key) = self.state.node(suspect).map(|node| node.key.clone()) else { continue };
             metrics::warren_probes_total("asked").increment(peers.len() as u64);
             for peer in &peers {
-                let asked = internal::Probe {
+                let request = internal::Probe {
                     node_id: suspect.to_string(),
                     address: address.to_string(),
                     asked_ms: now.as_ms(),
                     key: key.clone(),
                 };
-                self.send(*peer, ToAgent::Probe(asked));
+                self.send(*peer, ToAgent::Probe(request));
             }
             self.observer.asked(suspect, peers, now);
         }
     }
 
     /// Handles the result of an indirect probe. `response` holds the probing node and when it was asked.
-    pub(super) fn take_probed(
+    pub(super) fn handle_probe_result(
         &mut self,
         suspect: NodeId,
         response: (NodeId, ClusterTime),

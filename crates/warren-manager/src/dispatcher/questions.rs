@@ -25,7 +25,7 @@ impl MetricQueries {
     /// The next completed query and its result.
     pub(super) fn next_response(&mut self) -> Option<(MetricQuery, Sample)> {
         let (call, response) = match self.calls.try_join_next_with_id()? {
-            Ok(answered) => answered,
+            Ok(response) => response,
             // The query would panic every time. Reporting it as a server error makes it count towards the blind limit.
             Err(error) => {
                 tracing::error!(%error, "a query to a metrics server has crashed");
@@ -37,15 +37,15 @@ impl MetricQueries {
     }
 
     /// Starts as many of these queries as there's room for, in order, skipping those already in flight.
-    pub(super) fn ask(&mut self, state: &State, questions: Vec<MetricQuery>) {
+    pub(super) fn start(&mut self, state: &State, questions: Vec<MetricQuery>) {
         for question in questions {
             if self.open.len() >= OPEN_MAX {
                 return;
             }
             if !self.open.values().any(|open| *open == question) {
-                let answered = self.client.ask(state, question.clone());
+                let response = self.client.query(state, question.clone());
                 // Keep only the sample, since its text is visible to everyone in the rollout.
-                let call = self.calls.spawn(async move { answered.await.sample });
+                let call = self.calls.spawn(async move { response.await.sample });
                 self.open.insert(call.id(), question);
             }
         }
@@ -93,7 +93,7 @@ mod tests {
         let all: Vec<_> = (0..OPEN_MAX + 7).map(|i| question(&format!("/{i}"))).collect();
         let asked = || servers.script.heard().borrow().len();
         for _ in 0..3 {
-            questions.ask(&state, all.clone());
+            questions.start(&state, all.clone());
             sleep(TIMEOUT / 4).await;
             assert_eq!(asked(), OPEN_MAX);
             assert!(questions.next_response().is_none());
@@ -105,7 +105,7 @@ mod tests {
             left.retain(|other| *other != question);
         }
         assert_eq!(left, all[OPEN_MAX..]);
-        questions.ask(&state, left);
+        questions.start(&state, left);
         sleep(TIMEOUT / 4).await;
         assert_eq!(asked(), all.len());
     }
@@ -115,7 +115,7 @@ mod tests {
         let servers = FakeMetricServers::default();
         let mut questions = questions(&servers);
         let secret = FileName::parse("token").ok();
-        questions.ask(&State::default(), vec![MetricQuery { secret, ..question("/score") }]);
+        questions.start(&State::default(), vec![MetricQuery { secret, ..question("/score") }]);
         sleep(TIMEOUT).await;
         let (_, response) = questions.next_response().unwrap();
         assert_eq!(response, Sample::Error("there is no secret token".to_owned()));

@@ -32,7 +32,7 @@ pub(crate) enum Closed {
 }
 
 impl Closed {
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn label(self) -> &'static str {
         match self {
             Self::Gone => "gone",
             Self::Replaced => "replaced",
@@ -62,15 +62,18 @@ pub(super) async fn read(
             Ok(None) => break (Closed::Gone, "the agent ended it".to_owned()),
             Err(status) => break ended(&status),
         };
+
         let cost = report.as_deref().map_or(1, AgentReport::cost);
         while let Err(wait) = bucket.take(cost, Instant::now()) {
             sleep(wait).await;
         }
+
         let Some(report) = report else { continue };
         if dispatcher.send(SessionEvent::Message { node, session, report }).await.is_err() {
             return;
         }
     };
+
     if dispatcher.send(SessionEvent::Gone { node, session, closed, why }).await.is_err() {
         tracing::debug!(%node, session, "a session ended with the dispatcher");
     }

@@ -59,7 +59,10 @@ impl<K: Ord> Windows<K> {
         let buckets = self.0.get(key)?.iter().filter(|(began, _)| now.since(*began) < WINDOW);
         let seconds = now.since(buckets.clone().next()?.0).max(BUCKET).as_secs_f64();
         let mut sum = Counts::default();
-        buckets.for_each(|(_, counts)| sum.merge(counts));
+        for (_, counts) in buckets {
+            sum.merge(counts);
+        }
+
         (sum.total() > 0).then(|| v1::Traffic {
             requests_per_second: sum.total() as f64 / seconds,
             errors_per_second: sum.errors() as f64 / seconds,

@@ -20,12 +20,13 @@ impl Dispatcher {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.heard = Instant::now();
         }
+
         match report {
             AgentReport::Applied { revision, digest, held } => {
                 self.note_held(node, &held);
-                self.compare(node, revision, &digest);
+                self.resync_if_diverged(node, revision, &digest);
             }
-            AgentReport::Status { seq, tasks } => self.take_status(node, seq, tasks),
+            AgentReport::Status { seq, tasks } => self.handle_status(node, seq, tasks),
             AgentReport::Heartbeat {
                 revision,
                 digest,
@@ -38,28 +39,24 @@ impl Dispatcher {
                 task_usage,
             } => {
                 self.observer.used(node, usage, task_usage);
-                self.take_applied(node, traffic_epoch, &[]);
+                self.handle_traffic_applied(node, traffic_epoch, &[]);
                 self.observer.reported_problems(node, problems, runtime_down);
                 self.observer.reported_paths(node, paths);
                 self.observer.signed_by(node, signer);
+
                 // A heartbeat acknowledged without an `AssignmentSnapshot` tells the node that its assignments are
                 // correct.
-                self.compare(node, revision, &digest);
-                let (lease_ms, role) = (self.lease_ms(), self.role_of(node));
-                let traffic_epoch = self.state.traffic_epoch();
-                let known = self.state.node(node);
-                let draining = known.is_some_and(|one| one.availability == Availability::Drain);
-                let ack = internal::HeartbeatAck { lease_ms, role, traffic_epoch, draining };
-                self.send(node, ToAgent::HeartbeatAck(ack));
+                self.resync_if_diverged(node, revision, &digest);
+                self.acknowledge_heartbeat(node);
             }
             AgentReport::Probed { suspect, asked, reached } => {
-                self.take_probed(suspect, (node, asked), reached);
+                self.handle_probe_result(suspect, (node, asked), reached);
             }
             AgentReport::TrafficApplied { epoch, drained } => {
-                self.take_applied(node, epoch, &drained);
+                self.handle_traffic_applied(node, epoch, &drained);
             }
             AgentReport::CertificatesApplied(digest) => self.observer.certified(node, digest),
-            AgentReport::Requests(counts) => self.take_counts(node, counts),
+            AgentReport::Requests(counts) => self.handle_counts(node, counts),
             AgentReport::Metrics(read) => {
                 self.observer.read(&self.state, node, read, self.raft.now());
             }
@@ -71,9 +68,21 @@ impl Dispatcher {
         }
     }
 
+    fn acknowledge_heartbeat(&mut self, node: NodeId) {
+        let draining =
+            self.state.node(node).is_some_and(|node| node.availability == Availability::Drain);
+        let ack = internal::HeartbeatAck {
+            lease_ms: self.lease_ms(),
+            role: self.role_of(node),
+            traffic_epoch: self.state.traffic_epoch(),
+            draining,
+        };
+        self.send(node, ToAgent::HeartbeatAck(ack));
+    }
+
     /// Records the traffic epoch that a node has applied, and which tasks have drained there. An uncommitted epoch
     /// can't be right, and is ignored.
-    fn take_applied(&mut self, node: NodeId, epoch: u64, drained: &[TaskId]) {
+    fn handle_traffic_applied(&mut self, node: NodeId, epoch: u64, drained: &[TaskId]) {
         if epoch <= self.state.traffic_epoch() {
             self.observer.acked(node, epoch, self.raft.now());
             self.observer.drained(&self.state, node, epoch, drained);
@@ -89,18 +98,20 @@ impl Dispatcher {
     }
 
     /// Resends a full snapshot to a node whose assignments have diverged, or that hasn't accepted what was sent.
-    fn compare(&mut self, node: NodeId, revision: u64, digest: &[u8]) {
+    fn resync_if_diverged(&mut self, node: NodeId, revision: u64, digest: &[u8]) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
         if session.at.digest == digest {
             return;
         }
-        let patience = if session.held { RESYNC_HELD_AFTER } else { RESYNC_AFTER };
-        let on_its_way = revision != session.at.revision || session.held;
+
+        let timeout = if session.held { RESYNC_HELD_AFTER } else { RESYNC_AFTER };
+        let in_flight = revision != session.at.revision || session.held;
         // Snapshots are large, and a node could otherwise trigger one with every message.
         let just_sent = session.resynced.is_some_and(|at| at.elapsed() < RESYNC_AFTER);
-        if just_sent || (on_its_way && session.sent.elapsed() < patience) {
+        if just_sent || (in_flight && session.sent.elapsed() < timeout) {
             return;
         }
+
         session.resynced = Some(Instant::now());
         let at = session.at.revision;
         tracing::warn!(%node, revision, at, "node has different assignments, sending all");
@@ -108,10 +119,13 @@ impl Dispatcher {
         self.send_snapshot(node, Stops::Named);
     }
 
-    fn take_status(&mut self, node: NodeId, seq: u64, tasks: Vec<(TaskId, TaskStatus)>) {
+    fn handle_status(&mut self, node: NodeId, seq: u64, tasks: Vec<(TaskId, TaskStatus)>) {
         let Some(session) = self.sessions.get(&node) else { return };
-        let (ack, boot) = (Ack { node, session: session.id, seq }, session.boot);
-        let (now, state) = (self.raft.now(), Arc::clone(&self.state));
+        let ack = Ack { node, session: session.id, seq };
+        let boot = session.boot;
+        let now = self.raft.now();
+        let state = Arc::clone(&self.state);
+
         // A task never moves, so a node has never had a task of another node.
         let is_foreign = |id: &TaskId| state.task(*id).is_some_and(|task| task.node != node);
         let foreign = tasks.iter().filter(|(id, _)| is_foreign(id)).count();
@@ -120,8 +134,10 @@ impl Dispatcher {
             tracing::warn!(%node, tasks = foreign, "session closed: the node reported tasks of other nodes");
             return self.close(node, Closed::Protocol);
         }
+
         if self.batcher.is_new(node, boot, seq) {
-            let (count, mut taken) = (tasks.len() as u64, 0);
+            let count = tasks.len() as u64;
+            let mut taken = 0;
             for report in tasks {
                 if self.observer.report(&state, node, &report, now) {
                     self.batcher.add(&state, node, report, Instant::now());

@@ -143,6 +143,7 @@ impl Stream for Outbound {
         if let Some(message) = self.next_certificates(cx) {
             return Poll::Ready(Some(Ok(message)));
         }
+
         loop {
             if let Some(message) = self.next_part() {
                 return Poll::Ready(Some(Ok(message)));
@@ -153,6 +154,7 @@ impl Stream for Outbound {
                 Poll::Ready(None) | Poll::Pending => break,
             }
         }
+
         match self.requests.poll_recv(cx) {
             Poll::Ready(Some(message)) => Poll::Ready(Some(Ok(message))),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
@@ -169,6 +171,7 @@ impl Dispatcher {
             let error = ApiError::unavailable("too many nodes are registering: try again shortly");
             return self.refuse(*arrival, "busy", error);
         }
+
         let mut register = match convert::node::registration(arrival.hello.clone()) {
             Ok(register) => register,
             Err(error) => return self.refuse(*arrival, "invalid", error.into()),
@@ -178,7 +181,8 @@ impl Dispatcher {
         if let Some(node) = known {
             keep_name(&state, node, &mut register, &mut self.logs);
         }
-        if let Some(why) = known.and_then(|node| self.is_elsewhere(node, &arrival.hello)) {
+
+        if let Some(why) = known.and_then(|node| self.session_conflict(node, &arrival.hello)) {
             let error = ApiError::new(Code::FailedPrecondition, why);
             return self.refuse(*arrival, "copied", error);
         }
@@ -186,15 +190,18 @@ impl Dispatcher {
             let error = ApiError::new(Code::FailedPrecondition, why);
             return self.refuse(*arrival, "address", error);
         }
+
         let was_down = known.is_some_and(|node| !node.up);
-        let same = known.filter(|node| is_unchanged(node, &register)).map(|node| node.id);
+        let unchanged = known.filter(|node| is_unchanged(node, &register)).map(|node| node.id);
         if let Some(node) = known.filter(|node| node.role == Role::Worker) {
-            let cost = if same.is_some() { 1 } else { WRITE_COST };
+            let cost = if unchanged.is_some() { 1 } else { WRITE_COST };
             if let Err(error) = self.arrivals.take(node.id, cost) {
                 return self.refuse(*arrival, "rate", error);
             }
         }
-        if let Some(id) = same {
+
+        // A node that reconnects unchanged needs no write.
+        if let Some(id) = unchanged {
             return self.admit(*arrival, id, was_down);
         }
         let raft = self.raft.clone();
@@ -218,7 +225,7 @@ impl Dispatcher {
     /// Why a node is rejected because another process holds its session, or `None` if there is no such process. Two
     /// machines with one identity would steal each other's tasks. A session closes as soon as its process exits; if the
     /// whole machine fails, it counts until the lease expires.
-    fn is_elsewhere(&self, node: &Node, hello: &internal::Hello) -> Option<String> {
+    fn session_conflict(&self, node: &Node, hello: &internal::Hello) -> Option<String> {
         let session = self.sessions.get(&node.id)?;
         let lease = Duration::from_millis(self.lease_ms());
         (session.boot != hello.boot && session.heard.elapsed() < lease).then(|| {
@@ -236,32 +243,34 @@ impl Dispatcher {
     }
 
     fn check(&self, hello: &internal::Hello) -> Result<(), ApiError> {
-        let wrong = |problem: String| Err(ApiError::new(Code::FailedPrecondition, problem));
+        let refuse = |problem: String| Err(ApiError::new(Code::FailedPrecondition, problem));
         let Some(cluster) = self.state.cluster() else {
-            return wrong("there is no cluster yet: run `warren up`".to_owned());
+            return refuse("there is no cluster yet: run `warren up`".to_owned());
         };
+
         if hello.cluster_id != 0 && hello.cluster_id != cluster.id.0 {
             let id = warren_core::ClusterId(hello.cluster_id);
-            return wrong(format!(
+            return refuse(format!(
                 "this node belongs to cluster {id} and this is {}: join it again, with an empty \
                  data directory",
                 cluster.id
             ));
         }
         if hello.cluster_id != 0 && hello.epoch > cluster.epoch {
-            return wrong(format!(
+            return refuse(format!(
                 "this node is in epoch {} of its cluster, and this manager in epoch {}: the cluster was restored without \
                  this manager; stop it, rename its data directory and join it again",
                 hello.epoch, cluster.epoch
             ));
         }
+
         let level = FeatureLevel(hello.feature_level);
         let version = convert::sanitize(&hello.version, NAME_BYTES_SHOWN);
         if let Some(why) = feature_level::too_old(level, cluster.level, &version) {
-            return wrong(why);
+            return refuse(why);
         }
         if !(hello.protocol_min..=hello.protocol_max).contains(&PROTOCOL) {
-            return wrong(format!(
+            return refuse(format!(
                 "this manager speaks session protocol {PROTOCOL} and the agent {} to {}: upgrade \
                  the older of the two",
                 hello.protocol_min, hello.protocol_max
@@ -294,15 +303,18 @@ impl Dispatcher {
     /// Opens the session of `node`, and closes an older one of the same node.
     fn admit(&mut self, arrival: Arrival, node: NodeId, was_down: bool) {
         self.close(node, Closed::Replaced);
+
         let Arrival { hello, inbound, reply, .. } = arrival;
         let (control, control_out) = mpsc::channel(CONTROL_QUEUED);
         let (requests, requests_out) = mpsc::channel(REQUESTS_QUEUED);
         self.last_session += 1;
         let id = self.last_session;
         let reader = self.readers.spawn(read(inbound, node, id, self.sender.clone()));
+
         let digest = assignments::digest(&self.state, node);
         let at = Position { revision: hello.revision, digest };
-        let (boot, sent) = (hello.boot, Instant::now());
+        let boot = hello.boot;
+        let sent = Instant::now();
         let session = Session {
             id,
             boot,
@@ -319,18 +331,21 @@ impl Dispatcher {
         };
         self.sessions.insert(node, session);
         metrics::warren_sessions().set(self.sessions.len() as f64);
+
         self.observer.connected(node, true);
         let may_be_entry = self.state.node(node).is_some_and(|node| node.may_be_entry_point());
         let is_entry = hello.ingress && may_be_entry;
         self.observer.set_ingress(node, is_entry);
         self.observer.heard(node, self.raft.now());
         tracing::info!(%node, session = id, hostname = hello.hostname, "session opened");
+
         self.welcome(node);
         if hello.digest != digest {
             let epoch = self.state.cluster().map_or(0, |cluster| cluster.epoch);
             let restored = hello.cluster_id != 0 && hello.epoch != epoch;
             self.send_snapshot(node, Stops::after(was_down, restored));
         }
+
         // This comes last, so that the `Welcome` is in the queue already.
         let views = WatchStream::new(self.views.subscribe());
         let certificates = is_entry.then(|| WatchStream::new(self.certificates.clone()));
@@ -363,8 +378,8 @@ impl Dispatcher {
         };
         self.send(node, ToAgent::Welcome(welcome));
         self.send(node, ToAgent::Managers(self.managers.clone()));
-        if !self.asked.is_empty() {
-            self.ask_for_counts(node);
+        if !self.counted_services.is_empty() {
+            self.request_counts_from(node);
         }
     }
 
@@ -397,7 +412,8 @@ impl Dispatcher {
 /// if another node already has the new one, because people drain and remove nodes by name.
 fn keep_name(state: &State, node: &Node, register: &mut Command, logs: &mut TokenBucket) {
     let Command::RegisterNode { facts, .. } = register else { return };
-    let (asked, keeps) = (&facts.hostname, &node.facts.hostname);
+    let asked = &facts.hostname;
+    let keeps = &node.facts.hostname;
     let is_taken =
         || state.nodes().any(|other| other.id != node.id && other.facts.hostname == *asked);
     if asked != keeps && (node.role == Role::Worker || is_taken()) {
@@ -424,18 +440,22 @@ fn is_unchanged(node: &Node, register: &Command) -> bool {
 /// point, because certificates are only sent in sessions that started with that permission.
 pub(super) fn ended(old: &State, new: &State, changes: &Changes) -> Vec<(NodeId, Closed)> {
     let permission = |state: &State, node| state.node(node).map(|node| node.may_be_entry_point());
-    let ended = changes.nodes.iter().filter_map(|node| {
+    let mut ended = Vec::new();
+    for node in &changes.nodes {
         match (permission(old, *node), permission(new, *node)) {
-            (_, None) => Some((*node, Closed::Removed)),
-            (Some(before), Some(now)) if before != now => Some((*node, Closed::Replaced)),
-            (Some(_) | None, Some(_)) => None,
+            (_, None) => ended.push((*node, Closed::Removed)),
+            (Some(before), Some(now)) if before != now => ended.push((*node, Closed::Replaced)),
+            (Some(_) | None, Some(_)) => {}
         }
-    });
+    }
+
     // After a forced raise, older workers would ignore the fields they don't know. Reconnecting tells them why.
     let level = |state: &State| state.cluster().map(|cluster| cluster.level);
-    let raised = (level(new) > level(old)).then(|| new.nodes()).into_iter().flatten();
-    let outdated = raised.filter(|node| Some(node.facts.level) < level(new));
-    ended.chain(outdated.map(|node| (node.id, Closed::Replaced))).collect()
+    if level(new) > level(old) {
+        let outdated = new.nodes().filter(|node| Some(node.facts.level) < level(new));
+        ended.extend(outdated.map(|node| (node.id, Closed::Replaced)));
+    }
+    ended
 }
 
 #[cfg(test)]

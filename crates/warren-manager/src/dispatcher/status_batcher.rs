@@ -11,7 +11,7 @@ use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::task::{Incident, Task, TaskPhase};
 
 /// The batching window. One fsync covers the whole batch, and nobody notices 50ms.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_WINDOW: Duration = Duration::from_millis(50);
 /// Maximum phase changes per write: with 512-byte messages, 60% of a log entry.
 const EDGES_MAX: usize = 1_000;
 /// Maximum phase changes waiting for the disk. At this point the dispatcher applies backpressure by no longer reading
@@ -28,6 +28,12 @@ pub(crate) struct Ack {
     pub(crate) node: NodeId,
     pub(crate) session: u64,
     pub(crate) seq: u64,
+}
+
+/// Identifies one of a node's updates.
+struct UpdateId {
+    boot: u64,
+    seq: u64,
 }
 
 /// Phase changes to write together.
@@ -53,7 +59,7 @@ pub(crate) enum Flush {
 #[derive(Default)]
 pub(crate) struct StatusBatcher {
     /// The last boot of each node, and its last update in that boot.
-    taken: BTreeMap<NodeId, (u64, u64)>,
+    last_update: BTreeMap<NodeId, UpdateId>,
     waiting: Batch,
     /// When `waiting` must be written.
     due: Option<Instant>,
@@ -74,10 +80,10 @@ impl StatusBatcher {
 
     /// Whether the update `seq` of a node's `boot` is new. The next call with the same update returns `false`.
     pub(crate) fn is_new(&mut self, node: NodeId, boot: u64, seq: u64) -> bool {
-        match self.taken.get(&node) {
-            Some((known, last)) if *known == boot && seq <= *last => false,
+        match self.last_update.get(&node) {
+            Some(last) if last.boot == boot && seq <= last.seq => false,
             Some(_) | None => {
-                self.taken.insert(node, (boot, seq));
+                self.last_update.insert(node, UpdateId { boot, seq });
                 true
             }
         }
@@ -94,13 +100,13 @@ impl StatusBatcher {
         let durable = status.phase == TaskPhase::Running || status.phase.is_final();
         // Only the leader may declare a task lost.
         let lost = status.phase == TaskPhase::Lost;
-        let is_news =
+        let advances =
             |task: &Task| task.node == node && task.is_live() && task.phase < status.phase;
-        if durable && !lost && state.task(id).is_some_and(|task| is_news(task)) {
+        if durable && !lost && state.task(id).is_some_and(|task| advances(task)) {
             let edge = TaskEdge { task: id, phase: status.phase, end: status.end };
             self.waiting.edges.push((node, edge));
             self.added += 1;
-            self.due.get_or_insert(now + GATHER);
+            self.due.get_or_insert(now + BATCH_WINDOW);
         }
     }
 
@@ -108,7 +114,7 @@ impl StatusBatcher {
     pub(crate) fn note(&mut self, incidents: Vec<(TaskId, Incident)>, now: Instant) {
         if !incidents.is_empty() && self.waiting.incidents.len() < INCIDENTS_MAX {
             self.waiting.incidents.extend(incidents);
-            self.due.get_or_insert(now + GATHER);
+            self.due.get_or_insert(now + BATCH_WINDOW);
         }
     }
 
@@ -119,7 +125,7 @@ impl StatusBatcher {
 
     /// When to call [`Self::flush`] if nothing else happens.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.due.filter(|_| self.writing.is_none())
+        if self.writing.is_some() { None } else { self.due }
     }
 
     /// What to do at `now`.
@@ -136,12 +142,16 @@ impl StatusBatcher {
         if !full && self.due.is_some_and(|due| due > now) {
             return Flush::Nothing;
         }
+
+        // What doesn't fit into this write is due as soon as it has finished.
         let batch = std::mem::take(&mut self.waiting);
         let (now_edges, later) = batch.edges.split_at(batch.edges.len().min(EDGES_MAX));
         self.due = (!later.is_empty()).then_some(now);
         self.waiting.edges = later.to_vec();
+
         let writing = Batch { edges: now_edges.to_vec(), incidents: Vec::new() };
-        let (edges, mut commands) = (writing.edges.len(), commands(&writing.edges));
+        let edges = writing.edges.len();
+        let mut commands = commands(&writing.edges);
         if !batch.incidents.is_empty() {
             commands.push(Command::NoteIncidents { incidents: batch.incidents });
         }
@@ -335,7 +345,7 @@ mod tests {
         let (mut batcher, now) = (StatusBatcher::default(), Instant::now());
         let incident = |kills| vec![(TaskId(1), Incident::OutOfMemory { kills })];
         batcher.note(incident(1), now);
-        assert!(matches!(batcher.flush(now + GATHER), Flush::Propose { .. }));
+        assert!(matches!(batcher.flush(now + BATCH_WINDOW), Flush::Propose { .. }));
         batcher.note(incident(2), now);
         batcher.settled(false, now);
         let commands = vec![Command::NoteIncidents { incidents: incident(2) }];
@@ -359,6 +369,6 @@ mod tests {
         batcher.add(&world.state, task.node, (task.id, lost), Instant::now());
         let foreign = crate::tests::agent::status(TaskPhase::Failed, false);
         batcher.add(&world.state, NodeId(99), (task.id, foreign), Instant::now());
-        assert_eq!(batcher.flush(Instant::now() + GATHER), Flush::Nothing);
+        assert_eq!(batcher.flush(Instant::now() + BATCH_WINDOW), Flush::Nothing);
     }
 }

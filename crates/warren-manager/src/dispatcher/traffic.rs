@@ -48,7 +48,8 @@ impl Traffic {
         self.dirty.extend(&changes.services);
         self.dirty.extend(changes.tasks.iter().map(|(_, service, _)| service));
         for id in &changes.nodes {
-            let (old_node, new_node) = (old.node(*id), new.node(*id));
+            let old_node = old.node(*id);
+            let new_node = new.node(*id);
             if old_node.map(|node| node.up) != new_node.map(|node| node.up) {
                 self.dirty.extend(new.tasks_on(*id).map(|task| task.service));
             }
@@ -86,14 +87,15 @@ impl Traffic {
             let Some(service) = state.service(id) else { continue };
             let name = &service.spec.name;
             let fresh = traffic::service_traffic(state, observed, service);
-            let had = self.view.services.get(name);
-            if had.is_none_or(|had| **had != fresh) {
-                let known = had.map_or(&[][..], |had| &had.endpoints);
+            let previous = self.view.services.get(name);
+            if previous.is_none_or(|previous| **previous != fresh) {
+                let known = previous.map_or(&[][..], |previous| &previous.endpoints);
                 endpoints += count_changed(known, &fresh.endpoints);
                 let view = Arc::make_mut(&mut self.view);
                 view.services.insert(name.clone(), Arc::new(fresh));
             }
         }
+
         let zone = state.cluster().map_or("", |cluster| &cluster.zone);
         if self.view.epoch != state.traffic_epoch() || self.view.zone != zone {
             let view = Arc::make_mut(&mut self.view);
@@ -102,21 +104,23 @@ impl Traffic {
             view.pool = state.cluster().map(|cluster| cluster.pool);
             view.proxies = Arc::clone(state.proxies());
         }
+
         if std::mem::take(&mut self.hosts_changed) {
             let hosts = state.nodes().map(|node| (node.facts.hostname.clone(), Host::of(node)));
             Arc::make_mut(&mut self.view).hosts = hosts.collect();
         }
+
         let differs = !Arc::ptr_eq(&self.view, &self.sent);
         self.sent = Arc::clone(&self.view);
         differs.then_some(endpoints)
     }
 }
 
-/// How many endpoints of `fresh` are new or different from those in `had`. Both are sorted by task ID.
-fn count_changed(had: &[Endpoint], fresh: &[Endpoint]) -> usize {
+/// How many endpoints of `fresh` are new or different from those in `previous`. Both are sorted by task ID.
+fn count_changed(previous: &[Endpoint], fresh: &[Endpoint]) -> usize {
     let is_known = |one: &&Endpoint| {
-        let at = had.binary_search_by_key(&one.task, |known| known.task);
-        at.is_ok_and(|at| had[at] == **one)
+        let at = previous.binary_search_by_key(&one.task, |known| known.task);
+        at.is_ok_and(|at| previous[at] == **one)
     };
     fresh.len() - fresh.iter().filter(is_known).count()
 }

@@ -10,18 +10,18 @@ use warren_core::time::{ClusterTime, millis};
 use warren_wire::v1::{RevisionTraffic, TrafficSample};
 
 /// The time between two samples. A chart of half an hour then has 180 points.
-const EVERY: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long samples are kept. Most rollouts take less.
-const KEPT: Duration = Duration::from_secs(30 * 60);
+const RETENTION: Duration = Duration::from_secs(30 * 60);
 /// Maximum services with a history, about 5 MB in total.
 const SERVICES_MAX: usize = 100;
 
 /// The past traffic of all services whose requests nodes count.
 #[derive(Debug, Default)]
-pub(crate) struct TrafficHistory(BTreeMap<ServiceName, Past>);
+pub(crate) struct TrafficHistory(BTreeMap<ServiceName, ServiceHistory>);
 
 #[derive(Debug, Default)]
-struct Past {
+struct ServiceHistory {
     /// All reports since the last sample. Requests and errors are totals, and `in_flight` is in request-milliseconds.
     sums: BTreeMap<RevisionNumber, Rate>,
     /// When the last sample was taken.
@@ -36,21 +36,23 @@ impl TrafficHistory {
     /// start one, because a node could make up services.
     pub(crate) fn add(&mut self, counts: &ServiceCounts, now: ClusterTime) {
         if !self.0.contains_key(&counts.service) {
-            self.0.retain(|_, past| now.since(past.sampled) < KEPT);
+            self.0.retain(|_, past| now.since(past.sampled) < RETENTION);
             if counts.tasks.is_empty() || self.0.len() >= SERVICES_MAX {
                 return;
             }
         }
+
         let past = self.0.entry(counts.service.clone()).or_default();
-        if now.since(past.sampled) >= EVERY {
+        if now.since(past.sampled) >= SAMPLE_INTERVAL {
             past.sample(now);
         }
         past.due = now.after(counts.span);
+
         for task in &counts.tasks {
             let sum = past.sums.entry(task.revision).or_default();
             sum.requests += task.counts.total() as f64;
             sum.errors += task.counts.errors() as f64;
-            sum.in_flight += u64::from(task.in_flight) * millis(counts.span.min(EVERY));
+            sum.in_flight += u64::from(task.in_flight) * millis(counts.span.min(SAMPLE_INTERVAL));
             sum.latency.merge(&task.counts.latency);
         }
     }
@@ -58,7 +60,7 @@ impl TrafficHistory {
     /// The samples of a service, oldest first.
     pub(crate) fn of(&self, service: &ServiceName, now: ClusterTime) -> Vec<TrafficSample> {
         let samples = self.0.get(service).into_iter().flat_map(|past| &past.samples);
-        let recent = samples.filter(|(at, _)| now.since(*at) < KEPT);
+        let recent = samples.filter(|(at, _)| now.since(*at) < RETENTION);
         let shown = recent.map(|(at, revisions)| TrafficSample {
             ago_ms: millis(now.since(*at)),
             revisions: revisions.clone(),
@@ -67,17 +69,23 @@ impl TrafficHistory {
     }
 }
 
-impl Past {
+impl ServiceHistory {
     fn sample(&mut self, now: ClusterTime) {
         let end = self.due.min(now);
         let span = end.since(std::mem::replace(&mut self.sampled, now));
-        self.samples.retain(|(at, _)| now.since(*at) < KEPT);
-        let revisions = std::mem::take(&mut self.sums).into_iter().map(|(revision, sum)| {
-            let [requests, errors] = [sum.requests, sum.errors].map(|it| it / span.as_secs_f64());
+        self.samples.retain(|(at, _)| now.since(*at) < RETENTION);
+        let sums = std::mem::take(&mut self.sums);
+        if span.is_zero() {
+            return;
+        }
+
+        let revisions = sums.into_iter().map(|(revision, sum)| {
+            let requests = sum.requests / span.as_secs_f64();
+            let errors = sum.errors / span.as_secs_f64();
             let in_flight = sum.in_flight / millis(span);
             revision_traffic(revision, &Rate { requests, errors, in_flight, ..sum })
         });
-        self.samples.extend((!span.is_zero()).then(|| (end, revisions.collect())));
+        self.samples.push_back((end, revisions.collect()));
     }
 }
 

@@ -117,8 +117,8 @@ impl Watcher {
         if timeout(PAST_TIMEOUT, all).await.is_err() {
             tracing::debug!(service = %self.service, "some nodes do not say what they remember");
         }
-        let (told, per_second) = past(&self.watched.services.borrow(), &self.service);
-        (told > 0).then_some(per_second)
+        let (reporting_nodes, per_second) = past(&self.watched.services.borrow(), &self.service);
+        (reporting_nodes > 0).then_some(per_second)
     }
 
     /// The live traffic of the service.
