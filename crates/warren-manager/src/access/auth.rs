@@ -1,11 +1,11 @@
 //! Authentication and authorization middleware, which runs before every call.
 
+use super::anonymous::{self, AnonymousCalls};
 use super::forward::{self, Forward};
 use super::permissions::{Permission, ServedBy, need};
-use super::rate_limit::{AuthThrottle, CallerKey, RateLimit, later};
+use super::quotas::{CallQuotas, Resource};
+use super::rate_limit::{AuthThrottle, CallerKey, RateLimit, retry_later};
 use super::revocation::{Token, revoked};
-use super::shares::{CallQuotas, Resource};
-use super::strangers::{self, AnonymousCalls};
 use super::{Connection, Principal, Remote, scope};
 use crate::api::{STALE_HINT, leaderless};
 use crate::wall_clock::wall_now;
@@ -41,9 +41,9 @@ pub struct AuthLayer {
     raft: Raft,
     forward: Forward,
     rate_limit: Arc<Mutex<RateLimit>>,
-    tries: AuthThrottle,
-    shares: CallQuotas,
-    strangers: AnonymousCalls,
+    throttle: AuthThrottle,
+    quotas: CallQuotas,
+    anonymous: AnonymousCalls,
 }
 
 impl AuthLayer {
@@ -52,9 +52,10 @@ impl AuthLayer {
     #[must_use]
     pub fn new(raft: Raft, forward: Forward, calls_per_second: u32) -> Self {
         let rate_limit = Arc::new(Mutex::new(RateLimit::new(calls_per_second)));
-        let (tries, shares, strangers) =
-            (AuthThrottle::new(), CallQuotas::default(), AnonymousCalls::default());
-        Self { raft, forward, rate_limit, tries, shares, strangers }
+        let throttle = AuthThrottle::new();
+        let quotas = CallQuotas::default();
+        let anonymous = AnonymousCalls::default();
+        Self { raft, forward, rate_limit, throttle, quotas, anonymous }
     }
 }
 
@@ -81,17 +82,17 @@ enum Destination {
         address: String,
         principal: Principal,
         need: Permission,
-        place: ServedBy,
+        served_by: ServedBy,
     },
 }
 
 /// A call that passed the check.
 struct Admitted {
-    way: Destination,
+    destination: Destination,
     /// Whether the caller is unauthenticated. False if another manager forwarded the call.
-    stranger: bool,
+    is_anonymous: bool,
     /// A guard that counts the call as open until the whole response has been sent.
-    counted: Box<dyn Any + Send>,
+    guard: Box<dyn Any + Send>,
 }
 
 /// The caller of a request.
@@ -105,80 +106,105 @@ impl AuthLayer {
     fn admit(&self, request: &mut Request<Body>) -> Result<Admitted, Status> {
         let path = request.uri().path();
         let kind = Resource::of(path);
-        let (need, place) = need(path).ok_or_else(|| {
-            let shown: String = path.chars().take(100).collect();
-            Status::unimplemented(format!("there is no call {shown}: is the client newer?"))
+        let (need, served_by) = need(path).ok_or_else(|| {
+            let excerpt: String = path.chars().take(100).collect();
+            Status::unimplemented(format!("there is no call {excerpt}: is the client newer?"))
         })?;
         let state = Arc::clone(&self.raft.state().borrow());
         let connection =
             request.extensions().get::<Remote>().map(|remote| remote.connection.clone());
         let busy = connection.as_ref().map(Connection::call);
-        let Authenticated { mut principal, forwarded } = self.recognise(request, &state, need)?;
+
+        let Authenticated { mut principal, forwarded } =
+            self.authenticate(request, &state, need)?;
         if request.headers().contains_key(READ_ONLY) {
             principal = principal.read_only();
         }
+        self.authorize(&principal, path, need, &state)?;
+        let destination = self.destination(request, &principal, need, served_by);
+
+        let is_anonymous = match &principal {
+            // The forwarding manager has already applied the limits.
+            Principal::Anonymous { .. } | Principal::Removed { .. } => !forwarded,
+            Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => false,
+        };
+        let guard: Box<dyn Any + Send> = match (CallerKey::of(&principal, need), connection) {
+            (Some(who), Some(connection)) if is_anonymous => {
+                Box::new((busy, self.anonymous.enter(who, connection)))
+            }
+            (Some(who), _) if !is_anonymous => Box::new((busy, self.quotas.take(who, kind)?)),
+            (_, _) => Box::new(busy),
+        };
+
+        request.extensions_mut().insert(principal);
+        Ok(Admitted { destination, is_anonymous, guard })
+    }
+
+    /// Checks that the call is within the caller's scope and permissions.
+    fn authorize(
+        &self,
+        principal: &Principal,
+        path: &str,
+        need: Permission,
+        state: &State,
+    ) -> Result<(), Status> {
         if principal.scope().is_some() && need != Permission::Nothing && !scope::allows(path) {
             let message = "this token is limited to some apps, and that call isn't: use `warren deploy` or `warren app`";
             return Err(Status::permission_denied(message));
         }
+
         if !principal.may(need) {
-            metrics::warren_calls_refused_total(need.word()).increment(1);
-            let mut status = refusal(&principal, need, &self.raft);
-            if let (Principal::Removed { .. }, Permission::Manager) = (&principal, need) {
+            metrics::warren_calls_refused_total(need.label()).increment(1);
+            let mut status = refusal(principal, need, &self.raft);
+            if let (Principal::Removed { .. }, Permission::Manager) = (principal, need) {
                 // The epoch lets a manager find out that the cluster was restored without it.
                 let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
                 status.metadata_mut().insert(EPOCH, epoch.into());
             }
             return Err(status);
         }
-        let here = match place {
+        Ok(())
+    }
+
+    /// Decides whether to forward a call. Without a leader to forward to, it's handled here.
+    fn destination(
+        &self,
+        request: &Request<Body>,
+        principal: &Principal,
+        need: Permission,
+        served_by: ServedBy,
+    ) -> Destination {
+        let is_local = match served_by {
             ServedBy::Here => true,
             ServedBy::Leader => false,
             ServedBy::Read => request.headers().contains_key(STALE),
         };
+        if is_local {
+            return Destination::Here;
+        }
+
         let leadership = *self.raft.leadership().borrow();
-        let way = match leadership {
-            Leadership::Follower { .. } if here => Destination::Here,
-            Leadership::Leader { .. } | Leadership::None => Destination::Here,
-            Leadership::Follower { leader } => {
-                let address = self.raft.status().voters.get(&leader).cloned();
-                match address {
-                    Some(address) => {
-                        let principal = principal.clone();
-                        Destination::Leader { node: leader, address, principal, need, place }
-                    }
-                    None => Destination::Here,
-                }
-            }
+        let Leadership::Follower { leader } = leadership else { return Destination::Here };
+        let Some(address) = self.raft.status().voters.get(&leader).cloned() else {
+            return Destination::Here;
         };
-        let stranger = match &principal {
-            // The forwarding manager has already applied the limits.
-            Principal::Anonymous { .. } | Principal::Removed { .. } => !forwarded,
-            Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => false,
-        };
-        let counted: Box<dyn Any + Send> = match (CallerKey::of(&principal, need), connection) {
-            (Some(who), Some(connection)) if stranger => {
-                Box::new((busy, self.strangers.enter(who, connection)))
-            }
-            (Some(who), _) if !stranger => Box::new((busy, self.shares.take(who, kind)?)),
-            (_, _) => Box::new(busy),
-        };
-        request.extensions_mut().insert(principal);
-        Ok(Admitted { way, stranger, counted })
+        Destination::Leader { node: leader, address, principal: principal.clone(), need, served_by }
     }
 
     /// Authenticates the caller and applies the rate limit.
-    fn recognise(
+    fn authenticate(
         &self,
         request: &Request<Body>,
         state: &State,
         need: Permission,
     ) -> Result<Authenticated, Status> {
-        let (headers, now) = (request.headers(), Instant::now());
+        let headers = request.headers();
+        let now = Instant::now();
         // A pinned key is enough to replicate, but not to vouch for users: it may be that of a demoted manager.
         let uses_pins = need == Permission::Manager && self.raft.is_stale();
         let knows = |key: &_| uses_pins && self.forward.knows(key);
         let mut principal = Principal::of(request.extensions(), state, knows);
+
         if principal.may(Permission::Manager)
             && let Principal::Node { node, .. } = &principal
             && let Some(vouched) = forward::vouched(headers, node)
@@ -186,37 +212,40 @@ impl AuthLayer {
             // The forwarding manager has already counted this call.
             return Ok(Authenticated { principal: vouched, forwarded: true });
         }
+
         if let Principal::Anonymous { address } = principal
-            && let Some(shown) = headers.get(AUTHORIZATION)
+            && let Some(header) = headers.get(AUTHORIZATION)
         {
-            principal = self.known(bearer(shown).as_ref(), state, address)?;
+            principal = self.verify_token(bearer(header).as_ref(), state, address)?;
             if let Some(remote) = request.extensions().get::<Remote>() {
                 remote.connection.mark_known();
             }
         }
+
         if let Some(who) = CallerKey::of(&principal, need) {
             let mut rate_limit = self.rate_limit();
-            let made = rate_limit.call(&who, now);
-            made.map_err(|wait| too_many_calls(&principal, rate_limit.per_second, wait))?;
+            let result = rate_limit.call(&who, now);
+            result.map_err(|wait| too_many_calls(&principal, rate_limit.per_second, wait))?;
         }
         Ok(Authenticated { principal, forwarded: false })
     }
 
     /// Returns the owner of the access token with this secret. `secret` is `None` if the `authorization` header wasn't
     /// a valid token.
-    fn known(
+    fn verify_token(
         &self,
         secret: Option<&TokenSecret>,
         state: &State,
         address: Option<IpAddr>,
     ) -> Result<Principal, Status> {
-        let known =
+        let owner =
             secret.and_then(|secret| Principal::with_token(secret, state, wall_now(), address));
-        if let Some(known) = known {
-            return Ok(known);
+        if let Some(owner) = owner {
+            return Ok(owner);
         }
+
         metrics::warren_calls_refused_total("token").increment(1);
-        self.tries.wrong(address)?;
+        self.throttle.record_failure(address)?;
         Err(Status::unauthenticated(
             "the access token is unknown, expired or revoked: `warren token create` on a manager creates one, \
              and `warren login` keeps it; a program sends it as `authorization: Bearer WRA-1-…`",
@@ -227,7 +256,8 @@ impl AuthLayer {
     /// manager watches it.
     fn token(&self, request: &Request<Body>) -> Option<Token> {
         let Principal::Person { .. } = request.extensions().get()? else { return None };
-        let (secret, state) = (bearer(request.headers().get(AUTHORIZATION)?)?, self.raft.state());
+        let secret = bearer(request.headers().get(AUTHORIZATION)?)?;
+        let state = self.raft.state();
         let is_valid =
             move || Principal::with_token(&secret, &state.borrow(), wall_now(), None).is_some();
         is_valid().then(|| Token(Arc::new(is_valid)))
@@ -235,9 +265,10 @@ impl AuthLayer {
 
     /// The error for a call that got no response from the leader. It names the missing managers if there's no quorum to
     /// elect another.
-    fn unanswered(&self, status: Status, need: Permission, place: ServedBy) -> Status {
-        let error = unanswered(status, need, place);
-        let (state, raft) = (Arc::clone(&self.raft.state().borrow()), self.raft.status());
+    fn unanswered(&self, status: Status, need: Permission, served_by: ServedBy) -> Status {
+        let error = unanswered(status, need, served_by);
+        let state = Arc::clone(&self.raft.state().borrow());
+        let raft = self.raft.status();
         let missing = managers::missing(&state, &raft);
         if error.code != Code::Unavailable || missing.is_empty() {
             return error.into();
@@ -273,12 +304,12 @@ fn too_many_calls(principal: &Principal, per_second: u32, wait: Duration) -> Sta
     let who = principal.actor().name;
     let problem =
         format!("{who} makes more than {per_second} calls a second, the limit for one caller");
-    later(problem, wait, "to raise the limit, set calls_per_second on the managers")
+    retry_later(problem, wait, "to raise the limit, set calls_per_second on the managers")
 }
 
 /// Extracts the secret from a bearer token. The client may send the whole token as printed, or only its last part.
-fn bearer(shown: &HeaderValue) -> Option<TokenSecret> {
-    let text = shown.to_str().ok()?.strip_prefix("Bearer ")?.trim();
+fn bearer(header: &HeaderValue) -> Option<TokenSecret> {
+    let text = header.to_str().ok()?.strip_prefix("Bearer ")?.trim();
     let whole = text.parse::<AccessToken>().ok().map(|token| token.secret);
     whole.or_else(|| TokenSecret::parse(text))
 }
@@ -295,6 +326,7 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
         Permission::Node => "the certificate of a node of this cluster",
         Permission::Manager => "the certificate of a manager of this cluster",
     };
+
     let who = principal.actor().name;
     match principal {
         Principal::Anonymous { .. } => {
@@ -315,9 +347,9 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
 
 /// The error for a call that got no response from the leader. A read has no side effects, and this manager may be able
 /// to serve it from stale state.
-fn unanswered(status: Status, need: Permission, place: ServedBy) -> ApiError {
+fn unanswered(status: Status, need: Permission, served_by: ServedBy) -> ApiError {
     let error = ApiError::from(status);
-    match (need, place) {
+    match (need, served_by) {
         (Permission::View, ServedBy::Read) => ApiError::unavailable(error.message).hint(STALE_HINT),
         (Permission::View, ServedBy::Here | ServedBy::Leader) => {
             ApiError::unavailable(error.message)
@@ -344,8 +376,9 @@ where
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
         let layer = self.layer.clone();
+
         Box::pin(async move {
-            let Admitted { way, stranger, counted } = match layer.admit(&mut request) {
+            let Admitted { destination, is_anonymous, guard } = match layer.admit(&mut request) {
                 Ok(admitted) => admitted,
                 Err(status) => return Ok(refuse(request, status).await),
             };
@@ -353,31 +386,34 @@ where
             if let Some(token) = &token {
                 request = request.map(|body| token.guard_request(body));
             }
+
             let scope = request.extensions().get::<Principal>().and_then(Principal::scope);
             let handle = move |request| async move {
-                match way {
+                match destination {
                     Destination::Here => {
                         scope::within(scope, async move { inner.call(request).await }).await
                     }
-                    Destination::Leader { node, address, principal, need, place } => {
+                    Destination::Leader { node, address, principal, need, served_by } => {
                         let sent = tokio::select! {
                             sent = layer.forward.send(node, &address, &principal, request) => sent,
                             error = layer.deposed(node) => Err(error.into()),
                         };
-                        let explained = |status| layer.unanswered(status, need, place).into_http();
+                        let explained =
+                            |status| layer.unanswered(status, need, served_by).into_http();
                         Ok(sent.unwrap_or_else(explained))
                     }
                 }
             };
+
             let response = match token {
-                _ if stranger => strangers::serve(request, handle).await?,
+                _ if is_anonymous => anonymous::serve(request, handle).await?,
                 Some(token) => tokio::select! {
                     response = handle(request) => response?.map(|body| token.guard_response(body)),
                     () = token.ended() => revoked().into_http(),
                 },
                 None => handle(request).await?,
             };
-            Ok(forward::hold_until_sent(response, counted))
+            Ok(forward::hold_until_sent(response, guard))
         })
     }
 }

@@ -92,7 +92,8 @@ impl ConnectionLimit {
     /// Starts without connections.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        let (guests, nodes) = (ConnectionsByOwner::default(), ConnectionsByOwner::default());
+        let guests = ConnectionsByOwner::default();
+        let nodes = ConnectionsByOwner::default();
         Self { limits, next: 0, connections: BTreeMap::new(), guests, nodes, displaced: 0 }
     }
 
@@ -104,7 +105,9 @@ impl ConnectionLimit {
         } else if self.guests.count >= self.limits.guests {
             self.make_room(None, now);
         }
-        let (id, connection) = (self.next, Connection::new(peer, now));
+
+        let id = self.next;
+        let connection = Connection::new(peer, now);
         self.next += 1;
         self.guests.add(owner.clone(), id);
         self.connections.insert(id, (owner, connection.clone()));
@@ -117,15 +120,16 @@ impl ConnectionLimit {
         let node = Owner::Node(node.to_owned());
         let guest = std::mem::replace(owner, node.clone());
         self.guests.remove(&guest, id);
-        let crowd = if self.nodes.size(&node) >= self.limits.of_node {
+
+        let evict_from = if self.nodes.size(&node) >= self.limits.of_node {
             Some(&node)
         } else if self.nodes.count >= self.limits.nodes {
             self.nodes.largest()
         } else {
             None
         };
-        if let Some(oldest) = crowd.and_then(|crowd| self.nodes.oldest(crowd)) {
-            self.displace(oldest);
+        if let Some(oldest) = evict_from.and_then(|owner| self.nodes.oldest(owner)) {
+            self.evict(oldest);
         }
         self.nodes.add(node, id);
     }
@@ -141,16 +145,17 @@ impl ConnectionLimit {
     /// Closes idle connections, and unauthenticated ones whose calls never finish. Returns how many it closed.
     pub fn cut_idle(&mut self, now: Instant) -> usize {
         let idle = self.connections.iter().filter(|(_, (owner, connection))| {
-            let does = connection.activity(now);
-            let most = match (owner, does.busy, does.called) {
+            let activity = connection.activity(now);
+            let timeout = match (owner, activity.busy, activity.called) {
                 (Owner::Address(_), false, true) => IDLE_TIME_MAX,
                 (Owner::Address(_), false, false) => FIRST_CALL_TIME_MAX,
-                (Owner::Address(_), true, _) if !does.known => ANONYMOUS_BUSY_TIME_MAX,
+                (Owner::Address(_), true, _) if !activity.known => ANONYMOUS_BUSY_TIME_MAX,
                 (Owner::Node(_), false, false) => NODE_FIRST_CALL_TIME_MAX,
                 (Owner::Address(_) | Owner::Node(_), _, _) => return false,
             };
-            does.lasts >= most
+            activity.lasts >= timeout
         });
+
         let idle: Vec<u64> = idle.map(|(id, _)| *id).collect();
         for id in &idle {
             self.cut(*id);
@@ -174,18 +179,18 @@ impl ConnectionLimit {
     /// unauthenticated guests; otherwise attackers could fake activity to stay, and new clients would be evicted before
     /// they could present a token.
     fn make_room(&mut self, of: Option<&Owner>, now: Instant) {
-        let crowds = self.guests.of.iter().filter(|(owner, _)| of.is_none_or(|of| of == *owner));
-        let guests = crowds.flat_map(|(_, ids)| ids.iter().map(|id| (Reverse(ids.len()), *id)));
-        let least = guests.min_by_key(|(crowd, id)| {
-            let does = self.connections.get(id).map(|(_, connection)| connection.activity(now));
-            (does.map(|does| (does.known, *crowd, does.known && does.busy)), *id)
+        let owners = self.guests.of.iter().filter(|(owner, _)| of.is_none_or(|of| of == *owner));
+        let guests = owners.flat_map(|(_, ids)| ids.iter().map(|id| (Reverse(ids.len()), *id)));
+        let victim = guests.min_by_key(|(size, id)| {
+            let activity = self.connections.get(id).map(|(_, connection)| connection.activity(now));
+            (activity.map(|activity| (activity.known, *size, activity.known && activity.busy)), *id)
         });
-        if let Some((_, id)) = least {
-            self.displace(id);
+        if let Some((_, id)) = victim {
+            self.evict(id);
         }
     }
 
-    fn displace(&mut self, id: u64) {
+    fn evict(&mut self, id: u64) {
         self.cut(id);
         self.displaced += 1;
     }
@@ -212,12 +217,16 @@ impl ConnectionsByOwner {
     }
 
     fn add(&mut self, owner: Owner, id: u64) {
-        self.count += usize::from(self.of.entry(owner).or_default().insert(id));
+        if self.of.entry(owner).or_default().insert(id) {
+            self.count += 1;
+        }
     }
 
     fn remove(&mut self, owner: &Owner, id: u64) {
         let Some(ids) = self.of.get_mut(owner) else { return };
-        self.count -= usize::from(ids.remove(&id));
+        if ids.remove(&id) {
+            self.count -= 1;
+        }
         if ids.is_empty() {
             self.of.remove(owner);
         }

@@ -43,7 +43,14 @@ pub struct Forward {
     /// Permits for dedicated exec connections.
     execs: Arc<Semaphore>,
     /// The cached channel to the last known leader.
-    known: Arc<Mutex<Option<(NodeId, String, Channel)>>>,
+    cached: Arc<Mutex<Option<LeaderChannel>>>,
+}
+
+#[derive(Debug)]
+struct LeaderChannel {
+    node: NodeId,
+    address: String,
+    channel: Channel,
 }
 
 impl Forward {
@@ -51,7 +58,7 @@ impl Forward {
     #[must_use]
     pub fn new(dialer: Dialer) -> Self {
         let execs = Arc::new(Semaphore::new(EXEC_CONNECTIONS_MAX));
-        Self { dialer, execs, known: Arc::default() }
+        Self { dialer, execs, cached: Arc::default() }
     }
 
     /// Whether this key belongs to a manager known from a source other than the Raft log.
@@ -78,6 +85,7 @@ impl Forward {
             return Err(ApiError::unavailable(why).into());
         }
         headers.insert(HOPS, HeaderValue::from_static("1"));
+
         // Strip any identity headers that the client set, to prevent spoofing. An unauthenticated caller's token or key
         // is in the request itself.
         headers.remove(NAME);
@@ -90,44 +98,51 @@ impl Forward {
         {
             headers.insert(FROM, from);
         }
-        let own = match request.uri().path() {
-            EXEC => self.own_connection(node, address).await,
+
+        let dedicated = match request.uri().path() {
+            EXEC => self.dedicated_connection(node, address).await,
             _ => None,
         };
-        let (channel, kept) = match own {
-            Some((channel, kept)) => (channel, Some(kept)),
+        let (channel, guard) = match dedicated {
+            Some((channel, guard)) => (channel, Some(guard)),
             None => (self.channel(node, address)?, None),
         };
-        let sent = channel.oneshot(request).await.map_err(|error| {
-            self.known.lock().unwrap_or_else(PoisonError::into_inner).take();
-            Status::from(broken(address, &error))
-        });
-        Ok(hold_until_sent(sent?, kept))
+
+        match channel.oneshot(request).await {
+            Ok(response) => Ok(hold_until_sent(response, guard)),
+            Err(error) => {
+                // The next call reconnects.
+                self.cached.lock().unwrap_or_else(PoisonError::into_inner).take();
+                Err(transport_error(address, &error).into())
+            }
+        }
     }
 
     /// A dedicated connection for one call, and the guard that keeps it open. `None` if there are too many, or the
     /// leader is unreachable.
-    async fn own_connection(
+    async fn dedicated_connection(
         &self,
         node: NodeId,
         address: &str,
     ) -> Option<(Channel, (HangUp, OwnedSemaphorePermit))> {
-        let room = Arc::clone(&self.execs).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&self.execs).try_acquire_owned().ok()?;
         let (channel, hang_up) = self.dialer.connect_to_manager(node, address).await.ok()?;
-        Some((channel, (hang_up, room)))
+        Some((channel, (hang_up, permit)))
     }
 
     fn channel(&self, node: NodeId, address: &str) -> Result<Channel, Status> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((known_node, known_address, channel)) = known.as_ref()
-            && *known_node == node
-            && known_address == address
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(leader) = cached.as_ref()
+            && leader.node == node
+            && leader.address == address
         {
-            return Ok(channel.clone());
+            return Ok(leader.channel.clone());
         }
+
         let channel = self.dialer.to_manager(node, address);
         let channel = channel.map_err(|error| ApiError::unavailable(error.to_string()))?;
-        *known = Some((node, address.to_owned(), channel.clone()));
+        *cached =
+            Some(LeaderChannel { node, address: address.to_owned(), channel: channel.clone() });
         Ok(channel)
     }
 }
@@ -138,8 +153,10 @@ pub fn vouch(principal: &Principal, headers: &mut HeaderMap) -> bool {
     let Some((by, roles)) = principal.vouch() else { return false };
     let value = |text: &str| HeaderValue::from_str(&encode(text));
     let scope = serde_json::to_string(&principal.scope()).unwrap_or_default();
-    if let [Ok(name), Ok(roles), Ok(from), Ok(scope)] =
-        [&by.name, &roles, &by.from, &scope].map(|it| value(it))
+    if let Ok(name) = value(&by.name)
+        && let Ok(roles) = value(&roles)
+        && let Ok(from) = value(&by.from)
+        && let Ok(scope) = value(&scope)
     {
         headers.insert(SCOPE, scope);
         headers.insert(NAME, name);
@@ -149,21 +166,21 @@ pub fn vouch(principal: &Principal, headers: &mut HeaderMap) -> bool {
     true
 }
 
-/// Holds `kept` until the whole response has been sent or the caller is gone.
+/// Holds `guard` until the whole response has been sent or the caller is gone.
 pub(super) fn hold_until_sent(
     response: Response<Body>,
-    kept: impl Send + 'static,
+    guard: impl Send + 'static,
 ) -> Response<Body> {
     response.map(|body| {
         Body::new(body.map_frame(move |frame| {
-            let _kept = &kept;
+            let _guard = &guard;
             frame
         }))
     })
 }
 
 /// The error for a request that got no response from the leader.
-fn broken(leader: &str, error: &(dyn Error + 'static)) -> ApiError {
+fn transport_error(leader: &str, error: &(dyn Error + 'static)) -> ApiError {
     let mut causes = std::iter::successors(Some(error), |error| (*error).source());
     if causes.any(|cause| cause.is::<ConnectError>()) {
         return ApiError::unavailable(format!("the leader at {leader} cannot be reached"));
@@ -177,6 +194,7 @@ pub(super) fn vouched(headers: &HeaderMap, via: &str) -> Option<Principal> {
     let (Some(name), Some(roles)) = (text(NAME), text(ROLES)) else {
         return Some(Principal::Anonymous { address: Some(text(FROM)?.parse().ok()?) });
     };
+
     let roles: BTreeSet<String> =
         decode(roles).split(',').filter(|role| !role.is_empty()).map(str::to_owned).collect();
     let from = match decode(text(FROM).unwrap_or_default()) {
@@ -193,14 +211,16 @@ pub(super) fn vouched(headers: &HeaderMap, via: &str) -> Option<Principal> {
 /// Percent-encodes text for a header value, escaping `%` and every byte that isn't visible ASCII.
 fn encode(text: &str) -> String {
     use std::fmt::Write;
-    text.bytes().fold(String::new(), |mut encoded, byte| {
+
+    let mut encoded = String::new();
+    for byte in text.bytes() {
         if byte.is_ascii_graphic() && byte != b'%' {
             encoded.push(char::from(byte));
         } else {
             let _ = write!(encoded, "%{byte:02x}");
         }
-        encoded
-    })
+    }
+    encoded
 }
 
 fn decode(text: &str) -> String {

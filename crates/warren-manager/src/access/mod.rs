@@ -2,17 +2,17 @@
 //! before every service on every port. It authenticates the caller, checks the call's required permission, and forwards
 //! leader-only calls.
 
+mod anonymous;
 mod auth;
 mod connection;
 mod connection_limit;
 mod forward;
 mod permissions;
 mod principal;
+mod quotas;
 mod rate_limit;
 mod revocation;
 pub(crate) mod scope;
-mod shares;
-mod strangers;
 pub(crate) mod token_bucket;
 
 pub use auth::{Auth, AuthLayer};

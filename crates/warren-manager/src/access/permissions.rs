@@ -26,7 +26,7 @@ pub(crate) enum Permission {
 
 impl Permission {
     /// The name in metrics and in the API.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Nothing => "nothing",
             Self::View => "view",

@@ -119,6 +119,7 @@ impl Principal {
                 None => Self::Anonymous { address: None },
             };
         }
+
         let Some(remote) = extensions.get::<Remote>() else {
             return Self::Anonymous { address: None };
         };
@@ -126,6 +127,7 @@ impl Principal {
         let Some(peer) = remote.peer.clone() else {
             return Self::Anonymous { address };
         };
+
         let Some(manager) = is_manager(&peer.key, state, knows) else {
             return Self::Removed { node: peer.node };
         };
@@ -189,15 +191,15 @@ impl Principal {
         }
     }
 
-    /// Returns which of the roles `asked` the caller has. Root on a manager could write the state itself, so it has all
+    /// Returns which of the roles `wanted` the caller has. Root on a manager could write the state itself, so it has all
     /// of them.
     #[must_use]
-    pub fn roles(&self, asked: &[RoleName]) -> Vec<RoleName> {
+    pub fn roles(&self, wanted: &[RoleName]) -> Vec<RoleName> {
         match self {
-            Self::Local { uid: 0 } => asked.to_vec(),
-            Self::Person { roles, .. } if roles.contains("admin") => asked.to_vec(),
+            Self::Local { uid: 0 } => wanted.to_vec(),
+            Self::Person { roles, .. } if roles.contains("admin") => wanted.to_vec(),
             Self::Person { roles, .. } => {
-                asked.iter().filter(|role| roles.contains(role.as_str())).cloned().collect()
+                wanted.iter().filter(|role| roles.contains(role.as_str())).cloned().collect()
             }
             Self::Local { .. }
             | Self::Node { .. }

@@ -117,15 +117,15 @@ impl AuthThrottle {
     ///
     /// # Errors
     /// There were too many. The error says when to try again.
-    pub(crate) fn wrong(&self, address: Option<IpAddr>) -> Result<(), Status> {
+    pub(crate) fn record_failure(&self, address: Option<IpAddr>) -> Result<(), Status> {
         let taken = {
-            let mut permissions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            permissions.take(&CallerKey::at(address), 1, Instant::now())
+            let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            buckets.take(&CallerKey::at(address), 1, Instant::now())
         };
         taken.map_err(|wait| {
             metrics::warren_calls_refused_total("tries").increment(1);
             let from = address.map_or_else(|| "an unknown address".to_owned(), |ip| ip.to_string());
-            later(
+            retry_later(
                 format!("too many invalid tokens or keys from {from}"),
                 wait,
                 "compare the token with what `warren cluster token` or `warren token create` printed",
@@ -135,7 +135,7 @@ impl AuthThrottle {
 }
 
 /// Builds a `RESOURCE_EXHAUSTED` error with a retry delay, both in the message and in machine-readable metadata.
-pub(super) fn later(problem: String, wait: Duration, hint: &str) -> Status {
+pub(super) fn retry_later(problem: String, wait: Duration, hint: &str) -> Status {
     // Rounded up, so that a caller who waits this long is not too early.
     let wait_ms = millis(wait) + 1;
     let shown = humantime::format_duration(Duration::from_millis(wait_ms));
@@ -175,7 +175,7 @@ mod tests {
         let (mut rate_limit, now) = (RateLimit::new(0), Instant::now());
         assert_eq!(calls(&mut rate_limit, &person("ci"), now, 10_000), 10_000);
         let tries = AuthThrottle::new();
-        let at = |host| tries.wrong(Some([192, 0, 2, host].into()));
+        let at = |host| tries.record_failure(Some([192, 0, 2, host].into()));
         assert_eq!((0..100).filter(|_| at(1).is_ok()).count(), 10);
         let refused = at(1).unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted);

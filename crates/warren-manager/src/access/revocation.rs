@@ -71,12 +71,10 @@ impl http_body::Body for Guarded {
             if !self.token.0() {
                 self.body = None;
                 let mut trailers = HeaderMap::new();
-                let is_told = self.is_response && revoked().add_header(&mut trailers).is_ok();
-                return Poll::Ready(Some(if is_told {
-                    Ok(Frame::trailers(trailers))
-                } else {
-                    Err(revoked())
-                }));
+                if self.is_response && revoked().add_header(&mut trailers).is_ok() {
+                    return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+                }
+                return Poll::Ready(Some(Err(revoked())));
             }
             self.check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
         }

@@ -37,7 +37,9 @@ const CALLS: [(&str, &str); 10] = [
 pub(super) fn allows(path: &str) -> bool {
     let call = path.strip_prefix("/warren.v1.").and_then(|call| call.split_once('/'));
     call.is_some_and(|(service, method)| {
-        CALLS.iter().any(|(known, all)| *known == service && all.split(' ').any(|it| it == method))
+        CALLS
+            .iter()
+            .any(|(known, all)| *known == service && all.split(' ').any(|name| name == method))
     })
 }
 

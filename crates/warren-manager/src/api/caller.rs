@@ -13,7 +13,7 @@ pub(super) fn describe(caller: &Principal) -> v1::GetCallerResponse {
         | Principal::Anonymous { .. } => Vec::new(),
     };
     let permissions = PERMISSIONS.map(|need| v1::Permission {
-        name: need.word().to_owned(),
+        name: need.label().to_owned(),
         granted: caller.may(need),
         roles: roles_with(need).map(str::to_owned).collect(),
     });

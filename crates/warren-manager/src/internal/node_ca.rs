@@ -199,7 +199,7 @@ impl NodeCa {
         if self.state().role_of_token(hash, wall_now()).is_ok() {
             return Ok(());
         }
-        self.tries.wrong(from)?;
+        self.tries.record_failure(from)?;
         // A leader that has just been elected may not have applied the token yet.
         self.raft.barrier().await.map_err(propose_error)?;
         let role = self.state().role_of_token(hash, wall_now());

@@ -62,11 +62,12 @@ impl Calls {
         for (who, _) in self.open.values() {
             *counts.entry(who).or_insert(0_usize) += 1;
         }
-        let most = counts.into_iter().max_by_key(|(_, count)| *count).map(|(who, _)| who.clone());
-        let oldest = self.open.iter().find(|(_, (who, _))| Some(who) == most.as_ref());
-        if let Some((_, connection)) =
-            oldest.map(|(id, _)| *id).and_then(|id| self.open.remove(&id))
-        {
+        let busiest =
+            counts.into_iter().max_by_key(|(_, count)| *count).map(|(who, _)| who.clone());
+
+        let oldest = self.open.iter().find(|(_, (who, _))| Some(who) == busiest.as_ref());
+        let Some((&id, _)) = oldest else { return };
+        if let Some((_, connection)) = self.open.remove(&id) {
             connection.cut();
         }
     }
@@ -88,7 +89,7 @@ where
     F: Future<Output = Result<Response<Body>, E>>,
 {
     let served = timeout(TIME_MAX, async {
-        let request = match whole(request).await {
+        let request = match buffer_request(request).await {
             Ok(request) => request,
             Err(status) => return Ok(status.into_http()),
         };
@@ -98,20 +99,21 @@ where
             Err(status) => status.into_http(),
         })
     });
+
     served.await.unwrap_or_else(|_| {
         let why = format!("a call without a token or a certificate may take at most {TIME_MAX:?}");
         Ok(Status::deadline_exceeded(why).into_http())
     })
 }
 
-async fn whole(request: Request<Body>) -> Result<Request<Body>, Status> {
+async fn buffer_request(request: Request<Body>) -> Result<Request<Body>, Status> {
     let member = request.uri().path().starts_with(MEMBERSHIP);
-    let most = if member { MEMBERSHIP_BYTES_MAX } else { BYTES_MAX };
+    let limit = if member { MEMBERSHIP_BYTES_MAX } else { BYTES_MAX };
     let (head, body) = request.into_parts();
-    match Limited::new(body, most).collect().await {
+    match Limited::new(body, limit).collect().await {
         Ok(body) => Ok(Request::from_parts(head, Body::new(body))),
         Err(error) if error.is::<LengthLimitError>() => Err(Status::resource_exhausted(format!(
-            "the request has more than {most} bytes, the limit without a token or a certificate"
+            "the request has more than {limit} bytes, the limit without a token or a certificate"
         ))),
         Err(error) => Err(Status::cancelled(format!("the request was interrupted: {error}"))),
     }

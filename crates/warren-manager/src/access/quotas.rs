@@ -39,7 +39,7 @@ impl Resource {
     }
 
     /// Maximum concurrent calls per caller: a quarter of a node's capacity, so it takes four callers to exhaust it.
-    const fn most(self) -> usize {
+    const fn limit(self) -> usize {
         match self {
             Self::Logs => 32,
             Self::Exec | Self::Lookup => 16,
@@ -49,7 +49,7 @@ impl Resource {
         }
     }
 
-    const fn word(self) -> &'static str {
+    const fn noun(self) -> &'static str {
         match self {
             Self::Logs => "requests for logs",
             Self::Exec => "commands in tasks",
@@ -80,9 +80,10 @@ impl CallQuotas {
     pub(super) fn take(&self, who: CallerKey, kind: Resource) -> Result<CallPermit, Status> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry((who.clone(), kind)).or_default();
-        if *count >= kind.most() {
-            let (name, most, word) = (&who, kind.most(), kind.word());
-            let problem = format!("{name} has {most} {word} in progress, the limit for one caller");
+        if *count >= kind.limit() {
+            let limit = kind.limit();
+            let noun = kind.noun();
+            let problem = format!("{who} has {limit} {noun} in progress, the limit for one caller");
             let error = ApiError::new(Code::ResourceExhausted, problem);
             return Err(error.hint("end some of them, or wait until they have ended").into());
         }
