@@ -2,7 +2,7 @@
 
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RpcResult};
-use crate::certificates::{fitting, open, passwords};
+use crate::certificates::{open, parse_for_host, passwords};
 use std::time::SystemTime;
 use tonic::Request;
 use v1::tls_certificates_server::TlsCertificates;
@@ -84,7 +84,8 @@ pub(super) fn check_secret(
         RouteTls::Auto | RouteTls::Inherit | RouteTls::Off => false,
     };
     for (host, _) in hosts.iter().filter(|(_, https)| is_source(https.tls)) {
-        let certificate = fitting(content, host).map_err(|why| ApiError::field("content", why))?;
+        let certificate =
+            parse_for_host(content, host).map_err(|why| ApiError::field("content", why))?;
         if certificate.validity.to <= SystemTime::now() {
             let why = format!("the certificate has expired, so clients of {host} would refuse it");
             return Err(ApiError::field("content", why));

@@ -28,7 +28,7 @@ const RECHECK_BYTES: u64 = 16 << 20;
 /// The size of a streamed part. A part of zeros unpacks to a thousand times as much, in the node's memory.
 const PART_BYTES: usize = 32 * 1024;
 /// How long an upload may be silent.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a file that no image has is kept after its last use. Its push may still be in progress.
 const UNUSED_KEPT: Duration = Duration::from_secs(3_600);
 
@@ -43,9 +43,17 @@ pub struct Blobs {
 
 #[derive(Clone, Copy)]
 struct Known {
-    /// The uncompressed size, and the file's modification time when its digest was checked.
-    verified: Option<(u64, SystemTime)>,
+    verified: Option<Verified>,
     used: Instant,
+}
+
+/// A file whose digest was checked.
+#[derive(Clone, Copy)]
+struct Verified {
+    /// The uncompressed size.
+    bytes: u64,
+    /// The file's modification time at the check.
+    modified: SystemTime,
 }
 
 impl Blobs {
@@ -64,19 +72,21 @@ impl Blobs {
     pub(crate) async fn find(&self, digest: &Digest) -> Option<Blob> {
         let path = self.directory.join(digest.hex());
         let modified = tokio::fs::metadata(&path).await.ok()?.modified().ok()?;
+
         let known = self.known().get(&path).and_then(|known| known.verified);
-        let bytes = match known.filter(|(_, at)| *at == modified) {
-            Some((bytes, _)) => bytes,
-            None => match self.verify(&path, digest).await {
+        let bytes = match known {
+            Some(verified) if verified.modified == modified => verified.bytes,
+            _ => match self.verify(&path, digest).await {
                 Ok(bytes) => bytes,
                 Err(error) => {
                     tracing::warn!(%digest, %error, "deleting a damaged blob");
-                    return tokio::fs::remove_file(&path).await.ok().and(None);
+                    let _ = tokio::fs::remove_file(&path).await;
+                    return None;
                 }
             },
         };
-        self.known()
-            .insert(path, Known { verified: Some((bytes, modified)), used: Instant::now() });
+
+        self.mark_verified(path, Verified { bytes, modified });
         Some(Blob { digest: digest.clone(), bytes })
     }
 
@@ -87,17 +97,24 @@ impl Blobs {
     ) -> Result<BoxStream<'static, Result<Vec<u8>, ApiError>>, ApiError> {
         self.find(digest).await.ok_or_else(|| missing(digest))?;
         let file =
-            tokio::fs::File::open(self.directory.join(digest.hex())).await.map_err(broken)?;
-        Ok(ReaderStream::with_capacity(file, PART_BYTES).map_ok(Vec::from).map_err(broken).boxed())
+            tokio::fs::File::open(self.directory.join(digest.hex())).await.map_err(store_error)?;
+        Ok(ReaderStream::with_capacity(file, PART_BYTES)
+            .map_ok(Vec::from)
+            .map_err(store_error)
+            .boxed())
     }
 
     /// Reads the config of an image.
     pub(crate) async fn read_json(&self, digest: &Digest) -> Result<serde_json::Value, ApiError> {
         let blob = self.find(digest).await.ok_or_else(|| missing(digest))?;
-        let file = File::open(self.directory.join(digest.hex())).map_err(broken)?;
+        let file = File::open(self.directory.join(digest.hex())).map_err(store_error)?;
         let content = io::BufReader::new(flate2::read::GzDecoder::new(file));
-        let json = (blob.bytes <= 1 << 20).then(|| serde_json::from_reader(content).ok());
-        json.flatten().ok_or_else(|| ApiError::field("config", "isn't JSON of at most 1 MiB"))
+
+        let invalid = || ApiError::field("config", "isn't JSON of at most 1 MiB");
+        if blob.bytes > 1 << 20 {
+            return Err(invalid());
+        }
+        serde_json::from_reader(content).map_err(|_| invalid())
     }
 
     /// Stores a blob durably, or nothing.
@@ -110,20 +127,23 @@ impl Blobs {
         mut parts: impl Stream<Item = Result<Vec<u8>, ApiError>> + Unpin,
     ) -> Result<(), ApiError> {
         let mut builder = tokio::fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&self.directory).await.map_err(broken)?;
+        builder.recursive(true).mode(0o700).create(&self.directory).await.map_err(store_error)?;
         let (file, temporary) =
-            tempfile::NamedTempFile::new_in(&self.directory).map_err(broken)?.into_parts();
-        let (mut file, mut allowed) = (tokio::fs::File::from_std(file), 0_u64);
-        let silent = |_| ApiError::new(Code::DeadlineExceeded, "the upload has stalled");
-        while let Some(part) = timeout(SILENCE_MAX, parts.try_next()).await.map_err(silent)?? {
+            tempfile::NamedTempFile::new_in(&self.directory).map_err(store_error)?.into_parts();
+
+        let mut file = tokio::fs::File::from_std(file);
+        let mut allowed = 0_u64;
+        let stalled = |_| ApiError::new(Code::DeadlineExceeded, "the upload has stalled");
+        while let Some(part) = timeout(IDLE_TIMEOUT, parts.try_next()).await.map_err(stalled)?? {
             if allowed < part.len() as u64 {
-                file.flush().await.map_err(broken)?;
+                file.flush().await.map_err(store_error)?;
                 allowed = self.room(part.len() as u64)?.min(RECHECK_BYTES);
             }
             allowed = allowed.saturating_sub(part.len() as u64);
-            file.write_all(&part).await.map_err(broken)?;
+            file.write_all(&part).await.map_err(store_error)?;
         }
-        file.sync_all().await.map_err(broken)?;
+        file.sync_all().await.map_err(store_error)?;
+
         let bytes = self.verify(&temporary, digest).await;
         let bytes = bytes.map_err(|error| ApiError::field("data", error))?;
         if self.find(digest).await.is_some() {
@@ -131,23 +151,26 @@ impl Blobs {
             return Ok(());
         }
 
-        let modified = file.metadata().await.and_then(|it| it.modified()).map_err(broken)?;
+        let modified =
+            file.metadata().await.and_then(|metadata| metadata.modified()).map_err(store_error)?;
         let path = self.directory.join(digest.hex());
-        temporary.persist(&path).map_err(|failed| broken(failed.error))?;
-        let directory = tokio::fs::File::open(&self.directory).await.map_err(broken)?;
-        directory.sync_all().await.map_err(broken)?;
-        self.known()
-            .insert(path, Known { verified: Some((bytes, modified)), used: Instant::now() });
+        temporary.persist(&path).map_err(|failed| store_error(failed.error))?;
+        let directory = tokio::fs::File::open(&self.directory).await.map_err(store_error)?;
+        directory.sync_all().await.map_err(store_error)?;
+
+        self.mark_verified(path, Verified { bytes, modified });
         Ok(())
     }
 
     /// How many more bytes may be stored, if that's at least `needed`.
     fn room(&self, needed: u64) -> Result<u64, ApiError> {
-        let files = self.directory.read_dir().map_err(broken)?.flatten();
+        let files = self.directory.read_dir().map_err(store_error)?.flatten();
         let used: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-        let disk = rustix::fs::statvfs(&*self.directory).map_err(|error| broken(error.into()))?;
+        let disk =
+            rustix::fs::statvfs(&*self.directory).map_err(|error| store_error(error.into()))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_MIN);
         let room = self.space.0.saturating_sub(used);
+
         let why = match (room < needed, free < needed) {
             (false, false) => return Ok(room.min(free)),
             (true, _) => {
@@ -160,7 +183,8 @@ impl Blobs {
 
     /// Checks a file's digest, and returns its uncompressed size.
     async fn verify(&self, path: &Path, digest: &Digest) -> io::Result<u64> {
-        let (file, limit) = (File::open(path)?, self.space.0.saturating_mul(4));
+        let file = File::open(path)?;
+        let limit = self.space.0.saturating_mul(4);
         let hashed = tokio::task::spawn_blocking(move || hash_content(file, limit));
         match hashed.await?? {
             (bytes, _) if bytes == limit => {
@@ -177,14 +201,21 @@ impl Blobs {
             used.iter().map(|digest| self.directory.join(digest.hex())).collect();
         let files = self.directory.read_dir().into_iter().flatten().flatten();
         let files: Vec<_> = files.map(|file| file.path()).collect();
+
         let mut before = std::mem::take(&mut *self.known());
         for path in files {
             let mut known = before.remove(&path).unwrap_or(Known { verified: None, used: now });
-            known.used = if used.contains(&path) { now } else { known.used };
+            if used.contains(&path) {
+                known.used = now;
+            }
             if now < known.used + UNUSED_KEPT || std::fs::remove_file(&path).is_err() {
                 self.known().entry(path).or_insert(known);
             }
         }
+    }
+
+    fn mark_verified(&self, path: PathBuf, verified: Verified) {
+        self.known().insert(path, Known { verified: Some(verified), used: Instant::now() });
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Known>> {
@@ -213,7 +244,7 @@ pub(crate) fn missing(digest: &Digest) -> ApiError {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it's passed to map_err")]
-fn broken(error: io::Error) -> ApiError {
+fn store_error(error: io::Error) -> ApiError {
     ApiError::new(Code::Internal, format!("a manager can't use its image store: {error}"))
 }
 
@@ -230,7 +261,8 @@ pub(crate) mod tests {
     async fn store(blobs: &Blobs, named: &[u8], content: &[u8]) -> Result<Digest, String> {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(content).unwrap();
-        let (digest, part) = (Digest::of(Sha256::digest(named).into()), gzip.finish().unwrap());
+        let digest = Digest::of(Sha256::digest(named).into());
+        let part = gzip.finish().unwrap();
         let stored = blobs.store(&digest, futures::stream::iter([Ok(part)])).await;
         stored.map(|()| digest).map_err(|error| error.message)
     }

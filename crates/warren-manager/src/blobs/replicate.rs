@@ -31,12 +31,14 @@ impl Blobs {
             let used: BTreeSet<_> = blobs.map(|blob| blob.digest.clone()).collect();
             let newest = state.images().next_back().cloned();
             drop(state);
+
             self.sweep(&used, Instant::now());
             for digest in used.iter().filter(|digest| !self.has(digest)) {
                 if let Err(error) = self.fetch(raft, digest).await {
                     tracing::debug!(%digest, %error, "cannot fetch a blob");
                 }
             }
+
             let pushed = states.wait_for(|state| state.images().next_back() != newest.as_ref());
             if timeout(CHECK_EVERY, pushed).await.is_ok_and(|pushed| pushed.is_err()) {
                 return std::future::pending().await;
@@ -49,7 +51,8 @@ impl Blobs {
         if self.find(digest).await.is_some() {
             return Ok(());
         }
-        let mut last = missing(digest);
+
+        let mut last_error = missing(digest);
         for mut peer in self.peers(raft) {
             let request = FetchBlobRequest { task_id: String::new(), digest: digest.to_string() };
             let Ok(Ok(parts)) = timeout(OPEN_TIMEOUT, peer.fetch_blob(request)).await else {
@@ -58,10 +61,10 @@ impl Blobs {
             let parts = parts.into_inner().map_ok(|part| part.data).map_err(ApiError::from);
             match self.store(digest, parts).await {
                 Ok(()) => return Ok(()),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Has the other managers fetch blobs from this one. Returns how many have them, which is a majority.
@@ -74,8 +77,10 @@ impl Blobs {
             peer.sync_blobs(SyncBlobsRequest { digests: digests.to_vec() }).await
         };
         let mut calls: FuturesUnordered<_> = self.peers(raft).into_iter().map(sync).collect();
-        let (majority, mut copies, mut why) =
-            (raft.status().voters.len() / 2 + 1, 1, String::new());
+
+        let majority = raft.status().voters.len() / 2 + 1;
+        let mut copies = 1;
+        let mut why = String::new();
         while copies < majority {
             match calls.next().await {
                 Some(Ok(_)) => copies += 1,
@@ -87,8 +92,11 @@ impl Blobs {
                 }
             }
         }
+
         while let Ok(Some(synced)) = timeout(STRAGGLERS, calls.next()).await {
-            copies += usize::from(synced.is_ok());
+            if synced.is_ok() {
+                copies += 1;
+            }
         }
         Ok(copies)
     }

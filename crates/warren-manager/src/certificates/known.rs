@@ -50,19 +50,20 @@ impl KnownCertificates {
     pub(crate) fn certificates(&self, state: &State) -> Vec<v1::HostCertificate> {
         let now = wall_now();
         let hosts = state.https_hosts();
-        hosts.iter().map(|(host, https)| show(state, host, https, self.of(host), now)).collect()
+        hosts.iter().map(|(host, https)| render(state, host, https, self.of(host), now)).collect()
     }
 
     /// The hostnames that have a problem or no certificate, restricted to the service `of` if given.
     pub(crate) fn waits(&self, state: &State, of: Option<ServiceId>) -> Vec<v1::Wait> {
         let name = of.and_then(|id| state.service(id)).map(|service| service.spec.name.to_string());
-        let is_meant = |one: &v1::HostCertificate| {
-            name.as_ref().is_none_or(|name| one.services.contains(name))
+        let is_selected = |certificate: &v1::HostCertificate| {
+            name.as_ref().is_none_or(|name| certificate.services.contains(name))
         };
-        let certificates = self.certificates(state).into_iter().filter(is_meant);
-        let waits = certificates.filter_map(|one| {
-            let reason = match (one.problem.is_empty(), one.expires_unix_ms) {
-                (false, _) => format!("certificate: {}", one.problem),
+        let certificates = self.certificates(state).into_iter().filter(is_selected);
+
+        let waits = certificates.filter_map(|certificate| {
+            let reason = match (certificate.problem.is_empty(), certificate.expires_unix_ms) {
+                (false, _) => format!("certificate: {}", certificate.problem),
                 (true, 0) if self.0.borrow().is_empty() => {
                     "only a leader can open its certificate and send it to the nodes".to_owned()
                 }
@@ -71,36 +72,38 @@ impl KnownCertificates {
                 }
                 (true, _) => return None,
             };
-            Some(v1::Wait { subject: one.host, reason, ..v1::Wait::default() })
+            Some(v1::Wait { subject: certificate.host, reason, ..v1::Wait::default() })
         });
         waits.collect()
     }
 
     /// Sets every hostname's gauge in the current metrics recorder.
     pub(crate) fn set_gauges(&self, state: &State) {
-        for one in self.certificates(state) {
-            let seconds = one.expires_unix_ms / 1_000;
-            metrics::warren_certificate_expires_seconds(one.host).set(seconds as f64);
+        for certificate in self.certificates(state) {
+            let seconds = certificate.expires_unix_ms / 1_000;
+            metrics::warren_certificate_expires_seconds(certificate.host).set(seconds as f64);
         }
     }
 }
 
-fn show(
+fn render(
     state: &State,
     host: &RouteHost,
     https: &HttpsHost<'_>,
     known: Option<KnownCertificate>,
     now: WallTime,
 ) -> v1::HostCertificate {
-    let ordered = state.host_certificate(host).filter(|_| *https.tls == RouteTls::Auto);
+    let ordered = if *https.tls == RouteTls::Auto { state.host_certificate(host) } else { None };
     let issued = ordered.and_then(|ordered| ordered.issued.as_ref());
     let failure = ordered.and_then(|ordered| ordered.failure.as_ref());
+
     let expires = match &known {
         Some(known) => known.expires.map(wall_time),
         None => issued.map(|issued| issued.to),
     };
     let known = known.unwrap_or_default();
     let renewal = issued.map(|issued| issued.renewal()).filter(|at| *at > now);
+
     let secret = match https.tls {
         RouteTls::Secret(name) => name.to_string(),
         RouteTls::Auto | RouteTls::Inherit | RouteTls::Off => String::new(),
@@ -112,8 +115,11 @@ fn show(
             failure.why,
             BACK_OFF.as_secs() / 60
         ),
-        None => expires.and_then(|expires| ends(expires, now, &secret)).unwrap_or_default(),
+        None => {
+            expires.and_then(|expires| expiry_advice(expires, now, &secret)).unwrap_or_default()
+        }
     };
+
     v1::HostCertificate {
         host: host.to_string(),
         services: https.services.iter().map(ToString::to_string).collect(),
@@ -127,7 +133,7 @@ fn show(
 }
 
 /// Advice for an expired certificate, or for one in a secret that's about to expire.
-fn ends(expires: WallTime, now: WallTime, secret: &str) -> Option<String> {
+fn expiry_advice(expires: WallTime, now: WallTime, secret: &str) -> Option<String> {
     let days = expires.0.saturating_sub(now.0) / (24 * 3_600_000);
     let how = format!("replace it with `warren secret update {secret}`");
     match (expires <= now, secret.is_empty()) {
@@ -153,7 +159,9 @@ mod tests {
 
     #[test]
     fn certificate_in_a_secret_is_flagged_two_weeks_before_expiry() {
-        let told = |day: u64, secret| ends(WallTime(100 * DAY_MS), WallTime(day * DAY_MS), secret);
+        let told = |day: u64, secret| {
+            expiry_advice(WallTime(100 * DAY_MS), WallTime(day * DAY_MS), secret)
+        };
         assert_eq!(told(80, "own"), None);
         let soon = told(90, "own").unwrap();
         assert!(soon.contains("in 10 days") && soon.contains("secret update own"), "{soon}");

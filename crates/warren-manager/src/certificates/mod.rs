@@ -8,7 +8,7 @@ pub(crate) mod passwords;
 mod sites;
 
 pub use known::KnownCertificates;
-pub(crate) use sites::{fitting, open};
+pub(crate) use sites::{open, parse_for_host};
 
 use crate::secrets::Secrets;
 use crate::wall_clock::wall_now;
@@ -81,7 +81,7 @@ impl CertificateLoop {
     pub(crate) async fn run(mut self) {
         let mut challenges = self.work.challenges.subscribe();
         loop {
-            self.look();
+            self.reconcile();
             tokio::select! {
                 Some(ended) = self.work.orders.join_next_with_id() => self.ended(ended),
                 Ok(()) = challenges.changed() => {}
@@ -90,12 +90,13 @@ impl CertificateLoop {
         }
     }
 
-    fn look(&mut self) {
+    fn reconcile(&mut self) {
         let state = Arc::clone(&self.raft.state().borrow());
         // Entry points would lose the certificates that this manager cannot open yet.
         if !self.secrets.can_unseal(&state) {
             return;
         }
+
         let hosts = state.https_hosts();
         let has_changed = self.work.sites.follow(&state, &hosts, &self.secrets);
         let has_changed = self.work.passwords.follow(&state, &self.secrets) || has_changed;
@@ -104,12 +105,14 @@ impl CertificateLoop {
         if has_changed || is_challenged || self.served.borrow().is_none() {
             self.serve();
         }
+
         self.place_orders(&state, &hosts);
+
         let digest = self.served.borrow().as_ref().map(|content| content.digest.clone());
         let behind = behind(&state, &self.observed.borrow(), &digest.unwrap_or_default());
         let now = Instant::now();
         self.work.lagging.update(behind, now);
-        self.known.set(self.found(&hosts, now));
+        self.known.set(self.statuses(&hosts, now));
     }
 
     /// Sends the certificates and challenges to the entry points.
@@ -136,17 +139,19 @@ impl CertificateLoop {
         let automatic = hosts.iter().filter(|(_, https)| *https.tls == RouteTls::Auto);
         let automatic: BTreeSet<&RouteHost> = automatic.map(|(host, _)| *host).collect();
         work.postponed.retain(|host, _| automatic.contains(host));
+
         // The first order creates the account that the others use.
-        let most = if state.acme_account().is_some() { ORDERS_MAX } else { 1 };
+        let orders_max = if state.acme_account().is_some() { ORDERS_MAX } else { 1 };
         for host in by_wait(automatic, &work.postponed) {
             let known = state.host_certificate(host).map(|known| HostCertificate::clone(known));
             let known = known.unwrap_or_default();
-            let is_early = has_to_wait(work.postponed.get(host), known.requested);
+            let is_early = is_backing_off(work.postponed.get(host), known.requested);
             let is_ordered = work.hosts.values().any(|ordered| ordered == host);
             let is_due = known.is_due(self.raft.now(), wall_now());
-            if work.orders.len() >= most || is_ordered || !is_due || is_early {
+            if work.orders.len() >= orders_max || is_ordered || !is_due || is_early {
                 continue;
             }
+
             let Some(self_check) = work.self_check() else { return };
             let order = Order {
                 last_pause: work.postponed.get(host).map_or(Duration::ZERO, |(_, last)| last.pause),
@@ -187,7 +192,7 @@ impl CertificateLoop {
 
     /// What the leader knows about each hostname beyond the state. The old expiry is reported until every entry point
     /// serves the new certificate.
-    fn found(
+    fn statuses(
         &self,
         hosts: &BTreeMap<&RouteHost, HttpsHost<'_>>,
         now: Instant,
@@ -195,7 +200,8 @@ impl CertificateLoop {
         let ordered: BTreeSet<&RouteHost> = self.work.hosts.values().collect();
         let is_served = self.work.lagging.is_served(now);
         let hanging = self.work.lagging.problem(now);
-        let found = hosts.keys().map(|host| {
+
+        let statuses = hosts.keys().map(|host| {
             let postponed = self.work.postponed.get(*host).map(|(_, last)| last.why.clone());
             let site = self.work.sites.of(host);
             let issuer = site.and_then(|site| site.as_ref().ok()?.issuer.clone());
@@ -204,14 +210,16 @@ impl CertificateLoop {
                 Some(Err(why)) => (None, Some(why.clone())),
                 None => (None, postponed),
             };
-            let before = self.known.of(host).filter(|_| !is_served);
-            let (expires, issuer) =
-                before.map_or((newest, issuer), |before| (before.expires, before.issuer));
+
+            let (expires, issuer) = match self.known.of(host) {
+                Some(before) if !is_served => (before.expires, before.issuer),
+                _ => (newest, issuer),
+            };
             let ordering = ordered.contains(host) || expires != newest;
             let problem = problem.or_else(|| hanging.clone()).unwrap_or_default();
             ((*host).clone(), KnownCertificate { expires, issuer, problem, ordering })
         });
-        found.collect()
+        statuses.collect()
     }
 }
 
@@ -219,8 +227,8 @@ impl Work {
     /// Warren's own challenge. `None` if the OS random number generator fails.
     fn self_check(&mut self) -> Option<Challenge> {
         if self.self_check.is_none() {
-            let word = || random::<16>().ok().map(|bytes| hex(&bytes));
-            let own = Challenge { token: word()?, key_authorization: word()? };
+            let random_hex = || random::<16>().ok().map(|bytes| hex(&bytes));
+            let own = Challenge { token: random_hex()?, key_authorization: random_hex()? };
             self.challenges.send_modify(|all| all.extend([own.clone()]));
             self.self_check = Some(own);
         }
@@ -240,7 +248,7 @@ fn by_wait<'h>(
 
 /// Whether a hostname's next order is still backing off. A user's request skips the backoff, but only once; otherwise
 /// an order whose result keeps getting lost would be repeated until the ACME server rate-limits us.
-fn has_to_wait(postponed: Option<&(Instant, Postponed)>, is_requested: bool) -> bool {
+fn is_backing_off(postponed: Option<&(Instant, Postponed)>, is_requested: bool) -> bool {
     postponed.is_some_and(|(until, last)| {
         *until > Instant::now() && (last.was_requested || !is_requested)
     })
@@ -275,9 +283,9 @@ mod tests {
             let last = Postponed { why: String::new(), pause: BACK_OFF, was_requested };
             (Instant::now() + BACK_OFF, last)
         };
-        assert!(has_to_wait(Some(&after(false)), false));
-        assert!(!has_to_wait(Some(&after(false)), true));
-        assert!(has_to_wait(Some(&after(true)), true));
+        assert!(is_backing_off(Some(&after(false)), false));
+        assert!(!is_backing_off(Some(&after(false)), true));
+        assert!(is_backing_off(Some(&after(true)), true));
     }
 
     #[test]

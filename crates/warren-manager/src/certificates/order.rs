@@ -3,7 +3,7 @@
 
 use super::known::wall_time;
 use super::lagging::LAG_TIMEOUT;
-use super::{ServedCertificates, fitting};
+use super::{ServedCertificates, parse_for_host};
 use crate::metrics;
 use crate::secrets::Secrets;
 use crate::wall_clock::wall_now;
@@ -78,7 +78,8 @@ impl Drop for ChallengeGuard {
 impl Order {
     /// Places the order, and writes its result to the state.
     pub(super) async fn run(self) -> Result<(), Postponed> {
-        let (host, was_requested) = (&self.host, self.known.requested);
+        let host = &self.host;
+        let was_requested = self.known.requested;
         let too_early = |why| Postponed { why, pause: CHECK_PAUSE, was_requested };
         self.check_room().map_err(too_early)?;
         // Skip the preflight check for an explicit request: the user knows better where the hostname points.
@@ -134,7 +135,8 @@ impl Order {
         self.until_served(std::slice::from_ref(&self.self_check)).await?;
         // An expired certificate is no longer evidence that the hostname points here.
         let valid = self.known.issued.as_ref().filter(|issued| issued.to > wall_now());
-        let (host, is_renewal) = (self.host.as_str(), valid.is_some());
+        let host = self.host.as_str();
+        let is_renewal = valid.is_some();
         match self.acme.self_check(host, &self.self_check).await {
             Ok(results) => points_here(host, &results, is_renewal),
             Err(_) if is_renewal => Ok(()),
@@ -148,8 +150,8 @@ impl Order {
             Err(AcmeError::NoAccount) => self.acme.order(&self.register().await?, host).await?,
             placed => placed?,
         };
-        let _answered = self.publish(order.challenges()).await?;
-        Ok(fitting(order.finish().await?.as_bytes(), &self.host)?)
+        let _guard = self.publish(order.challenges()).await?;
+        Ok(parse_for_host(order.finish().await?.as_bytes(), &self.host)?)
     }
 
     fn issued(&self, certificate: &SiteCertificate) -> Result<CertificateChange, String> {
@@ -192,10 +194,10 @@ impl Order {
 
     /// Publishes challenges to all entry points.
     async fn publish(&self, own: &[Challenge]) -> Result<ChallengeGuard, String> {
-        let answered = ChallengeGuard { all: self.challenges.clone(), own: own.to_vec() };
+        let guard = ChallengeGuard { all: self.challenges.clone(), own: own.to_vec() };
         self.challenges.send_modify(|all| all.extend(own.iter().cloned()));
         self.until_served(own).await?;
-        Ok(answered)
+        Ok(guard)
     }
 
     /// Waits until all entry points serve these challenges, with a timeout so that a hung one can't block every
@@ -211,6 +213,7 @@ impl Order {
             served.as_ref().map(|content| content.digest.clone()).unwrap_or_default()
         });
         let digest = digest.map_err(|_| "this manager is no longer the leader".to_owned())?;
+
         let begun = Instant::now();
         loop {
             let behind = behind(&self.state(), &self.observed.borrow(), &digest);
@@ -218,7 +221,8 @@ impl Order {
                 return Ok(());
             }
             if begun.elapsed() > LAG_TIMEOUT {
-                let (host, nodes) = (&self.host, behind.join(", "));
+                let host = &self.host;
+                let nodes = behind.join(", ");
                 tracing::warn!(%host, nodes, "some entry points do not respond to the ACME server");
                 return Ok(());
             }

@@ -32,15 +32,18 @@ impl Sites {
         let before = self.0.len();
         self.0.retain(|host, _| hosts.contains_key(host));
         let mut has_changed = self.0.len() != before;
+
         for (host, https) in hosts {
-            let interim = state.interim_secret(host).filter(|_| *https.tls == RouteTls::Auto);
-            let tls =
-                &interim.map_or_else(|| https.tls.clone(), |name| RouteTls::Secret(name.clone()));
-            let source = source(state, host, tls);
+            let is_ordered = *https.tls == RouteTls::Auto;
+            let tls = match state.interim_secret(host) {
+                Some(name) if is_ordered => RouteTls::Secret(name.clone()),
+                _ => https.tls.clone(),
+            };
+
+            let source = source(state, host, &tls);
             if self.0.get(*host).is_some_and(|known| known.source.as_ref() == source) {
                 continue;
             }
-            let is_ordered = *https.tls == RouteTls::Auto;
             if source.is_none() && is_ordered {
                 // If the interim secret was deleted, keep serving its certificate for as long as this leader remembers
                 // it.
@@ -49,7 +52,8 @@ impl Sites {
                 }
                 continue;
             }
-            let certificate = open(state, secrets, host, tls);
+
+            let certificate = open(state, secrets, host, &tls);
             let certificate = certificate.map_err(|error| error.to_string());
             self.0.insert((*host).clone(), Site { source: source.cloned(), certificate });
             has_changed = true;
@@ -67,7 +71,8 @@ impl Sites {
         let mut messages: BTreeMap<(&str, &str), internal::Certificate> = BTreeMap::new();
         for (host, site) in &self.0 {
             let Ok(certificate) = &site.certificate else { continue };
-            let (chain, key) = (certificate.chain.as_str(), certificate.key.as_str());
+            let chain = certificate.chain.as_str();
+            let key = certificate.key.as_str();
             let message = messages.entry((chain, key)).or_insert_with(|| internal::Certificate {
                 hosts: Vec::new(),
                 chain_pem: chain.as_bytes().to_vec(),
@@ -110,18 +115,20 @@ pub(crate) fn open(
                      its private key"
                 ))
             })?;
+
             let content = secret.versions.get(&secret.newest);
             let content = content.ok_or_else(|| refuse(format!("secret {name} is empty")))?;
             let text = secrets.unseal_file(FileKind::Secret, name, secret.newest, &content.body)?;
-            fitting(&text, host).map_err(|why| refuse(format!("secret {name}: {why}")))
+            parse_for_host(&text, host).map_err(|why| refuse(format!("secret {name}: {why}")))
         }
         RouteTls::Auto | RouteTls::Inherit | RouteTls::Off => {
             let known = state.host_certificate(host).and_then(|known| known.issued.as_ref());
             let issued = known.ok_or_else(|| refuse(format!("{host} has no certificate yet")))?;
+
             let key = secrets.keys()?.open(&IssuedCertificate::purpose(host), &issued.key.0);
             let key = key.map_err(|error| refuse(error.to_string()))?;
             let text = Zeroizing::new([issued.chain.as_bytes(), key.as_slice()].concat());
-            fitting(&text, host).map_err(refuse)
+            parse_for_host(&text, host).map_err(refuse)
         }
     }
 }
@@ -130,7 +137,7 @@ pub(crate) fn open(
 ///
 /// # Errors
 /// A description of why it's unusable.
-pub(crate) fn fitting(text: &[u8], host: &RouteHost) -> Result<SiteCertificate, String> {
+pub(crate) fn parse_for_host(text: &[u8], host: &RouteHost) -> Result<SiteCertificate, String> {
     let certificate = SiteCertificate::parse(text).map_err(|error| error.to_string())?;
     if host.is_catch_all() || certificate.covers(host.as_str()) {
         return Ok(certificate);
