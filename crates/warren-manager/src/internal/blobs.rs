@@ -13,7 +13,7 @@ use warren_wire::status::{ApiError, Code};
 
 /// What a node may have.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum Permitted {
     /// This manifest, compressed with gzip.
     Manifest(Vec<u8>),
     Blob(Digest),
@@ -25,12 +25,14 @@ pub(super) fn permitted(
     principal: Option<&Principal>,
     own: NodeId,
     request: &FetchBlobRequest,
-) -> Result<Asked, ApiError> {
+) -> Result<Permitted, ApiError> {
     let is_manager = matches!(principal, None | Some(Principal::Node { manager: true, .. }));
     if is_manager && !request.digest.is_empty() {
-        return Ok(Asked::Blob(text("digest", &request.digest)?));
+        return Ok(Permitted::Blob(text("digest", &request.digest)?));
     }
-    let (node, task) = (node_of(state, principal, own), text("task_id", &request.task_id)?);
+
+    let node = node_of(state, principal, own);
+    let task = text("task_id", &request.task_id)?;
     let denied =
         || ApiError::new(Code::PermissionDenied, "no live task of this node has that blob");
     let task = state.task(task).filter(|task| Some(task.node) == node && task.is_live());
@@ -39,21 +41,23 @@ pub(super) fn permitted(
     let image = state.image_of(&template).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("{} is missing: push it again", template.image))
     })?;
+
     if request.digest.is_empty() {
-        let (manifest, mut gzip) = (manifest(image).to_string(), Vec::new());
+        let manifest = manifest(image).to_string();
+        let mut gzip = Vec::new();
         let mut encoder =
             flate2::read::GzEncoder::new(manifest.as_bytes(), flate2::Compression::fast());
         encoder
             .read_to_end(&mut gzip)
             .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
-        return Ok(Asked::Manifest(gzip));
+        return Ok(Permitted::Manifest(gzip));
     }
+
     let digest: Digest = text("digest", &request.digest)?;
-    image
-        .blobs()
-        .any(|blob| blob.digest == digest)
-        .then_some(Asked::Blob(digest))
-        .ok_or_else(denied)
+    if !image.blobs().any(|blob| blob.digest == digest) {
+        return Err(denied());
+    }
+    Ok(Permitted::Blob(digest))
 }
 
 /// An image manifest as in the OCI Image Format Specification, with uncompressed layers.

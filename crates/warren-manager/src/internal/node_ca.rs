@@ -60,7 +60,7 @@ pub struct NodeCa {
     life: Duration,
     /// Rate-limits each node's renewals and leave steps.
     buckets: NodeBuckets,
-    tries: AuthThrottle,
+    throttle: AuthThrottle,
     refusals: Arc<Mutex<Refusals>>,
 }
 
@@ -68,7 +68,7 @@ pub struct NodeCa {
 #[derive(Default)]
 struct Refusals {
     count: u64,
-    told: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 /// Creates a new CA for `cluster`, and a new seal key. `before` are the seal keys of the CA that it replaces, if any.
@@ -109,8 +109,9 @@ impl NodeCa {
     #[must_use]
     pub fn new(raft: Raft, keys: SealKeys) -> Self {
         let buckets = NodeBuckets::new(TokenBucket::new(CALLS_PER_SECOND, CALLS_AT_ONCE));
-        let (tries, refusals) = (AuthThrottle::new(), Arc::default());
-        Self { raft, keys, life: CERTIFICATE_LIFE, buckets, tries, refusals }
+        let throttle = AuthThrottle::new();
+        let refusals = Arc::default();
+        Self { raft, keys, life: CERTIFICATE_LIFE, buckets, throttle, refusals }
     }
 
     /// Adopts the seal key that the state names. Forgets the previous one when nothing is sealed with it any more.
@@ -169,6 +170,7 @@ impl NodeCa {
         let authority = authority.ok_or_else(|| {
             ApiError::unavailable("the cluster has no authority yet: try again shortly")
         })?;
+
         let (manager, life) = match role {
             Role::Manager => (true, self.life.min(MANAGER_CERTIFICATE_LIFE)),
             Role::Worker => (false, self.life),
@@ -199,7 +201,7 @@ impl NodeCa {
         if self.state().role_of_token(hash, wall_now()).is_ok() {
             return Ok(());
         }
-        self.tries.record_failure(from)?;
+        self.throttle.record_failure(from)?;
         // A leader that has just been elected may not have applied the token yet.
         self.raft.barrier().await.map_err(propose_error)?;
         let role = self.state().role_of_token(hash, wall_now());
@@ -215,6 +217,7 @@ impl NodeCa {
         let secret = TokenSecret::parse(&request.secret)
             .ok_or_else(|| ApiError::field("secret", "write 32 hexadecimal digits"))?;
         self.check_token(&secret.hash(), from).await?;
+
         let certificate_request = parse(&request.certificate_request)?;
         let hello = request.hello.ok_or_else(|| ApiError::field("hello", "it is missing"))?;
         check_clock(&hello)?;
@@ -223,6 +226,7 @@ impl NodeCa {
             return Err(ApiError::field("hello.key", "it is not the key of the request").into());
         }
         self.check_lost_log(&key)?;
+
         let facts = Box::new(convert::node::facts(&hello).map_err(ApiError::from)?);
         let foreign = from.and_then(|from| self.state().foreign_address(&key, facts.address, from));
         if let Some(why) = foreign {
@@ -232,23 +236,25 @@ impl NodeCa {
         let Command::RegisterNode { subnet, labels, .. } = registration else {
             return Err(ApiError::new(Code::Internal, "a registration is a registration").into());
         };
+
         let from = from.map(|address| address.to_string()).unwrap_or_default();
         let by = Actor { name: "a join token".to_owned(), from };
         let command = Command::JoinNode { token: secret.hash(), key, facts, subnet, labels, by };
+
         let joined = self.raft.write(command).await.map_err(propose_error)?;
         let (Applied::Node { id: node }, _) = joined.map_err(ApiError::from)? else {
             return Err(ApiError::new(Code::Internal, "the join gave no node").into());
         };
-        Ok(self.welcome(node, &certificate_request)?)
+        Ok(self.join_response(node, &certificate_request)?)
     }
 
     /// Counts a refused machine. The log gets at most one line a minute, however many there are.
     fn refused(&self, from: Option<IpAddr>, error: &Status) {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         refusals.count += 1;
-        if refusals.told.is_none_or(|told| told.elapsed() >= REFUSALS_PAUSE) {
+        if refusals.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REFUSALS_PAUSE) {
             let count = std::mem::take(&mut refusals.count);
-            refusals.told = Some(Instant::now());
+            refusals.logged_at = Some(Instant::now());
             let from = from.map(|from| from.to_string());
             tracing::warn!(from, error = error.message(), count, "machines were refused");
         }
@@ -269,7 +275,7 @@ impl NodeCa {
     }
 
     /// The response to a machine that has joined as `node`.
-    fn welcome(
+    fn join_response(
         &self,
         node: NodeId,
         request: &CertificateRequest,
@@ -279,6 +285,7 @@ impl NodeCa {
         let role = state.node(node).ok_or_else(missing)?.role;
         let cluster = state.cluster().ok_or_else(missing)?;
         let managers = managers::known_managers(&state, &self.raft.status());
+
         Ok(internal::JoinResponse {
             node_id: node.to_string(),
             role: role.to_string(),
@@ -309,17 +316,16 @@ impl NodeCa {
     ) -> Result<internal::RenewResponse, Status> {
         let request = parse(&request.certificate_request)?;
         if request.fingerprint() != *key {
-            return Err(ApiError::field(
-                "certificate_request",
-                "it is for another key than the caller's",
-            )
-            .into());
+            let problem = "it is for another key than the caller's";
+            return Err(ApiError::field("certificate_request", problem).into());
         }
+
         let state = self.state();
         let node = state.node_with_key(&key.to_string());
         let node =
             node.ok_or_else(|| Status::not_found("this node was removed from the cluster"))?;
         self.buckets.take(node.id, 1)?;
+
         Ok(internal::RenewResponse {
             role: node.role.to_string(),
             certificate: self.certify(&request, node.id, node.role)?,
@@ -330,7 +336,7 @@ impl NodeCa {
 
 impl NodeCa {
     /// Removes the node with this key from the cluster, one step in each call.
-    async fn take_leave(
+    async fn advance_leave(
         &self,
         key: &Fingerprint,
         request: &internal::LeaveRequest,
@@ -338,19 +344,21 @@ impl NodeCa {
         if let Some(node) = self.state().node_with_key(&key.to_string()) {
             self.buckets.take(node.id, 1)?;
         }
+
         self.raft.barrier().await.map_err(propose_error)?;
         let state = self.state();
         let node = state.node_with_key(&key.to_string()).cloned();
         let node = node.ok_or_else(|| ApiError::new(Code::NotFound, "it is no longer a node"))?;
+
         let by = Actor::named(format!("node {}", node.id));
         let status = self.raft.status();
         let counted =
             status.voters.contains_key(&node.id) || status.learners.contains_key(&node.id);
         let mut warning = String::new();
         let tasks = state.tasks_on(node.id).filter(|task| task.is_live()).count();
+
         if request.done {
-            let force = true;
-            self.commit(Command::RemoveNode { node: node.id, force, by }).await?;
+            self.commit(Command::RemoveNode { node: node.id, force: true, by }).await?;
         } else {
             if !request.force {
                 state.check_without_volumes(node.id)?;
@@ -358,17 +366,20 @@ impl NodeCa {
             if node.role == Role::Manager {
                 check_leave(&self.raft, &state, node.id)?;
             }
+
+            // Drain first. A manager is demoted in a later call, once its tasks are gone.
             if node.availability != Availability::Drain {
                 let availability = Availability::Drain;
-                let (node, within) = (node.id, None);
-                self.commit(Command::SetAvailability { node, availability, within, by }).await?;
+                let drain =
+                    Command::SetAvailability { node: node.id, availability, within: None, by };
+                self.commit(drain).await?;
             } else if tasks == 0 && node.role == Role::Manager {
                 raft_membership::transfer_leadership_first(&self.raft, node.id).await?;
-                let role = Role::Worker;
-                self.commit(Command::SetRole { node: node.id, role, by }).await?;
+                self.commit(Command::SetRole { node: node.id, role: Role::Worker, by }).await?;
                 warning = raft_membership::warning(&self.raft, node.id);
             }
         }
+
         let managers = managers::known_managers(&state, &status);
         let others = managers.iter().filter(|manager| manager.node != node.id);
         Ok(internal::LeaveResponse {
@@ -391,7 +402,7 @@ impl Membership for NodeCa {
         request: Request<internal::LeaveRequest>,
     ) -> Result<Response<internal::LeaveResponse>, Status> {
         let key = node_key(&request)?;
-        let left = Box::pin(self.take_leave(&key, request.get_ref())).await;
+        let left = Box::pin(self.advance_leave(&key, request.get_ref())).await;
         left.map(Response::new).map_err(Status::from)
     }
 
@@ -402,9 +413,11 @@ impl Membership for NodeCa {
         let from = address(&request);
         let request = request.into_inner();
         let hostname = request.hello.as_ref().map(|hello| convert::sanitize(&hello.hostname, 64));
+
         let joined = self.admit(request, from).await;
         let outcome = if joined.is_ok() { "let_in" } else { "refused" };
         metrics::warren_joins_total(outcome).increment(1);
+
         match joined {
             Ok(response) => {
                 tracing::info!(

@@ -52,13 +52,14 @@ impl RaftTransport {
         self.left_behind.subscribe()
     }
 
-    fn hear_refusal(&self, status: &Status) {
-        let told = status.metadata().get(EPOCH).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
-        if let Some(told) = told {
+    fn record_epoch(&self, status: &Status) {
+        let reported =
+            status.metadata().get(EPOCH).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
+        if let Some(reported) = reported {
             self.left_behind.send_if_modified(|known| {
-                let news = *known < told;
-                *known = told.max(*known);
-                news
+                let is_newer = *known < reported;
+                *known = reported.max(*known);
+                is_newer
             });
         }
     }
@@ -98,6 +99,7 @@ impl Transport for RaftTransport {
         let mut client = RaftClient::new(channel)
             .max_decoding_message_size(RAFT_BYTES_MAX)
             .max_encoding_message_size(RAFT_BYTES_MAX);
+
         let message = RaftMessage { payload: body, ..RaftMessage::default() };
         let sent = async {
             match rpc {
@@ -109,11 +111,12 @@ impl Transport for RaftTransport {
                 Rpc::Snapshot => client.install_snapshot(message).await,
             }
         };
+
         match timeout(limit, sent).await {
             Ok(Ok(response)) => Ok(response.into_inner().payload),
             Ok(Err(status)) => Err(match status.code() {
                 Code::PermissionDenied => {
-                    self.hear_refusal(&status);
+                    self.record_epoch(&status);
                     TransportError::Refused { node, why: status.message().to_owned() }
                 }
                 Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Unauthenticated => {
@@ -147,7 +150,7 @@ impl RaftService {
             .max_encoding_message_size(RAFT_BYTES_MAX)
     }
 
-    async fn take(
+    async fn receive(
         &self,
         rpc: Rpc,
         request: Request<RaftMessage>,
@@ -160,35 +163,35 @@ impl RaftService {
 
 impl internal::raft_server::Raft for RaftService {
     async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        self.take(Rpc::Append, request).await
+        self.receive(Rpc::Append, request).await
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        self.take(Rpc::Vote, request).await
+        self.receive(Rpc::Vote, request).await
     }
 
     async fn pre_vote(
         &self,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        self.take(Rpc::PreVote, request).await
+        self.receive(Rpc::PreVote, request).await
     }
 
     async fn probe(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        self.take(Rpc::Probe, request).await
+        self.receive(Rpc::Probe, request).await
     }
 
     async fn transfer_leader(
         &self,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        self.take(Rpc::TransferLeader, request).await
+        self.receive(Rpc::TransferLeader, request).await
     }
 
     async fn install_snapshot(
         &self,
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
-        self.take(Rpc::Snapshot, request).await
+        self.receive(Rpc::Snapshot, request).await
     }
 }

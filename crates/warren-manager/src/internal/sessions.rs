@@ -61,7 +61,8 @@ impl Sessions {
         let Some(Principal::Node { key, .. }) = principal else { return Ok(()) };
         let state = Arc::clone(&self.manager.raft.state().borrow());
         let node = state.node_with_key(&key.to_string()).map(|node| node.id);
-        node.map_or(Ok(()), |node| self.buckets.take(node, cost))
+        let Some(node) = node else { return Ok(()) };
+        self.buckets.take(node, cost)
     }
 
     /// The error returned by a manager that isn't the leader. Its metadata carries the leader's address, if known.
@@ -95,6 +96,7 @@ impl internal::sessions_server::Sessions for Sessions {
         let Some(dispatcher) = dispatcher else { return Err(self.not_leading()) };
         let principal = request.extensions().get::<Principal>().cloned();
         let from = request.extensions().get::<Remote>().map(|remote| remote.connection.peer().ip());
+
         let mut inbound = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, inbound.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello arrived in time"))??;
@@ -102,6 +104,7 @@ impl internal::sessions_server::Sessions for Sessions {
             return Err(Status::invalid_argument("the first message of a session is hello"));
         };
         check_size(&hello).map_err(ApiError::from)?;
+
         if let Some(Principal::Node { key, .. }) = principal
             && hello.key != key.to_string()
         {
@@ -109,6 +112,7 @@ impl internal::sessions_server::Sessions for Sessions {
                 "the session and the certificate belong to different nodes: was the data directory copied?",
             ));
         }
+
         let (reply, admitted) = oneshot::channel();
         let arrival = SessionEvent::Arrival(Box::new(Arrival { hello, from, inbound, reply }));
         // The dispatcher may end at any time. The agent then asks another leader.
@@ -128,11 +132,14 @@ impl internal::sessions_server::Sessions for Sessions {
         let principal = request.extensions().get::<Principal>().cloned();
         let request = request.into_inner();
         self.limit(principal.as_ref(), 1)?;
+
         let raft = &self.manager.raft;
-        let (state, own) = (Arc::clone(&raft.state().borrow()), raft.status().node);
+        let state = Arc::clone(&raft.state().borrow());
+        let own = raft.status().node;
         let content = self.manager.secrets.file_for_node(&state, principal.as_ref(), own, &request);
         let outcome = if content.is_ok() { "given" } else { "refused" };
         metrics::warren_files_fetched_total(outcome).increment(1);
+
         let mut content = content?;
         Ok(Response::new(internal::FetchFileResponse { content: std::mem::take(&mut *content) }))
     }
@@ -145,7 +152,8 @@ impl internal::sessions_server::Sessions for Sessions {
         self.limit(principal, 1)?;
         let task = text("task_id", &request.get_ref().task_id).map_err(ApiError::from)?;
         let raft = &self.manager.raft;
-        let (state, own) = (Arc::clone(&raft.state().borrow()), raft.status().node);
+        let state = Arc::clone(&raft.state().borrow());
+        let own = raft.status().node;
         let login = self.manager.secrets.login_for_node(&state, principal, own, task)?;
         Ok(Response::new(internal::FetchRegistryLoginResponse { login }))
     }
@@ -157,10 +165,11 @@ impl internal::sessions_server::Sessions for Sessions {
         let principal = request.extensions().get::<Principal>();
         self.limit(principal, 1)?;
         let raft = &self.manager.raft;
-        let (state, own) = (Arc::clone(&raft.state().borrow()), raft.status().node);
+        let state = Arc::clone(&raft.state().borrow());
+        let own = raft.status().node;
         let parts = match blobs::permitted(&state, principal, own, request.get_ref())? {
-            blobs::Asked::Manifest(gzip) => futures::stream::iter([Ok(gzip)]).boxed(),
-            blobs::Asked::Blob(digest) => self.manager.blobs.open(&digest).await?,
+            blobs::Permitted::Manifest(gzip) => futures::stream::iter([Ok(gzip)]).boxed(),
+            blobs::Permitted::Blob(digest) => self.manager.blobs.open(&digest).await?,
         };
         Ok(Response::new(parts.map(|data| Ok(internal::FetchBlobResponse { data: data? })).boxed()))
     }

@@ -32,6 +32,7 @@ pub(crate) async fn record(
     let by = principal.map_or_else(own, Principal::actor);
     let id: RequestId = text("id", &report.id)?;
     let request = id.request(&by.name, "ReportTrafficChange", report);
+
     let change = report.change.clone().unwrap_or_default();
     let service: ServiceName = text("change.service", &change.service)?;
     let count = change.weights.len();
@@ -44,11 +45,15 @@ pub(crate) async fn record(
         let (revision, weight) = traffic::weight(share)?;
         shares.push(format!("{weight} to {revision}"));
     }
+
     let lasted = Duration::from_millis(report.ended_unix_ms.saturating_sub(report.begun_unix_ms));
     let user = sanitize(&change.user, USER_BYTES_MAX);
-    let (shares, seconds) = (shares.join(", "), lasted.as_secs());
+    let shares = shares.join(", ");
+    let seconds = lasted.as_secs();
     let detail = format!("{shares} for {seconds}s, by {user}, while no leader responded");
-    let (action, target) = (Witnessed::TrafficSet, service.to_string());
+
+    let action = Witnessed::TrafficSet;
+    let target = service.to_string();
     let command = Command::Witness { by, action, target, detail };
     raft.write(Command::Once { request, command: Box::new(command) })
         .await

@@ -1,6 +1,6 @@
 //! Finds out about an image that has been resolved.
 
-use super::{Relay, lost, not_leading};
+use super::{Relay, connection_lost, not_leading};
 use crate::api::images::{
     candidates, config_summary, nodes_to_update, nodes_with_image, platforms,
 };
@@ -47,20 +47,20 @@ impl Relay {
 
         // A single node has to pull it anyway.
         if state.nodes().count() > 1
-            && let Some(remote) = self.ask_registry(image, pinned).await
+            && let Some(remote) = self.query_registry(image, pinned).await
         {
             return Ok(config_summary(&remote.config));
         }
 
-        let mut last =
+        let mut last_error =
             ApiError::unavailable("no node is up, active and connected: look at `warren node ls`");
         for node in self.resolvers(image)? {
             match self.pull_config(node, image, pinned).await {
                 Ok(config) => return Ok(config),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// The platforms of an image, such as `linux/amd64`. `None` if neither its registry nor a node can tell.
@@ -69,9 +69,9 @@ impl Relay {
         image: &Image,
         pinned: &PinnedImage,
     ) -> Option<BTreeSet<String>> {
-        let mut found = match self.ask_registry(image, pinned).await {
+        let mut found = match self.query_registry(image, pinned).await {
             Some(remote) => remote.platforms,
-            None => timeout(OPTIONAL_TIMEOUT, self.ask_engines(image, pinned)).await.ok()??,
+            None => timeout(OPTIONAL_TIMEOUT, self.query_engines(image, pinned)).await.ok()??,
         };
 
         found.retain(|name| name.starts_with("linux/") && name.len() <= PLATFORM_BYTES_MAX);
@@ -94,11 +94,11 @@ impl Relay {
         image: &Image,
         pinned: &PinnedImage,
     ) -> Result<String, ApiError> {
-        let ask = Request::InspectImage(self.inspect_request(node, image, pinned)?);
-        self.texts(node, ask).await?.pop().ok_or_else(|| lost(node))
+        let request = Request::InspectImage(self.inspect_request(node, image, pinned)?);
+        self.texts(node, request).await?.pop().ok_or_else(|| connection_lost(node))
     }
 
-    async fn ask_registry(&self, image: &Image, pinned: &PinnedImage) -> Option<RemoteImage> {
+    async fn query_registry(&self, image: &Image, pinned: &PinnedImage) -> Option<RemoteImage> {
         let (_, digest) = pinned.0.split_once('@')?;
         let state = Arc::clone(&self.raft.state().borrow());
         let login = state.login_for(image).and_then(|login| self.secrets.credentials(login).ok());
@@ -111,10 +111,10 @@ impl Relay {
     }
 
     /// An image's platforms according to the first engine that knows them.
-    async fn ask_engines(&self, image: &Image, pinned: &PinnedImage) -> Option<Vec<String>> {
+    async fn query_engines(&self, image: &Image, pinned: &PinnedImage) -> Option<Vec<String>> {
         for node in self.resolvers(image).ok()? {
-            let ask = Request::FindPlatforms(self.inspect_request(node, image, pinned).ok()?);
-            if let Ok(platforms) = self.texts(node, ask).await
+            let request = Request::FindPlatforms(self.inspect_request(node, image, pinned).ok()?);
+            if let Ok(platforms) = self.texts(node, request).await
                 && !platforms.is_empty()
             {
                 return Some(platforms);

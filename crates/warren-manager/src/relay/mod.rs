@@ -86,7 +86,7 @@ pub trait NodeAccess: Send + Sync + 'static {
     async fn logs(
         &self,
         node: NodeId,
-        ask: internal::RelayLogs,
+        request: internal::RelayLogs,
         by: &str,
     ) -> Result<Replies, ApiError>;
 
@@ -117,25 +117,23 @@ impl NodeAccess for Relay {
     async fn resolve(&self, image: &Image, pull: PullPolicy) -> Result<PinnedImage, ApiError> {
         let nodes = self.resolvers(image)?;
         let none = "no node is up, active and connected: look at `warren node ls`";
-        let mut last = ApiError::new(Code::Unavailable, none);
+        let mut last_error = ApiError::new(Code::Unavailable, none);
         for node in nodes {
             match self.resolve_on(node, image, pull).await {
                 Ok(pinned) => return Ok(pinned),
                 // Other nodes would only add that they aren't logged in.
                 Err(error) if error.message.contains(LOGIN_REJECTED) => return Err(error),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn remove_volume(&self, node: NodeId, name: &VolumeName) -> Result<(), ApiError> {
-        let ask = Request::RemoveVolume(internal::RemoveVolume { name: name.to_string() });
-        let mut replies = self.open(node, RequestKind::Lookup, "", ask, None).await?;
-        let reply = timeout(RESPONSE_TIMEOUT, replies.next()).await;
-        match reply.map_err(|_| late(node, RESPONSE_TIMEOUT))?.transpose()? {
+        let request = Request::RemoveVolume(internal::RemoveVolume { name: name.to_string() });
+        match self.first_reply(node, request, RESPONSE_TIMEOUT).await? {
             None => Ok(()),
-            Some(_) => Err(lost(node)),
+            Some(_) => Err(connection_lost(node)),
         }
     }
 
@@ -146,12 +144,10 @@ impl NodeAccess for Relay {
         scrapes: &[Scrape],
     ) -> Result<TaskMetrics, ApiError> {
         let scrapes = task_metrics::render_scrapes(scrapes);
-        let ask =
+        let request =
             Request::ReadMetrics(internal::ReadMetrics { task_id: task.to_string(), scrapes });
-        let mut replies = self.open(node, RequestKind::Lookup, "", ask, None).await?;
-        let reply = timeout(READ_TIMEOUT, replies.next()).await;
-        let reply = reply.map_err(|_| late(node, READ_TIMEOUT))?.transpose()?;
-        let Some(Reply::TaskMetrics(read)) = reply else { return Err(lost(node)) };
+        let reply = self.first_reply(node, request, READ_TIMEOUT).await?;
+        let Some(Reply::TaskMetrics(read)) = reply else { return Err(connection_lost(node)) };
         task_metrics::parse(read).map_err(|problem| {
             let why = format!("{node} sent invalid metrics: {problem}");
             ApiError::new(Code::Internal, why)
@@ -161,10 +157,10 @@ impl NodeAccess for Relay {
     async fn logs(
         &self,
         node: NodeId,
-        ask: internal::RelayLogs,
+        request: internal::RelayLogs,
         by: &str,
     ) -> Result<Replies, ApiError> {
-        self.open(node, RequestKind::Logs, by, Request::Logs(ask), None).await
+        self.open(node, RequestKind::Logs, by, Request::Logs(request), None).await
     }
 
     async fn exec(
@@ -187,15 +183,13 @@ impl Relay {
         node: NodeId,
         name: &VolumeName,
     ) -> Result<Option<VolumeSize>, ApiError> {
-        let ask = Request::MeasureVolume(internal::MeasureVolume { name: name.to_string() });
-        let mut replies = self.open(node, RequestKind::Lookup, "", ask, None).await?;
-        let reply = timeout(RESPONSE_TIMEOUT, replies.next()).await;
-        match reply.map_err(|_| late(node, RESPONSE_TIMEOUT))?.transpose()? {
+        let request = Request::MeasureVolume(internal::MeasureVolume { name: name.to_string() });
+        match self.first_reply(node, request, RESPONSE_TIMEOUT).await? {
             Some(Reply::VolumeSize(internal::VolumeSize { bytes, partial })) => {
                 Ok(Some(VolumeSize { bytes: Bytes(bytes), is_partial: partial }))
             }
             None => Ok(None),
-            Some(_) => Err(lost(node)),
+            Some(_) => Err(connection_lost(node)),
         }
     }
 
@@ -209,17 +203,21 @@ impl Relay {
         let node = managers.find(|node| node.facts.has_containers()).ok_or_else(|| {
             ApiError::new(Code::FailedPrecondition, "no manager has Docker to try the login with")
         })?;
-        let ask = Request::CheckLogin(login);
-        let mut replies = self.open(node.id, RequestKind::Lookup, "", ask, None).await?;
-        let reply = timeout(RESPONSE_TIMEOUT, replies.next()).await;
-        reply.map_err(|_| late(node.id, RESPONSE_TIMEOUT))?.transpose().map(drop)
+        let request = Request::CheckLogin(login);
+        self.first_reply(node.id, request, RESPONSE_TIMEOUT).await?;
+        Ok(())
     }
 
     /// Sends a request whose replies are text. Only the timeout of the call limits it.
-    pub(crate) async fn texts(&self, node: NodeId, ask: Request) -> Result<Vec<String>, ApiError> {
-        let replies = self.open(node, RequestKind::Lookup, "", ask, None).await?.take(TEXTS_MAX);
+    pub(crate) async fn texts(
+        &self,
+        node: NodeId,
+        request: Request,
+    ) -> Result<Vec<String>, ApiError> {
+        let replies =
+            self.open(node, RequestKind::Lookup, "", request, None).await?.take(TEXTS_MAX);
         let text = |reply: Result<Reply, ApiError>| {
-            if let Reply::Text(text) = reply? { Ok(text) } else { Err(lost(node)) }
+            if let Reply::Text(text) = reply? { Ok(text) } else { Err(connection_lost(node)) }
         };
         replies.map(text).try_collect().await
     }
@@ -246,18 +244,28 @@ impl Relay {
         pull: PullPolicy,
     ) -> Result<PinnedImage, ApiError> {
         let is_manager =
-            self.raft.state().borrow().node(node).is_some_and(|it| it.role == Role::Manager);
-        let ask = self.image_request(node, image, pull)?;
-        let mut replies =
-            self.open(node, RequestKind::Lookup, "", Request::Resolve(ask), None).await?;
-        let reply = timeout(RESPONSE_TIMEOUT, replies.next()).await;
-        let reply = reply.map_err(|_| late(node, RESPONSE_TIMEOUT))?.transpose()?;
-        let Some(Reply::Pinned(pinned)) = reply else { return Err(lost(node)) };
+            self.raft.state().borrow().node(node).is_some_and(|node| node.role == Role::Manager);
+        let request = self.image_request(node, image, pull)?;
+        let reply = self.first_reply(node, Request::Resolve(request), RESPONSE_TIMEOUT).await?;
+        let Some(Reply::Pinned(pinned)) = reply else { return Err(connection_lost(node)) };
+
         if !is_valid_resolution(image.as_str(), &pinned, is_manager) {
             let why = format!("{node} says that {image} is {pinned}, which is another image");
             return Err(ApiError::new(Code::Internal, why));
         }
         Ok(PinnedImage(pinned))
+    }
+
+    /// Sends a lookup to a node, and waits up to `limit` for its first reply. `None` if it finishes without one.
+    async fn first_reply(
+        &self,
+        node: NodeId,
+        request: Request,
+        limit: Duration,
+    ) -> Result<Option<Reply>, ApiError> {
+        let mut replies = self.open(node, RequestKind::Lookup, "", request, None).await?;
+        let reply = timeout(limit, replies.next()).await.map_err(|_| timed_out(node, limit))?;
+        reply.transpose()
     }
 
     /// Sends a request to a node, and waits for it to open the response stream.
@@ -273,6 +281,7 @@ impl Relay {
         let dispatcher = dispatcher.ok_or_else(not_leading)?;
         // Check the limits first, so that a caller who exceeds them doesn't load the dispatcher.
         let (open, response) = self.requests.open(node, kind, by, input)?;
+
         let (reply, sender) = oneshot::channel();
         dispatcher.send(SessionEvent::Request { node, reply }).await.map_err(|_| not_leading())?;
         let sender = sender.await.map_err(|_| not_leading())?;
@@ -280,6 +289,7 @@ impl Relay {
             let why = format!("{node} is not connected to the leader: look at `warren node ls`");
             return Err(ApiError::new(Code::Unavailable, why));
         };
+
         let relay = internal::Relay { id: open.id.to_vec(), request: Some(request) };
         let message = ManagerMessage { message: Some(Message::Relay(relay)) };
         let begun = timeout(BEGIN_TIMEOUT, async {
@@ -288,9 +298,10 @@ impl Relay {
         });
         let response = tokio::select! {
             _ = session.changed() => None,
-            begun = begun => begun.map_err(|_| late(node, BEGIN_TIMEOUT))?,
+            begun = begun => begun.map_err(|_| timed_out(node, BEGIN_TIMEOUT))?,
         };
-        let response = response.ok_or_else(|| lost(node))?;
+        let response = response.ok_or_else(|| connection_lost(node))?;
+
         let reader = Reader { node, response, session, _open: open };
         let replies = stream::try_unfold(reader, |mut reader| async move {
             Ok(reader.next().await?.map(|reply| (reply, reader)))
@@ -303,12 +314,12 @@ fn not_leading() -> ApiError {
     ApiError::new(Code::Unavailable, "this manager is not the leader: ask the leader")
 }
 
-fn lost(node: NodeId) -> ApiError {
+fn connection_lost(node: NodeId) -> ApiError {
     let why = format!("the connection to {node} was lost before it responded: try again");
     ApiError::new(Code::Unavailable, why)
 }
 
-fn late(node: NodeId, after: Duration) -> ApiError {
+fn timed_out(node: NodeId, after: Duration) -> ApiError {
     let why = format!("{node} did not respond within {}s", after.as_secs());
     ApiError::new(Code::DeadlineExceeded, why)
 }
@@ -328,13 +339,14 @@ impl Reader {
         let node = self.node;
         loop {
             let message = tokio::select! {
-                _ = self.session.changed() => return Err(lost(node)),
+                _ = self.session.changed() => return Err(connection_lost(node)),
                 message = self.response.replies.message() => message,
             };
             // A complete response ends with an explicit marker.
-            let Ok(Some(message)) = message else { return Err(lost(node)) };
+            let Ok(Some(message)) = message else { return Err(connection_lost(node)) };
             // A newer agent may send replies that this manager does not know.
             let Some(reply) = message.reply else { continue };
+
             return match parse_reply(reply) {
                 Ok(Reply::End(_)) => Ok(None),
                 Ok(Reply::Error(internal::RelayError { code, message })) => {

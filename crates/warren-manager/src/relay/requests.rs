@@ -28,12 +28,28 @@ pub(super) enum RequestKind {
 }
 
 impl RequestKind {
-    /// The metric label, the display name, and the maximum open on this manager.
-    const fn limit(self) -> (&'static str, &'static str, usize) {
+    const fn label(self) -> &'static str {
         match self {
-            Self::Lookup => ("lookup", "lookups of images", 512),
-            Self::Logs => ("logs", "requests for logs", 2_048),
-            Self::Exec => ("exec", "commands in tasks", 512),
+            Self::Lookup => "lookup",
+            Self::Logs => "logs",
+            Self::Exec => "exec",
+        }
+    }
+
+    /// What error messages call such requests.
+    const fn noun(self) -> &'static str {
+        match self {
+            Self::Lookup => "lookups of images",
+            Self::Logs => "requests for logs",
+            Self::Exec => "commands in tasks",
+        }
+    }
+
+    /// The maximum open on this manager.
+    const fn limit(self) -> usize {
+        match self {
+            Self::Lookup | Self::Exec => 512,
+            Self::Logs => 2_048,
         }
     }
 }
@@ -84,12 +100,13 @@ impl Requests {
         let id: Id = random().map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         let mut all = self.all();
         check_room(&all, node, kind, by)?;
-        let (response, answered) = oneshot::channel();
+
+        let (response, receiver) = oneshot::channel();
         let by = by.to_owned();
         all.insert(id, Waiting { node, kind, by, response: Some(response), input });
         metrics::warren_relays().set(all.len() as f64);
-        metrics::warren_relays_total(kind.limit().0).increment(1);
-        Ok((OpenRequest { id, requests: self.clone() }, answered))
+        metrics::warren_relays_total(kind.label()).increment(1);
+        Ok((OpenRequest { id, requests: self.clone() }, receiver))
     }
 
     /// Hands a node's response stream to the waiting caller. The returned stream carries no messages, and ends when the
@@ -132,25 +149,27 @@ fn check_room(
     by: &str,
 ) -> Result<(), ApiError> {
     let refuse = |why| Err(ApiError::new(Code::ResourceExhausted, why));
-    let same = || all.values().filter(|waiting| waiting.kind == kind);
-    let (_, what, most) = kind.limit();
-    if same().count() >= most {
+    let of_kind = || all.values().filter(|waiting| waiting.kind == kind);
+    let what = kind.noun();
+    let limit = kind.limit();
+    if of_kind().count() >= limit {
         return refuse(format!(
-            "{most} {what} are open on this manager, which is the limit: end some, or try again later"
+            "{limit} {what} are open on this manager, which is the limit: end some, or try again later"
         ));
     }
+
     if kind != RequestKind::Logs {
         return Ok(());
     }
-    let theirs = || same().filter(|waiting| waiting.by == by);
-    let here = theirs().filter(|waiting| waiting.node == node).count();
-    for (count, most, place) in [
-        (here, LOGS_OF_CALLER_ON_NODE_MAX, node.to_string()),
-        (theirs().count(), LOGS_OF_CALLER_MAX, "all nodes".to_owned()),
+    let of_caller = || of_kind().filter(|waiting| waiting.by == by);
+    let on_node = of_caller().filter(|waiting| waiting.node == node).count();
+    for (count, limit, place) in [
+        (on_node, LOGS_OF_CALLER_ON_NODE_MAX, node.to_string()),
+        (of_caller().count(), LOGS_OF_CALLER_MAX, "all nodes".to_owned()),
     ] {
-        if count >= most {
+        if count >= limit {
             return refuse(format!(
-                "{by} has {most} requests for logs open on {place}, the limit for one caller: end some"
+                "{by} has {limit} requests for logs open on {place}, the limit for one caller: end some"
             ));
         }
     }
@@ -184,8 +203,8 @@ mod tests {
         let more =
             (0..).take_while(|node| open(2 + node / 10, RequestKind::Logs, "eve").is_ok()).count();
         assert_eq!(more, LOGS_OF_CALLER_MAX - LOGS_OF_CALLER_ON_NODE_MAX);
-        let most = RequestKind::Lookup.limit().2;
-        assert_eq!((0..).take_while(|_| open(1, RequestKind::Lookup, "").is_ok()).count(), most);
+        let limit = RequestKind::Lookup.limit();
+        assert_eq!((0..).take_while(|_| open(1, RequestKind::Lookup, "").is_ok()).count(), limit);
         open(1, RequestKind::Exec, "").unwrap();
         drop(kept);
         assert!(requests.all().is_empty(), "nothing is left of those that are closed");
