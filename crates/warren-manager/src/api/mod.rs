@@ -36,6 +36,7 @@ mod read;
 mod rebalance;
 mod registries;
 mod release;
+mod resolve;
 mod rollouts;
 mod rotate;
 mod router;
