@@ -191,8 +191,8 @@ impl Principal {
         }
     }
 
-    /// Returns which of the roles `wanted` the caller has. Root on a manager could write the state itself, so it has all
-    /// of them.
+    /// Returns which of the roles `wanted` the caller has. Root on a manager could write the state itself, so it has
+    /// all of them.
     #[must_use]
     pub fn roles(&self, wanted: &[RoleName]) -> Vec<RoleName> {
         match self {

@@ -152,9 +152,9 @@ fn check(start: &v1::ExecStart) -> Result<(), ApiError> {
 /// mistake truncated input for EOF.
 fn validated_input(requests: Streaming<ExecRequest>, refuse: oneshot::Sender<ApiError>) -> Input {
     let mut refuse = Some(refuse);
-    let validated_input = requests.map(move |request| {
-        let validated_input = request.map_err(ApiError::from).and_then(check_input);
-        validated_input.map_err(|error| {
+    let input = requests.map(move |request| {
+        let result = request.map_err(ApiError::from).and_then(check_input);
+        result.map_err(|error| {
             if let Some(refuse) = refuse.take() {
                 // The caller may be gone already.
                 let _ = refuse.send(error.clone());
@@ -162,7 +162,7 @@ fn validated_input(requests: Streaming<ExecRequest>, refuse: oneshot::Sender<Api
             error.into()
         })
     });
-    validated_input.boxed()
+    input.boxed()
 }
 
 fn check_input(request: ExecRequest) -> Result<ExecRequest, ApiError> {

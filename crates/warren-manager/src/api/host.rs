@@ -19,8 +19,8 @@ use warren_wire::status::{ApiError, Code};
 const HOST_HINT: &str = "ask an administrator for a token with it: warren token create NAME --role deployer --role host";
 
 impl Api {
-    /// Refuses a spec that needs the permission `host` if the caller does not have it. `current` is the service that the
-    /// spec changes.
+    /// Refuses a spec that needs the permission `host` if the caller does not have it. `current` is the service that
+    /// the spec changes.
     pub(super) fn may_write(
         &self,
         principal: &Principal,

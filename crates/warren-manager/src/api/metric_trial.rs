@@ -69,9 +69,8 @@ impl Api {
         }
 
         rules.retain(|rule| rule.check.source.is_server());
-        for (rule, sample) in
-            rules.iter().zip(self.query_servers(state, service, stable, &rules).await)
-        {
+        let samples = self.query_servers(state, service, stable, &rules).await;
+        for (rule, sample) in rules.iter().zip(samples) {
             if let Sample::Error(why) = sample {
                 return Err(refuse(format!("{}: {why}", rule.check.name)));
             }
@@ -148,10 +147,8 @@ impl Api {
         let metrics = rules.iter().map(|rule| {
             let length = rule.measuring.window;
             if let Some(why) = service.spec.obstacle_to(&rule.check.source) {
-                return render_result(
-                    rule,
-                    Some(&Sample::Error(format!("{} {why}", rule.check.name))),
-                );
+                let error = Sample::Error(format!("{} {why}", rule.check.name));
+                return render_result(rule, Some(&error));
             }
             let sample = match &rule.check.source {
                 MetricSource::Prometheus(_) | MetricSource::Webhook(_) => responses.next(),

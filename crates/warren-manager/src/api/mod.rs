@@ -184,13 +184,11 @@ impl Snapshot {
         let of = of.and_then(|id| self.state.service(id)).map(|service| &service.spec);
         let has_routes = of.is_some_and(|spec| !spec.routes.is_empty());
         let is_virtual = of.is_some_and(|spec| spec.address != AddressMode::Tasks);
+        let is_visible =
+            |name: &str| self.state.services().any(|service| service.spec.name.as_str() == name);
         let is_own = |problem: &&String| match port_owner(problem) {
             // The caller may not see every service.
-            Some(owner)
-                if self.state.services().all(|service| service.spec.name.as_str() != owner) =>
-            {
-                false
-            }
+            Some(owner) if !is_visible(owner) => false,
             Some(owner) => of.is_none_or(|spec| spec.name.as_str() == owner),
             None => (has_routes && is_of_routes(problem)) || (is_virtual && is_of_virtual(problem)),
         };
@@ -227,9 +225,10 @@ impl Snapshot {
                 return None;
             }
 
-            let why = match backends.clone().any(|host| host.subnet.is_some()) {
-                true => "containers, which only nodes with containers reach",
-                false => "processes, which only their own machine reaches",
+            let why = if backends.clone().any(|host| host.subnet.is_some()) {
+                "containers, which only nodes with containers reach"
+            } else {
+                "processes, which only their own machine reaches"
             };
             let first = published.port.port;
             let last = published.port.last();

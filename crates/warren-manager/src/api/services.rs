@@ -339,12 +339,9 @@ impl Api {
                 cause: request.reason.clone(),
                 freeze_override,
             };
+            let may_retry = is_unconditional && attempt < CONFLICTS_MAX;
             match self.commit_as(&author, command).await {
-                Err(error)
-                    if error.code == Code::Aborted
-                        && is_unconditional
-                        && attempt < CONFLICTS_MAX =>
-                {
+                Err(error) if error.code == Code::Aborted && may_retry => {
                     attempt += 1;
                 }
                 outcome => {
