@@ -1,9 +1,10 @@
-//! Gives the compose converter what it needs from this machine: files, Git's opinion of them, and built images.
+//! Gives the compose converter what it needs from this machine: files, whether Git tracks them, and built images.
 
 use crate::client::{Client, patient};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::push::{no_docker, push};
+use futures::StreamExt as _;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -18,6 +19,10 @@ use warren_wire::v1;
 
 /// More files don't fit into an upload, so there's no point in walking through the rest of a photo library.
 const FILES_MAX: usize = 10_000;
+/// How many images are inspected at once.
+const INSPECT_CONCURRENCY: usize = 8;
+/// An inspection that takes longer than this is reported as a pull.
+const PULL_NOTICE_AFTER: Duration = Duration::from_secs(3);
 /// How long a node may take to pull an image.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(40 * 60);
 
@@ -54,13 +59,14 @@ impl FileTree for LocalFiles {
     }
 
     fn is_tracked(&self, file: &Path) -> bool {
-        let Some((directory, name)) = file.parent().zip(file.file_name()) else { return false };
-        in_git(directory, &["--cached"]).iter().any(|tracked| tracked == name)
+        let Some(directory) = file.parent() else { return false };
+        let Some(name) = file.file_name() else { return false };
+        git_ls_files(directory, &["--cached"]).iter().any(|tracked| tracked == name)
     }
 
     fn tracked_files(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         // The index still has files that were deleted since the last commit.
-        let mut files = in_git(directory, &["--cached"]);
+        let mut files = git_ls_files(directory, &["--cached"]);
         files.retain(|file| directory.join(file).symlink_metadata().is_ok());
         Ok(files)
     }
@@ -71,8 +77,12 @@ impl FileTree for LocalFiles {
         while let Some(inner) = unvisited.pop() {
             for entry in directory.join(&inner).read_dir()? {
                 let entry = entry?;
-                let list = if entry.file_type()?.is_dir() { &mut unvisited } else { &mut files };
-                list.push(inner.join(entry.file_name()));
+                let path = inner.join(entry.file_name());
+                if entry.file_type()?.is_dir() {
+                    unvisited.push(path);
+                } else {
+                    files.push(path);
+                }
             }
             if files.len() > FILES_MAX {
                 return Err(io::Error::other(format!("it has more than {FILES_MAX} files")));
@@ -91,7 +101,7 @@ impl FileTree for LocalFiles {
 }
 
 /// The files below `directory` that `git ls-files` lists with these options. Empty outside a repository.
-fn in_git(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
+fn git_ls_files(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
     let mut git = Command::new("git");
     git.args(["ls-files", "-z"]).args(options).current_dir(directory).stderr(Stdio::null());
     let listed = git.output().map(|output| output.stdout).unwrap_or_default();
@@ -103,16 +113,20 @@ fn in_git(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
 pub fn warn_of_untracked(plan: &Plan) {
     for upload in plan.uploads.values().filter(|upload| upload.kind == FileKind::Config) {
         let Source::Directory(directory) = &upload.source else { continue };
-        let files = in_git(directory, &["--others", "--directory", "--no-empty-directory"]);
-        let mut names: Vec<_> = files.iter().take(5).map(|file| file.to_string_lossy()).collect();
-        names.extend((files.len() > names.len()).then(|| "and more".into()));
-        if !names.is_empty() {
-            output::say(format_args!(
-                "warning: {} is mounted without {}, which Git doesn't track: use `git add` or `secrets`",
-                directory.display(),
-                names.join(", ")
-            ));
+        let files = git_ls_files(directory, &["--others", "--directory", "--no-empty-directory"]);
+        if files.is_empty() {
+            continue;
         }
+
+        let mut names: Vec<_> = files.iter().take(5).map(|file| file.to_string_lossy()).collect();
+        if files.len() > names.len() {
+            names.push("and more".into());
+        }
+        output::say(format_args!(
+            "warning: {} is mounted without {}, which Git doesn't track: use `git add` or `secrets`",
+            directory.display(),
+            names.join(", ")
+        ));
     }
 }
 
@@ -130,9 +144,8 @@ pub async fn deployed(client: &Client, app: &str) -> Result<Deployed> {
     }
 
     let apps = client.apps().list_apps(patient(v1::ListAppsRequest {})).await?.into_inner().apps;
-    for added in
-        apps.into_iter().filter(|found| found.name == app).flat_map(|found| found.added_routes)
-    {
+    let existing = apps.into_iter().find(|existing| existing.name == app).unwrap_or_default();
+    for added in existing.added_routes {
         let route = added.route.parse().map_err(|why: String| Error::new(Exit::Failed, why))?;
         deployed.routes.entry(added.service).or_default().push(route);
     }
@@ -141,11 +154,15 @@ pub async fn deployed(client: &Client, app: &str) -> Result<Deployed> {
 
 /// Builds and pushes the images that a plan builds.
 pub async fn build(client: &Client, plan: &Plan) -> Result {
-    let builds = plan
-        .members
-        .iter()
-        .filter_map(|it| Some((it.spec.template.image.as_str(), it.build.as_ref()?)));
-    for (image, build) in builds.collect::<BTreeMap<_, _>>() {
+    // Services may share an image, which is only built once.
+    let mut builds = BTreeMap::new();
+    for member in &plan.members {
+        if let Some(build) = &member.build {
+            builds.insert(member.spec.template.image.as_str(), build);
+        }
+    }
+
+    for (image, build) in builds {
         let found = client.images().find_blobs(patient(v1::FindBlobsRequest::default())).await?;
         output::say(format_args!("Building {image}"));
         docker_build(image, build, &found.into_inner().platforms).await?;
@@ -155,7 +172,7 @@ pub async fn build(client: &Client, plan: &Plan) -> Result {
 }
 
 async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Result {
-    let own = format!(
+    let local_platform = format!(
         "linux/{}",
         std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64")
     );
@@ -165,62 +182,83 @@ async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Resul
     // With two of these flags, buildx would build for both platforms.
     let has_platform = build.arguments.iter().any(|argument| argument.starts_with("--platform="));
     if let Some(platform) = platforms.first()
-        && !platforms.contains(&own)
+        && !platforms.contains(&local_platform)
         && !has_platform
     {
         docker.arg(format!("--platform={platform}"));
     }
 
-    docker
-        .args((!output::live()).then_some("--quiet"))
-        .args(&build.arguments)
-        .envs(&build.environment);
-    let progress = if output::live() { io::stderr().into() } else { Stdio::null() };
-    let mut child = docker
-        .stdin(Stdio::piped())
-        .stdout(progress)
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(no_docker)?;
-    if let Some((mut input, text)) = child.stdin.take().zip(build.dockerfile.as_ref()) {
-        input.write_all(text.as_bytes()).await.map_err(no_docker)?;
+    if output::live() {
+        docker.stdout(io::stderr());
+    } else {
+        docker.arg("--quiet").stdout(Stdio::null());
     }
-    match child.wait().await?.success() {
-        true => Ok(()),
-        false => Err(Error::new(
-            Exit::Failed,
-            format!("the build of {image} failed, so nothing was deployed"),
-        )),
+    docker.args(&build.arguments).envs(&build.environment);
+
+    let mut child = docker.stdin(Stdio::piped()).kill_on_drop(true).spawn().map_err(no_docker)?;
+    if let Some(mut stdin) = child.stdin.take()
+        && let Some(dockerfile) = &build.dockerfile
+    {
+        stdin.write_all(dockerfile.as_bytes()).await.map_err(no_docker)?;
     }
+
+    if !child.wait().await?.success() {
+        let why = format!("the build of {image} failed, so nothing was deployed");
+        return Err(Error::new(Exit::Failed, why));
+    }
+    Ok(())
 }
 
 /// The configs of a plan's images, by name.
 pub async fn inspect(client: &Client, plan: &Plan) -> Result<BTreeMap<String, serde_json::Value>> {
-    use futures::StreamExt as _;
     let templates = plan.members.iter().map(|member| &member.spec.template);
     let images: BTreeMap<_, _> =
-        templates.map(|it| (it.image.to_string(), it.pull.to_string())).collect();
-    let lookups = images.into_iter().map(|(image, pull)| async move {
-        let mut request =
-            patient(v1::InspectImageRequest { image: image.clone(), pull, app: plan.app.clone() });
-        request.set_timeout(INSPECT_TIMEOUT);
-        let mut images = client.images();
-        let mut call = std::pin::pin!(images.inspect_image(request));
-        let found = match tokio::time::timeout(Duration::from_secs(3), &mut call).await {
-            Ok(found) => found,
-            Err(_) => {
-                output::say(format_args!("Pulling {image}"));
-                call.await
+        templates.map(|template| (template.image.to_string(), template.pull.to_string())).collect();
+
+    let lookups = images.iter().map(|(image, pull)| inspect_image(client, &plan.app, image, pull));
+    let results: Vec<_> =
+        futures::stream::iter(lookups).buffered(INSPECT_CONCURRENCY).collect().await;
+
+    let mut configs = BTreeMap::new();
+    let mut errors = Vec::new();
+    for (image, result) in images.keys().zip(results) {
+        match result {
+            Ok(config) => {
+                configs.insert(image.clone(), config);
             }
-        };
-        Ok((image, serde_json::from_str(&found?.into_inner().config).unwrap_or_default()))
+            Err(error) => errors.push(error),
+        }
+    }
+
+    // Report all failures at once, with the exit code of the first.
+    if let Some(first) = errors.first() {
+        let messages: Vec<_> = errors.iter().map(Error::to_string).collect();
+        return Err(Error { message: messages.join("\nerror: "), ..Error::code(first.exit) });
+    }
+    Ok(configs)
+}
+
+async fn inspect_image(
+    client: &Client,
+    app: &str,
+    image: &str,
+    pull: &str,
+) -> Result<serde_json::Value> {
+    let mut request = patient(v1::InspectImageRequest {
+        image: image.to_owned(),
+        pull: pull.to_owned(),
+        app: app.to_owned(),
     });
-    let found: Vec<Result<_>> = futures::stream::iter(lookups).buffered(8).collect().await;
-    let failed: Vec<_> =
-        found.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
-    found.into_iter().collect::<Result<_>>().map_err(|first| Error {
-        message: failed.join("\nerror: "),
-        hint: String::new(),
-        ..first
-    })
+    request.set_timeout(INSPECT_TIMEOUT);
+
+    let mut images = client.images();
+    let mut call = std::pin::pin!(images.inspect_image(request));
+    let response = match tokio::time::timeout(PULL_NOTICE_AFTER, &mut call).await {
+        Ok(response) => response?,
+        Err(_) => {
+            output::say(format_args!("Pulling {image}"));
+            call.await?
+        }
+    };
+    Ok(serde_json::from_str(&response.into_inner().config).unwrap_or_default())
 }

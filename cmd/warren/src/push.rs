@@ -22,18 +22,25 @@ use warren_wire::v1;
 const PART_BYTES: u64 = 256 * 1024;
 /// How often a push starts over. Each attempt only sends what the current leader still lacks.
 const ATTEMPTS: u32 = 6;
+/// The maximum size of an image's manifest or config, which are read into memory.
+const METADATA_BYTES_MAX: u64 = 1 << 20;
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 /// The name that an image gets in the cluster.
 pub fn pushed_name(image: &str) -> String {
     // A registry's port can't be part of a path.
     let is_host = |host: &str| host.contains(['.', ':']) || host == "localhost";
-    let path = image.split_once('/').filter(|(host, _)| is_host(host)).map_or(image, |it| it.1);
+    let path = match image.split_once('/') {
+        Some((host, path)) if is_host(host) => path,
+        _ => image,
+    };
     format!("{PUSHED}{path}")
 }
 
 /// Pushes `image` of the local engine, or the one in `archive`, as `name`.
 pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Path>) -> Result {
-    let saved = tempfile::tempdir()?;
+    let temp_dir = tempfile::tempdir()?;
     let archive = match archive {
         Some(archive) => archive.to_owned(),
         None => {
@@ -43,17 +50,20 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
                 output::say(format_args!("{name}: unchanged, stored on {managers}"));
                 return Ok(());
             }
-            let archive = saved.path().join("image.tar");
+
+            let archive = temp_dir.path().join("image.tar");
             docker(&["save", &format!("--output={}", archive.display()), image]).await?;
             archive
         }
     };
-    let saved = Saved::read(&archive)
+    let saved = SavedImage::read(&archive)
         .map_err(|error| Error::usage(format!("{}: {error:#}", archive.display())))?;
-    let (mut sent, mut attempt) = (Vec::new(), 1);
+
+    let mut sent = Vec::new();
+    let mut attempt = 1;
     let managers = loop {
         match saved.send(client, name, &mut sent).await {
-            Err(status) if attempt < ATTEMPTS && is_passing(&status) => {
+            Err(status) if attempt < ATTEMPTS && is_transient(&status) => {
                 output::say(format_args!("{name}: {}; trying again", Error::from(status).message));
                 tokio::time::sleep(Duration::from_secs(attempt.into())).await;
                 attempt += 1;
@@ -61,11 +71,13 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
             result => break result?,
         }
     };
-    let layers = sent.iter().filter(|(digest, _)| *digest != saved.id).count();
-    let (all, bytes) =
-        (saved.blobs.len() - 1, output::size(sent.iter().map(|(_, bytes)| bytes).sum()));
+
+    // The config is a blob too, but not a layer.
+    let layers = sent.iter().filter(|blob| blob.digest != saved.id).count();
+    let total = saved.blobs.len() - 1;
+    let bytes = output::size(sent.iter().map(|blob| blob.compressed_bytes).sum());
     output::say(format_args!(
-        "{name}: sent {layers} of {all} layers ({bytes}B), stored on {managers}"
+        "{name}: sent {layers} of {total} layers ({bytes}B), stored on {managers}"
     ));
     Ok(())
 }
@@ -87,7 +99,7 @@ pub fn no_docker(error: io::Error) -> Error {
         .hint("building and pushing images needs Docker on this machine")
 }
 
-fn is_passing(status: &tonic::Status) -> bool {
+fn is_transient(status: &tonic::Status) -> bool {
     let codes = [Code::Unavailable, Code::Unknown, Code::NotFound, Code::Cancelled, Code::Aborted];
     crate::error::is_disconnect(status) || codes.contains(&status.code())
 }
@@ -101,60 +113,49 @@ async fn commit(client: &Client, name: &str, id: &str) -> Result<String, tonic::
 }
 
 /// An archive of `docker save`. All of its formats have `manifest.json`, which names the config and the layers.
-struct Saved {
+struct SavedImage {
     archive: PathBuf,
     id: String,
     platform: String,
-    /// The offset and the size of each blob in the archive.
-    blobs: BTreeMap<String, (u64, u64)>,
+    /// The config and the layers, by digest.
+    blobs: BTreeMap<String, Extent>,
 }
 
-impl Saved {
+struct SentBlob {
+    digest: String,
+    compressed_bytes: u64,
+}
+
+impl SavedImage {
     fn read(archive: &Path) -> anyhow::Result<Self> {
-        let (mut files, mut links) = (BTreeMap::new(), Vec::new());
-        for entry in tar::Archive::new(File::open(archive)?).entries_with_seek()? {
-            let entry = entry.context("it's not an uncompressed archive of `docker save`")?;
-            let path: PathBuf =
-                entry.path()?.components().filter(|it| it.as_os_str() != ".").collect();
-            match entry.link_name()? {
-                // Old engines link a repeated layer to its first copy, as `../ID/layer.tar`.
-                Some(target) => {
-                    links.push((path, target.strip_prefix("..").unwrap_or(&target).to_owned()))
-                }
-                None => drop(files.insert(path, (entry.raw_file_position(), entry.size()))),
-            }
-        }
-        let find = |name: &Value| {
-            let name = Path::new(name.as_str().unwrap_or_default());
-            let name =
-                links.iter().find(|(link, _)| link == name).map_or(name, |(_, target)| target);
-            files.get(name).copied().with_context(|| format!("it has no {}", name.display()))
-        };
-        let read = |(offset, size): (u64, u64)| -> anyhow::Result<Vec<u8>> {
-            let mut content = Vec::new();
-            open(archive, offset, size.min(1 << 20))?.read_to_end(&mut content)?;
-            Ok(content)
-        };
-        let manifest: Value = serde_json::from_slice(&read(find(&"manifest.json".into())?)?)?;
-        anyhow::ensure!(manifest[1].is_null(), "it has several images: save one, with its tag");
-        let place = find(&manifest[0]["Config"])?;
-        let content = read(place)?;
-        let (id, config) =
-            (Digest::of(sha256(&content)).to_string(), serde_json::from_slice::<Value>(&content)?);
-        let mut blobs = BTreeMap::from([(id.clone(), place)]);
-        for (at, digest) in
-            config["rootfs"]["diff_ids"].as_array().into_iter().flatten().enumerate()
-        {
-            let (offset, size) = find(&manifest[0]["Layers"][at])?;
-            let is_zstd = read((offset, size.min(4)))? == [0x28, 0xb5, 0x2f, 0xfd];
+        let index = ArchiveIndex::read(archive)?;
+        let manifests = index.find("manifest.json")?.read(archive, METADATA_BYTES_MAX)?;
+        let manifests: Value = serde_json::from_slice(&manifests)?;
+        anyhow::ensure!(manifests[1].is_null(), "it has several images: save one, with its tag");
+        let manifest = &manifests[0];
+
+        // An image's ID is the digest of its config.
+        let config_extent = index.find(manifest["Config"].as_str().unwrap_or_default())?;
+        let content = config_extent.read(archive, METADATA_BYTES_MAX)?;
+        let id = Digest::of(sha256(&content)).to_string();
+        let config: Value = serde_json::from_slice(&content)?;
+
+        // The config lists the layers' digests in the same order as the manifest lists their files.
+        let mut blobs = BTreeMap::from([(id.clone(), config_extent)]);
+        let digests = config["rootfs"]["diff_ids"].as_array().into_iter().flatten();
+        for (position, digest) in digests.enumerate() {
+            let layer = index.find(manifest["Layers"][position].as_str().unwrap_or_default())?;
+            let is_zstd = layer.read(archive, ZSTD_MAGIC.len() as u64)? == ZSTD_MAGIC;
             anyhow::ensure!(
                 !is_zstd,
                 "a layer is compressed with zstd, which Docker 20.10 can't read: use gzip"
             );
-            blobs.insert(digest.as_str().unwrap_or_default().to_owned(), (offset, size));
+            blobs.insert(digest.as_str().unwrap_or_default().to_owned(), layer);
         }
-        let platform =
-            ["os", "architecture"].map(|key| config[key].as_str().unwrap_or_default()).join("/");
+
+        let os = config["os"].as_str().unwrap_or_default();
+        let architecture = config["architecture"].as_str().unwrap_or_default();
+        let platform = format!("{os}/{architecture}");
         Ok(Self { archive: archive.to_owned(), id, platform, blobs })
     }
 
@@ -163,14 +164,12 @@ impl Saved {
         &self,
         client: &Client,
         name: &str,
-        sent: &mut Vec<(String, u64)>,
+        sent: &mut Vec<SentBlob>,
     ) -> Result<String, tonic::Status> {
         let digests = self.blobs.keys().cloned().collect();
-        let found = client
-            .images()
-            .find_blobs(patient(v1::FindBlobsRequest { digests }))
-            .await?
-            .into_inner();
+        let request = patient(v1::FindBlobsRequest { digests });
+        let found = client.images().find_blobs(request).await?.into_inner();
+
         if !found.platforms.contains(&self.platform) {
             let wanted = found.platforms.first().map_or("PLATFORM", String::as_str);
             return Err(tonic::Status::failed_precondition(format!(
@@ -178,35 +177,49 @@ impl Saved {
                 self.platform
             )));
         }
-        for (digest, place) in
-            self.blobs.iter().filter(|(digest, _)| found.missing.contains(digest))
-        {
-            let (mut gzip, (count, counted)) = (self.gzip(*place)?, tokio::sync::watch::channel(0));
-            let mut first = digest.clone();
-            // If the archive can't be read, the upload ends early, and the leader refuses it.
-            let parts = std::iter::from_fn(move || {
-                let mut data = Vec::new();
-                let bytes = gzip
-                    .by_ref()
-                    .take(PART_BYTES)
-                    .read_to_end(&mut data)
-                    .ok()
-                    .filter(|it| *it > 0)?;
-                count.send_modify(|count| *count += bytes as u64);
-                Some(v1::UploadBlobRequest { digest: std::mem::take(&mut first), data })
-            });
-            client.images().upload_blob(stream::iter(parts)).await?;
-            sent.push((digest.clone(), *counted.borrow()));
+
+        for (digest, extent) in &self.blobs {
+            if found.missing.contains(digest) {
+                sent.push(self.upload(client, digest, *extent).await?);
+            }
         }
         commit(client, name, &self.id).await
     }
 
+    async fn upload(
+        &self,
+        client: &Client,
+        digest: &str,
+        extent: Extent,
+    ) -> Result<SentBlob, tonic::Status> {
+        let mut gzip = self.gzip(extent)?;
+        let (counter, total) = tokio::sync::watch::channel(0_u64);
+
+        // Only the first part carries the digest.
+        let mut unsent_digest = digest.to_owned();
+        let parts = std::iter::from_fn(move || {
+            // If the archive can't be read, the upload ends early, and the leader refuses it.
+            let mut data = Vec::new();
+            let bytes = gzip.by_ref().take(PART_BYTES).read_to_end(&mut data).ok()?;
+            if bytes == 0 {
+                return None;
+            }
+            counter.send_modify(|total| *total += bytes as u64);
+            Some(v1::UploadBlobRequest { digest: std::mem::take(&mut unsent_digest), data })
+        });
+        client.images().upload_blob(stream::iter(parts)).await?;
+
+        let compressed_bytes = *total.borrow();
+        Ok(SentBlob { digest: digest.to_owned(), compressed_bytes })
+    }
+
     /// A blob as gzip. The containerd store saves pulled layers like that already.
-    fn gzip(&self, (offset, size): (u64, u64)) -> io::Result<Box<dyn Read + Send>> {
+    fn gzip(&self, extent: Extent) -> io::Result<Box<dyn Read + Send>> {
         let mut magic = [0; 2];
-        let is_gzip = open(&self.archive, offset, size)?.read_exact(&mut magic).is_ok()
-            && magic == [0x1f, 0x8b];
-        let content = open(&self.archive, offset, size)?;
+        let is_gzip =
+            extent.open(&self.archive)?.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC;
+
+        let content = extent.open(&self.archive)?;
         Ok(if is_gzip {
             Box::new(content)
         } else {
@@ -215,8 +228,59 @@ impl Saved {
     }
 }
 
-fn open(archive: &Path, offset: u64, size: u64) -> io::Result<io::Take<File>> {
-    let mut file = File::open(archive)?;
-    file.seek(io::SeekFrom::Start(offset))?;
-    Ok(file.take(size))
+/// The table of contents of a tar archive.
+struct ArchiveIndex {
+    files: BTreeMap<PathBuf, Extent>,
+    /// The target of each link.
+    links: BTreeMap<PathBuf, PathBuf>,
+}
+
+impl ArchiveIndex {
+    fn read(archive: &Path) -> anyhow::Result<Self> {
+        let mut files = BTreeMap::new();
+        let mut links = BTreeMap::new();
+        for entry in tar::Archive::new(File::open(archive)?).entries_with_seek()? {
+            let entry = entry.context("it's not an uncompressed archive of `docker save`")?;
+            let path: PathBuf =
+                entry.path()?.components().filter(|part| part.as_os_str() != ".").collect();
+
+            if let Some(target) = entry.link_name()? {
+                // Old engines link a repeated layer to its first copy, as `../ID/layer.tar`.
+                let target = target.strip_prefix("..").unwrap_or(&target).to_owned();
+                links.entry(path).or_insert(target);
+            } else {
+                files
+                    .insert(path, Extent { offset: entry.raw_file_position(), size: entry.size() });
+            }
+        }
+        Ok(Self { files, links })
+    }
+
+    fn find(&self, name: &str) -> anyhow::Result<Extent> {
+        let path = Path::new(name);
+        let path = self.links.get(path).map_or(path, PathBuf::as_path);
+        self.files.get(path).copied().with_context(|| format!("it has no {}", path.display()))
+    }
+}
+
+/// Where a file's content is in an archive, in bytes.
+#[derive(Clone, Copy)]
+struct Extent {
+    offset: u64,
+    size: u64,
+}
+
+impl Extent {
+    fn open(self, archive: &Path) -> io::Result<io::Take<File>> {
+        let mut file = File::open(archive)?;
+        file.seek(io::SeekFrom::Start(self.offset))?;
+        Ok(file.take(self.size))
+    }
+
+    /// Reads up to `limit` bytes from its start.
+    fn read(self, archive: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        self.open(archive)?.take(limit).read_to_end(&mut content)?;
+        Ok(content)
+    }
 }
