@@ -16,10 +16,12 @@ use warren_wire::v1;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a step may be in progress without any output before the reason is shown.
-const QUIET: Duration = Duration::from_secs(60);
+const EXPLAIN_AFTER: Duration = Duration::from_secs(60);
 const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longer service names aren't aligned, or one of them would push every status off the screen.
 const NAME_WIDTH_MAX: usize = 24;
+/// How many reasons are shown for a release that makes no progress.
+const WAITS_SHOWN: usize = 4;
 /// How many lines of a failed task's output are shown.
 const LAST_LINES: u32 = 20;
 
@@ -38,99 +40,197 @@ pub async fn follow(client: &Client, app: &str, number: u32, wait: &WaitArgs) ->
         output::say(&continues);
         return Ok(());
     }
-    let left = wait.left().unwrap_or(Duration::MAX);
-    let mut live = output::live().then(ProgressLines::new);
-    let ended = tokio::select! {
-        ended = Box::pin(watch(client, app, number, wait, live.as_mut())) => ended,
-        () = tokio::time::sleep(left) => Err(Error::new(Exit::Unfinished, continues)),
+
+    let timeout = wait.left().unwrap_or(Duration::MAX);
+    let mut watcher = ReleaseWatcher::new(client, app);
+    let result = tokio::select! {
+        result = Box::pin(watcher.until_end(number, wait)) => result,
+        () = tokio::time::sleep(timeout) => Err(Error::new(Exit::Unfinished, continues)),
         _ = tokio::signal::ctrl_c() => Err(Error::new(Exit::Unfinished, continues)),
     };
-    live.iter().for_each(ProgressLines::end);
-    ended
+
+    if let Some(live) = &watcher.live {
+        live.end();
+    }
+    result
 }
 
-async fn watch(
-    client: &Client,
-    name: &str,
-    number: u32,
-    wait: &WaitArgs,
-    mut live: Option<&mut ProgressLines>,
-) -> Result {
-    let (mut shown, mut stages, mut has_failed) = (BTreeMap::new(), BTreeSet::new(), false);
-    let (mut quiet, mut checked) = ((Instant::now(), String::new()), Instant::now());
-    let mut log = MigrationLog::default();
-    loop {
-        let app = get(client, name).await?;
-        let Some(release) = app.releases.iter().find(|release| release.number == number) else {
-            return Err(Error::new(
-                Exit::Superseded,
-                format!("release {number} is no longer kept"),
-            ));
-        };
-        if let Some(old) = release.restores.filter(|_| shown.is_empty()) {
-            output::say(format_args!("  returning to release {old}, so no migration runs"));
-        }
-        let widths = release.steps.iter().map(|step| short(name, &step.service).len());
-        let width = widths.filter(|width| *width <= NAME_WIDTH_MAX).max().unwrap_or(0);
-        let is_new_failure =
-            !release.failure.is_empty() && !std::mem::replace(&mut has_failed, true);
-        for step in &release.steps {
-            let service = short(name, &step.service);
-            let before = shown.insert(step.service.clone(), (step.progress.clone(), step.run));
-            let is_known = before.as_ref().is_some_and(|(progress, _)| *progress == step.progress);
-            if step.run != 0 && before.is_none_or(|(_, run)| run == 0) {
-                output::say(format_args!("  → {service:width$}  running"));
-                print_run(client, step).await;
-            }
-            if is_new_failure && step.service == release.failed_service {
-                output::say(format_args!("  ✗ {service:width$}  {}", release.failure));
-                print_last_lines(client, step).await;
-            }
-            let is_silent = is_known || (live.is_some() && step.progress == "updating");
-            if let Some((sign, text)) = if is_silent { None } else { describe(client, step).await }
-            {
-                output::say(format_args!("  {sign} {service:width$}  {text}"));
-                quiet.0 = Instant::now();
-            }
-        }
-        if release.ended_unix_ms != 0 || release.status == "waiting" {
-            if wait.wait_probation && probation::await_end(client, release).await? {
-                continue;
-            }
-            return conclude(client, &app, release, wait).await;
-        }
-        if checked.elapsed() > ROLLOUT_POLL_INTERVAL {
-            for (service, stage) in traffic_stages(client, release, &mut log).await? {
-                if live.is_none() && stages.insert((service.clone(), stage.clone())) {
-                    output::say(format_args!("  → {:width$}  {stage}", short(name, &service)));
-                    quiet.0 = Instant::now();
-                }
-            }
-            checked = Instant::now();
-        }
-        if let Some(live) = &mut live {
-            live.show(in_progress(client, name, release, width).await);
-        } else if quiet.0.elapsed() > QUIET {
-            quiet = (Instant::now(), explain(client, name, &quiet.1).await);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+/// Polls a release, and prints what has changed between two polls.
+struct ReleaseWatcher<'a> {
+    client: &'a Client,
+    app: &'a str,
+    /// The lines that are redrawn in place. `None` without a terminal.
+    live: Option<ProgressLines>,
+    /// The width of the column of service names.
+    name_width: usize,
+    /// The steps at the previous poll, by service.
+    previous_steps: BTreeMap<String, v1::ReleaseStep>,
+    printed_stages: BTreeSet<ServiceStage>,
+    has_failed: bool,
+    /// When progress was last reported, or the lack of it explained.
+    last_report: Instant,
+    /// The [`output::pattern`] of that explanation.
+    last_explanation: String,
+    migration_log: MigrationLog,
+}
+
+/// How far the rollout of one service is.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ServiceStage {
+    service: String,
+    text: String,
+}
+
+/// What's printed on either side of a service's name.
+struct StepLine {
+    sign: char,
+    text: String,
+}
+
+impl StepLine {
+    fn new(sign: char, text: impl Into<String>) -> Self {
+        Self { sign, text: text.into() }
     }
 }
 
+impl<'a> ReleaseWatcher<'a> {
+    fn new(client: &'a Client, app: &'a str) -> Self {
+        Self {
+            client,
+            app,
+            live: output::live().then(ProgressLines::new),
+            name_width: 0,
+            previous_steps: BTreeMap::new(),
+            printed_stages: BTreeSet::new(),
+            has_failed: false,
+            last_report: Instant::now(),
+            last_explanation: String::new(),
+            migration_log: MigrationLog::default(),
+        }
+    }
+
+    async fn until_end(&mut self, number: u32, wait: &WaitArgs) -> Result {
+        let client = self.client;
+        let mut last_rollout_poll = Instant::now();
+        loop {
+            let app = get(client, self.app).await?;
+            let Some(release) = app.releases.iter().find(|release| release.number == number) else {
+                let why = format!("release {number} is no longer kept");
+                return Err(Error::new(Exit::Superseded, why));
+            };
+            self.name_width = name_width(self.app, release);
+            self.print_step_changes(release).await;
+
+            if release.ended_unix_ms != 0 || release.status == "waiting" {
+                // A failed probation can change the outcome, so read the release again after each one.
+                if wait.wait_probation && probation::await_end(client, release).await? {
+                    continue;
+                }
+                return conclude(client, &app, release, wait).await;
+            }
+
+            if last_rollout_poll.elapsed() > ROLLOUT_POLL_INTERVAL {
+                let stages = poll_rollouts(client, release, &mut self.migration_log).await?;
+                if self.live.is_none() {
+                    self.print_new_stages(stages);
+                }
+                last_rollout_poll = Instant::now();
+            }
+
+            if let Some(live) = &mut self.live {
+                live.show(in_progress(client, self.app, release, self.name_width).await);
+            } else if self.last_report.elapsed() > EXPLAIN_AFTER {
+                self.explain_delay().await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn print_step_changes(&mut self, release: &v1::Release) {
+        if self.previous_steps.is_empty()
+            && let Some(old) = release.restores
+        {
+            output::say(format_args!("  returning to release {old}, so no migration runs"));
+        }
+
+        let is_new_failure = !self.has_failed && !release.failure.is_empty();
+        self.has_failed |= is_new_failure;
+
+        for step in &release.steps {
+            let previous = self.previous_steps.insert(step.service.clone(), step.clone());
+
+            let is_new_run = step.run != 0 && previous.as_ref().is_none_or(|old| old.run == 0);
+            if is_new_run {
+                self.print('→', &step.service, "running");
+                print_run(self.client, step).await;
+            }
+
+            if is_new_failure && step.service == release.failed_service {
+                self.print('✗', &step.service, &release.failure);
+                print_last_lines(self.client, step).await;
+            }
+
+            let has_progressed = previous.is_none_or(|old| old.progress != step.progress);
+            let has_live_line = self.live.is_some() && step.progress == "updating";
+            if has_progressed
+                && !has_live_line
+                && let Some(line) = describe_step(self.client, step).await
+            {
+                self.print(line.sign, &step.service, &line.text);
+                self.last_report = Instant::now();
+            }
+        }
+    }
+
+    fn print_new_stages(&mut self, stages: Vec<ServiceStage>) {
+        for stage in stages {
+            if !self.printed_stages.contains(&stage) {
+                self.print('→', &stage.service, &stage.text);
+                self.printed_stages.insert(stage);
+                self.last_report = Instant::now();
+            }
+        }
+    }
+
+    /// Prints what the app is waiting for, unless only numbers have changed since the last time.
+    async fn explain_delay(&mut self) {
+        self.last_report = Instant::now();
+        let lines = wait_reasons(self.client, self.app).await;
+
+        let pattern = output::pattern(&lines.concat());
+        if pattern != self.last_explanation {
+            for line in lines {
+                output::say(line);
+            }
+            self.last_explanation = pattern;
+        }
+    }
+
+    fn print(&self, sign: char, service: &str, text: &str) {
+        let width = self.name_width;
+        output::say(format_args!("  {sign} {:width$}  {text}", short_name(self.app, service)));
+    }
+}
+
+fn name_width(app: &str, release: &v1::Release) -> usize {
+    let widths = release.steps.iter().map(|step| short_name(app, &step.service).len());
+    widths.filter(|width| *width <= NAME_WIDTH_MAX).max().unwrap_or(0)
+}
+
 /// A service's name in the compose file.
-fn short<'s>(app: &str, service: &'s str) -> &'s str {
+fn short_name<'s>(app: &str, service: &'s str) -> &'s str {
     service.strip_prefix(app).and_then(|rest| rest.strip_prefix('-')).unwrap_or(service)
 }
 
-/// The services whose new version is being tested, each with its stage.
+/// Polls the release's rollouts, and returns the stages of those that are testing their new version.
 ///
 /// # Errors
 /// A rollout has paused because of `failure_action: pause`, or to protect data. Nobody may be there to resume it.
-async fn traffic_stages(
+async fn poll_rollouts(
     client: &Client,
     release: &v1::Release,
     log: &mut MigrationLog,
-) -> Result<Vec<(String, String)>> {
+) -> Result<Vec<ServiceStage>> {
     let mut stages = Vec::new();
     for step in release.steps.iter().filter(|step| step.progress == "updating") {
         let Ok(rollout) = rollout::one(client, &step.service).await else { continue };
@@ -143,18 +243,24 @@ async fn traffic_stages(
 
         let failure = Pause::FailureAction.to_string();
         let pause = rollout.pauses.iter().find(|pause| pause.starts_with(&failure));
-        if let Some(pause) = pause.filter(|_| rollout.id == step.rollout_id) {
+        if rollout.id == step.rollout_id
+            && let Some(pause) = pause
+        {
             let name = &step.service;
-            return Err(Error::new(Exit::Unfinished, format!("{name} is paused {pause}")).hint(format!(
+            let why = format!("{name} is paused {pause}");
+            let hint = format!(
                 "deploy a fix, or run `warren rollout resume {name}` or `warren service rollback {name}`"
-            )));
+            );
+            return Err(Error::new(Exit::Unfinished, why).hint(hint));
         }
-        if let Some(problem) = rollout::smoke_problem(&rollout) {
-            stages.push((step.service.clone(), problem));
+
+        if let Some(text) = rollout::smoke_problem(&rollout) {
+            stages.push(ServiceStage { service: step.service.clone(), text });
         }
         let is_trial = matches!(rollout.phase.as_str(), "holding" | "gating" | "monitoring");
-        stages
-            .extend(rollout::stage(&rollout).filter(|_| is_trial).map(|it| (rollout.service, it)));
+        if is_trial && let Some(text) = rollout::stage(&rollout) {
+            stages.push(ServiceStage { service: rollout.service, text });
+        }
     }
     Ok(stages)
 }
@@ -174,60 +280,72 @@ async fn in_progress(
             "updating" | "reverting" => rollout::one(client, &step.service).await.ok(),
             _ => None,
         };
-        let rollout = rollout.filter(|it| it.outcome.is_empty());
+        let rollout = rollout.filter(|rollout| rollout.outcome.is_empty());
+
         let text = match &rollout {
             Some(rollout) => rollout::status(rollout),
             None if step.detail.is_empty() => step.progress.clone(),
             None => step.detail.clone(),
         };
-        lines.push(format!("  {:width$}  {text}", short(app, &step.service)));
-        let notes = rollout.iter().flat_map(|rollout| rollout::notes(rollout, false));
-        lines.extend(notes.map(|note| format!("    {note}")));
+        lines.push(format!("  {:width$}  {text}", short_name(app, &step.service)));
+
+        if let Some(rollout) = &rollout {
+            for note in rollout::notes(rollout, false) {
+                lines.push(format!("    {note}"));
+            }
+        }
     }
     lines
 }
 
-async fn describe(client: &Client, step: &v1::ReleaseStep) -> Option<(char, String)> {
-    let way = images(&step.old_image, &step.image);
+/// The line for a step that has just made progress, if that's worth one.
+async fn describe_step(client: &Client, step: &v1::ReleaseStep) -> Option<StepLine> {
+    let image_change = images(&step.old_image, &step.image);
+
     Some(match step.progress.as_str() {
-        "stopped" => ('→', "stopped until its migration has run".to_owned()),
+        "stopped" => StepLine::new('→', "stopped until its migration has run"),
         "updating" if step.rollout_id.is_empty() => return None,
-        "updating" => ('→', way),
-        "done" if step.run != 0 => {
-            let run = runs::get(client, &step.service, step.run).await;
-            let took =
-                run.map(|it| rollout::span(it.ended_unix_ms.saturating_sub(it.created_unix_ms)));
-            ('✓', took.map_or_else(|_| "completed".to_owned(), |it| format!("completed in {it}")))
-        }
-        "done" => match result(client, step).await {
-            Some((sign, result)) => (sign, format!("{way}   {result}")),
-            None => ('✓', way),
+        "updating" => StepLine::new('→', image_change),
+        "done" if step.run != 0 => StepLine::new('✓', run_result(client, step).await),
+        "done" => match update_result(client, step).await {
+            Some(StepLine { sign, text }) => {
+                StepLine::new(sign, format!("{image_change}   {text}"))
+            }
+            None => StepLine::new('✓', image_change),
         },
-        "reverted" if step.old_image.is_empty() && step.run == 0 => ('↩', "removed".to_owned()),
-        "reverted" if step.run == 0 => ('↩', "rolled back".to_owned()),
-        "kept" => ('!', format!("keeps {}: {}", step.image, step.detail)),
+        "reverted" if step.old_image.is_empty() && step.run == 0 => StepLine::new('↩', "removed"),
+        "reverted" if step.run == 0 => StepLine::new('↩', "rolled back"),
+        "kept" => StepLine::new('!', format!("keeps {}: {}", step.image, step.detail)),
         _ => return None,
     })
 }
 
+async fn run_result(client: &Client, step: &v1::ReleaseStep) -> String {
+    let Ok(run) = runs::get(client, &step.service, step.run).await else {
+        return "completed".to_owned();
+    };
+    let duration_ms = run.ended_unix_ms.saturating_sub(run.created_unix_ms);
+    format!("completed in {}", rollout::span(duration_ms))
+}
+
 /// The sign of a finished step, how many tasks are ready, and what was checked.
-async fn result(client: &Client, step: &v1::ReleaseStep) -> Option<(char, String)> {
+async fn update_result(client: &Client, step: &v1::ReleaseStep) -> Option<StepLine> {
     let service = client.service(&step.service).await.ok()?.service?;
     if service.spec.as_ref()?.mode == "job" {
         return None;
     }
     match service.status.as_str() {
-        "completed" => return Some(('✓', "exited with 0".to_owned())),
-        "failed" | "crash-looping" => return Some(('!', service.status)),
+        "completed" => return Some(StepLine::new('✓', "exited with 0")),
+        "failed" | "crash-looping" => return Some(StepLine::new('!', service.status)),
         _ => {}
     }
 
     let ready = format!("{}/{}", service.ready?.min(service.desired), service.desired);
     if step.rollout_id.is_empty() {
-        return Some(('✓', ready));
+        return Some(StepLine::new('✓', ready));
     }
     let latest = rollout::one(client, &step.service).await.ok()?;
-    Some(('✓', format!("{ready}   {}", rollout::explain::checks(&latest))))
+    Some(StepLine::new('✓', format!("{ready}   {}", rollout::explain::checks(&latest))))
 }
 
 fn print_line(log: &v1::LogsResponse) -> Result {
@@ -235,37 +353,38 @@ fn print_line(log: &v1::LogsResponse) -> Result {
     Ok(())
 }
 
-/// The release doesn't depend on these two, so their errors are only warnings.
+/// Streams the output of a step's run. The release doesn't depend on that, so an error is only a warning.
 async fn print_run(client: &Client, step: &v1::ReleaseStep) {
     let printed = async {
-        runs::follow(client, runs::get(client, &step.service, step.run).await?, print_line).await
+        let run = runs::get(client, &step.service, step.run).await?;
+        runs::follow(client, run, print_line).await
     };
     if let Err(error) = Box::pin(printed).await {
         output::say(format_args!("warning: {}", error.message));
     }
 }
 
+/// Prints the end of a failed service's output. That of a run has already been streamed.
 async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
     if step.run != 0 {
         return;
     }
+
     let asked = v1::ListTasksRequest {
         service_id: step.service.clone(),
         include_runs: true,
         ..Default::default()
     };
-    let Ok(tasks) = client.tasks().list_tasks(request(asked)).await else { return };
-    let tasks = tasks
-        .into_inner()
-        .tasks
-        .into_iter()
-        .filter(|task| step.revision == 0 || task.revision == step.revision);
-    // One that has failed says most.
-    let Some(task) =
-        tasks.min_by_key(|task| (task.phase != "failed", task.restarts() == 0, task.slot == 0))
-    else {
-        return;
-    };
+    let Ok(response) = client.tasks().list_tasks(request(asked)).await else { return };
+    let mut tasks = response.into_inner().tasks;
+    if step.revision != 0 {
+        tasks.retain(|task| task.revision == step.revision);
+    }
+
+    // Prefer a task that has failed, then one that has restarted, then one that isn't a run.
+    let rank = |task: &v1::Task| (task.phase != "failed", task.restarts() == 0, task.slot == 0);
+    let Some(task) = tasks.into_iter().min_by_key(rank) else { return };
+
     let asked = v1::LogsRequest { task_id: task.id, tail: Some(LAST_LINES), ..Default::default() };
     let printed = tokio::time::timeout(LAST_LINES_TIMEOUT, runs::logs(client, asked, print_line));
     if let Ok(Err(error)) = printed.await {
@@ -273,23 +392,17 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
     }
 }
 
-/// Prints what the app's services are waiting for, unless that's `known`. Returns it without its numbers.
-async fn explain(client: &Client, app: &str, known: &str) -> String {
+/// What the app's services are waiting for, or else what its release is.
+async fn wait_reasons(client: &Client, app: &str) -> Vec<String> {
     let asked = request(v1::ExplainServiceRequest { service_id: app.to_owned() });
-    let waits = client
-        .services()
-        .explain_service(asked)
-        .await
-        .map(|it| it.into_inner().waits)
-        .unwrap_or_default();
-    let (of_release, of_services): (Vec<_>, Vec<_>) =
-        waits.iter().partition(|wait| wait.reason.starts_with("release "));
-    let waits = if of_services.is_empty() { of_release } else { of_services };
-    let lines: Vec<_> =
-        waits.iter().take(4).map(|wait| format!("    {}: {}", wait.subject, wait.reason)).collect();
-    let shape = output::pattern(&lines.concat());
-    lines.iter().filter(|_| shape != known).for_each(output::say);
-    shape
+    let Ok(response) = client.services().explain_service(asked).await else { return Vec::new() };
+
+    let (release_waits, service_waits): (Vec<_>, Vec<_>) =
+        response.get_ref().waits.iter().partition(|wait| wait.reason.starts_with("release "));
+    let waits = if service_waits.is_empty() { release_waits } else { service_waits };
+
+    let shown = waits.iter().take(WAITS_SHOWN);
+    shown.map(|wait| format!("    {}: {}", wait.subject, wait.reason)).collect()
 }
 
 /// Prints the last line about a release that has ended, or returns its error.
@@ -316,7 +429,7 @@ async fn conclude(
     }
 
     let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());
-    match ending(app, release, &rollout::explain::probation(probations)) {
+    match report_outcome(app, release, &rollout::explain::probation(probations)) {
         Ok(()) => Ok(()),
         Err(error) => Err(with_advice(client, release, error).await),
     }
@@ -367,45 +480,70 @@ async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -
     error
 }
 
-fn ending(app: &v1::App, release: &v1::Release, probation: &str) -> Result {
-    let (name, number) = (&app.name, release.number);
-    let ran = release.steps.iter().filter(|step| step.run != 0).map(|step| step.service.as_str());
-    let ran = match ran.collect::<Vec<_>>().join(", ") {
-        jobs if jobs.is_empty() => jobs,
-        jobs => format!("whatever {jobs} did to the data was not undone"),
+fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Result {
+    let name = &app.name;
+    let number = release.number;
+    let failure = |exit, outcome: &str| {
+        let service = &release.failed_service;
+        let cause = release.failure.split(". ").next().unwrap_or_default();
+        let why =
+            format!("release {number} of {name} {outcome}, because {service} failed: {cause}");
+        Error::new(exit, why)
     };
-    let failed = |exit, how: &str| {
-        let (service, why) =
-            (&release.failed_service, release.failure.split(". ").next().unwrap_or_default());
-        Error::new(
-            exit,
-            format!("release {number} of {name} {how}, because {service} failed: {why}"),
-        )
-    };
-    let is_same =
-        release.removed.is_empty() && release.steps.iter().all(|it| it.progress == "unchanged");
+    let rollback = |outcome: &str| failure(Exit::RolledBack, outcome).hint(migration_hint(release));
+
     match release.status.as_str() {
-        "succeeded" if is_same && release.restores.is_some() => {
-            output::say(format_args!("{name} was already running that release; to go further back, use --to"));
-            Ok(())
-        }
         "succeeded" => {
-            release.removed.iter().for_each(|service| output::say(format_args!("  - {service}  removed")));
-            let took = release.ended_unix_ms.saturating_sub(release.started_unix_ms);
-            let took = output::duration(Duration::from_millis(took));
-            let at = app.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
-            output::say(format_args!("Release {number} is live{at} ({took}){probation}"));
+            print_success(app, release, probation);
             Ok(())
         }
         "waiting" => {
-            output::say(format_args!("Release {number} of {name} has reached its `advance`; raise that to continue"));
+            output::say(format_args!(
+                "Release {number} of {name} has reached its `advance`; raise that to continue"
+            ));
             Ok(())
         }
-        "rolled-back" => Err(failed(Exit::RolledBack, "was rolled back").hint(ran)),
-        "partly-rolled-back" => Err(failed(Exit::RolledBack, "was partly rolled back").hint(ran)),
-        "failed" => Err(failed(Exit::Failed, "has stopped").hint(format!(
-            "nothing was rolled back: look at `warren app ps {name}` and `warren app logs {name}`, then deploy again"
-        ))),
-        _ => Err(Error::new(Exit::Superseded, format!("another change has replaced release {number} of {name}"))),
+        "rolled-back" => Err(rollback("was rolled back")),
+        "partly-rolled-back" => Err(rollback("was partly rolled back")),
+        "failed" => {
+            let hint = format!(
+                "nothing was rolled back: look at `warren app ps {name}` and `warren app logs {name}`, then deploy again"
+            );
+            Err(failure(Exit::Failed, "has stopped").hint(hint))
+        }
+        _ => {
+            let why = format!("another change has replaced release {number} of {name}");
+            Err(Error::new(Exit::Superseded, why))
+        }
     }
+}
+
+fn print_success(app: &v1::App, release: &v1::Release, probation: &str) {
+    let is_unchanged =
+        release.removed.is_empty() && release.steps.iter().all(|step| step.progress == "unchanged");
+    if is_unchanged && release.restores.is_some() {
+        let name = &app.name;
+        output::say(format_args!(
+            "{name} was already running that release; to go further back, use --to"
+        ));
+        return;
+    }
+
+    for service in &release.removed {
+        output::say(format_args!("  - {service}  removed"));
+    }
+
+    let duration = rollout::span(release.ended_unix_ms.saturating_sub(release.started_unix_ms));
+    let at = app.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
+    output::say(format_args!("Release {} is live{at} ({duration}){probation}", release.number));
+}
+
+/// Warns that a rollback doesn't undo the release's jobs. Empty if none has run.
+fn migration_hint(release: &v1::Release) -> String {
+    let job_steps = release.steps.iter().filter(|step| step.run != 0);
+    let jobs: Vec<_> = job_steps.map(|step| step.service.as_str()).collect();
+    if jobs.is_empty() {
+        return String::new();
+    }
+    format!("whatever {} did to the data was not undone", jobs.join(", "))
 }

@@ -10,6 +10,7 @@ use crate::progress::{self, Goal, WaitArgs};
 use crate::short_names::AppArg;
 use crate::{release, runs, task_output};
 use clap::{Args, Subcommand};
+use futures::StreamExt as _;
 use warren_wire::v1;
 
 /// List, stop, roll back and delete apps
@@ -38,23 +39,33 @@ pub struct Ls {
 
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
-        let list =
-            client.connect().await?.apps().list_apps(request(v1::ListAppsRequest {})).await?;
-        output::print(self.output.output, &list.into_inner().apps, |apps| {
-            let rows = apps.iter().cloned().map(|mut app| {
-                let last = app.releases.pop().unwrap_or_default();
-                let (count, at) =
-                    (app.services.len().to_string(), output::moment(last.started_unix_ms));
-                let status = match app.stopped.len() {
-                    0 => last.status,
-                    stopped if stopped == app.services.len() => "stopped".to_owned(),
-                    _ => "partly-stopped".to_owned(),
-                };
-                vec![app.name, count, last.number.to_string(), status, at, app.urls.join(", ")]
-            });
-            output::table(&["NAME", "SERVICES", "RELEASE", "STATUS", "STARTED", "URL"], rows)
+        let client = client.connect().await?;
+        let apps =
+            client.apps().list_apps(request(v1::ListAppsRequest {})).await?.into_inner().apps;
+
+        output::print(self.output.output, &apps, |apps| {
+            let header = ["NAME", "SERVICES", "RELEASE", "STATUS", "STARTED", "URL"];
+            output::table(&header, apps.iter().map(app_row))
         })
     }
+}
+
+fn app_row(app: &v1::App) -> Vec<String> {
+    let release = app.releases.last().cloned().unwrap_or_default();
+    let status = match app.stopped.len() {
+        0 => release.status,
+        stopped if stopped == app.services.len() => "stopped".to_owned(),
+        _ => "partly-stopped".to_owned(),
+    };
+
+    vec![
+        app.name.clone(),
+        app.services.len().to_string(),
+        release.number.to_string(),
+        status,
+        output::moment(release.started_unix_ms),
+        app.urls.join(", "),
+    ]
 }
 
 /// List the tasks of an app
@@ -70,13 +81,16 @@ pub struct Ps {
 impl Run for Ps {
     async fn run(self, client: &ClientArgs) -> Result {
         let name = self.app.name()?;
-        let (client, mut tasks) = (client.connect().await?, Vec::new());
+        let client = client.connect().await?;
+
+        let mut tasks = Vec::new();
         for service_id in release::get(&client, &name).await?.services {
             let asked =
                 v1::ListTasksRequest { service_id, include_runs: true, ..Default::default() };
             tasks.extend(client.tasks().list_tasks(request(asked)).await?.into_inner().tasks);
         }
         tasks.retain(|task| !ps::is_past(task));
+
         output::print(self.output.output, &tasks, |tasks| ps::table(tasks))
     }
 }
@@ -97,12 +111,10 @@ pub struct Logs {
 
 impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
-        use futures::StreamExt as _;
         let name = self.app.name()?;
         let client = client.connect().await?;
         let services = release::get(&client, &name).await?.services;
-        // Without --follow, one service after the other is easier to read.
-        let at_once = if self.follow { services.len().max(1) } else { 1 };
+
         let logs = services.into_iter().map(|service_id| {
             let asked = v1::LogsRequest {
                 service_id,
@@ -114,11 +126,14 @@ impl Run for Logs {
                 task_output::write_line(format!("{} | ", log.task).into(), log, false)
             })
         });
-        let (mut ends, mut result) =
-            (futures::stream::iter(logs).buffer_unordered(at_once), Ok(()));
-        while let Some(ended) = output::while_read(ends.next()).await? {
-            match ended {
-                // Nobody reads any more.
+        // Without --follow, one service after the other is easier to read.
+        let concurrency = if self.follow { logs.len().max(1) } else { 1 };
+        let mut streams = futures::stream::iter(logs).buffer_unordered(concurrency);
+
+        let mut result = Ok(());
+        while let Some(outcome) = output::while_read(streams.next()).await? {
+            match outcome {
+                // The reader has closed standard output.
                 Err(error) if error.exit == 0 => return Err(error),
                 Err(error) => {
                     output::say(format_args!("warning: {error}"));
@@ -145,28 +160,36 @@ impl Run for History {
     async fn run(self, client: &ClientArgs) -> Result {
         let name = self.app.name()?;
         let app = release::get(&client.connect().await?, &name).await?;
+
         output::print(self.output.output, &app.releases, |releases| {
-            let rows = releases.iter().cloned().map(|release| {
-                let changed = release.steps.iter().filter(|step| step.progress != "unchanged");
-                let changed: Vec<_> = changed.map(|step| step.service.as_str()).collect();
-                let failure = (!release.failure.is_empty())
-                    .then(|| format!("{}: {}", release.failed_service, release.failure));
-                let restores = release.restores.map(|old| format!("rollback to {old}"));
-                let reason = Some(release.reason).filter(|reason| !reason.is_empty());
-                let detail: Vec<_> = reason.into_iter().chain(failure.or(restores)).collect();
-                let at = output::moment(release.started_unix_ms);
-                vec![
-                    release.number.to_string(),
-                    release.status,
-                    at,
-                    release.by,
-                    changed.join(", "),
-                    detail.join(": "),
-                ]
-            });
-            output::table(&["RELEASE", "STATUS", "STARTED", "BY", "CHANGED", "DETAIL"], rows)
+            let header = ["RELEASE", "STATUS", "STARTED", "BY", "CHANGED", "DETAIL"];
+            output::table(&header, releases.iter().map(release_row))
         })
     }
+}
+
+fn release_row(release: &v1::Release) -> Vec<String> {
+    let changed = release.steps.iter().filter(|step| step.progress != "unchanged");
+    let changed: Vec<_> = changed.map(|step| step.service.as_str()).collect();
+
+    let mut details = Vec::new();
+    if !release.reason.is_empty() {
+        details.push(release.reason.clone());
+    }
+    if !release.failure.is_empty() {
+        details.push(format!("{}: {}", release.failed_service, release.failure));
+    } else if let Some(old) = release.restores {
+        details.push(format!("rollback to {old}"));
+    }
+
+    vec![
+        release.number.to_string(),
+        release.status.clone(),
+        output::moment(release.started_unix_ms),
+        release.by.clone(),
+        changed.join(", "),
+        details.join(": "),
+    ]
 }
 
 /// Return an app to an earlier release
@@ -196,22 +219,24 @@ impl Run for Rollback {
         }
 
         let mut asked = v1::RollbackAppRequest { app: name.clone(), to: self.to, force: self.yes };
-        let started = match client.apps().rollback_app(change(asked.clone())?).await {
+        let response = match client.apps().rollback_app(change(asked.clone())?).await {
             Err(status) if status.message().contains("would get an older image") => {
                 output::say(Error::from(status).message);
                 confirm(false, "Roll back anyway?")?;
                 asked.force = true;
                 client.apps().rollback_app(change(asked)?).await?
             }
-            started => started?,
+            response => response?,
         };
-        let v1::ReleaseResponse { number, changed } = started.into_inner();
+
+        let v1::ReleaseResponse { number, changed } = response.into_inner();
         if !changed {
-            let message =
+            let why =
                 format!("nothing was rolled back: that release is the same as release {number}");
             let hint = format!("choose one from `warren app history {name}` with --to");
-            return Err(Error::new(Exit::Failed, message).hint(hint));
+            return Err(Error::new(Exit::Failed, why).hint(hint));
         }
+
         output::say(format_args!("Rolling back {name}, release {number}"));
         release::follow(&client, &name, number, &self.wait).await
     }
@@ -238,46 +263,47 @@ impl Run for Rm {
         let client = client.connect().await?;
         let app = release::get(&client, &self.name).await?;
 
-        let mut kept = app.other_volumes;
-        let mut doomed = Vec::new();
+        let mut volumes_to_keep = app.other_volumes;
+        let mut volumes_to_delete = Vec::new();
         if self.volumes {
-            doomed = app.volumes;
+            volumes_to_delete = app.volumes;
         } else {
-            kept.extend(app.volumes);
+            volumes_to_keep.extend(app.volumes);
         }
 
-        let data = if doomed.is_empty() {
+        let data = if volumes_to_delete.is_empty() {
             String::new()
         } else {
-            format!(", and all data in {}", doomed.join(", "))
+            format!(", and all data in {}", volumes_to_delete.join(", "))
         };
         confirm(self.yes, &format!("Delete {}{data}?", app.services.join(", ")))?;
+
         client.apps().delete_app(change(v1::DeleteAppRequest { app: app.name })?).await?;
         let wait = self.wait.together();
-        for service in app.services.iter().filter(|_| !wait.detach) {
-            gone(&client, service, &wait).await?;
+        if !wait.detach {
+            for service in &app.services {
+                await_deletion(&client, service, &wait).await?;
+            }
         }
-        for volume in doomed {
-            client
-                .volumes()
-                .delete_volume(change(v1::DeleteVolumeRequest { name: volume })?)
-                .await?;
+
+        // A volume can't be deleted while a task uses it, so this has to come last.
+        for name in volumes_to_delete {
+            client.volumes().delete_volume(change(v1::DeleteVolumeRequest { name })?).await?;
         }
-        let kept = if kept.is_empty() {
-            String::new()
-        } else {
-            format!("; kept the volumes {}", kept.join(", "))
-        };
-        output::say(format_args!(
-            "{} {}{kept}",
-            if wait.detach { "deleting" } else { "deleted" },
-            self.name
-        ));
+
+        let verb = if wait.detach { "deleting" } else { "deleted" };
+        let mut summary = format!("{verb} {}", self.name);
+        if !volumes_to_keep.is_empty() {
+            summary += &format!("; kept the volumes {}", volumes_to_keep.join(", "));
+        }
+        output::say(summary);
         Ok(())
     }
 }
 
-async fn gone(client: &Client, service: &str, wait: &WaitArgs) -> Result {
-    let ended = progress::wait(client, service, Goal::Gone, wait).await;
-    ended.or_else(|error| if error.exit == Exit::NotFound as u8 { Ok(()) } else { Err(error) })
+async fn await_deletion(client: &Client, service: &str, wait: &WaitArgs) -> Result {
+    match progress::wait(client, service, Goal::Gone, wait).await {
+        Err(error) if error.exit == Exit::NotFound as u8 => Ok(()),
+        result => result,
+    }
 }

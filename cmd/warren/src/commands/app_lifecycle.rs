@@ -43,11 +43,14 @@ impl Run for Stop {
         for wave in waves(&app).iter().rev() {
             set_stopped(&client, &app, wave, true).await?;
             for name in wave {
-                poll(&client, name, "stopped", &wait, |seen| seen.tasks.iter().all(has_exited))
-                    .await?;
+                poll(&client, name, "stopped", &wait, |details| {
+                    details.tasks.iter().all(has_exited)
+                })
+                .await?;
                 output::say(format_args!("  ✓ {name} stopped"));
             }
         }
+
         output::say(format_args!(
             "{0} is stopped; `warren app start {0}` starts it again",
             app.name
@@ -104,6 +107,7 @@ impl Run for Restart {
             if client.service(name).await?.service.as_ref().is_some_and(progress::is_job) {
                 continue;
             }
+
             let asked = change(v1::RestartServiceRequest { service_id: name.clone() })?;
             let response = client.services().restart_service(asked).await.map_err(of_service)?;
             let service = response.into_inner().service.unwrap_or_default();
@@ -155,7 +159,7 @@ async fn await_ready(client: &Client, name: &str, wait: &WaitArgs) -> Result {
     progress::wait(client, name, Goal::of(&service), wait).await
 }
 
-/// Waits until a service `is_done`. `goal` is the word for that.
+/// Waits until a service `is_done`. `goal` names that state in the error.
 async fn poll(
     client: &Client,
     name: &str,
@@ -184,8 +188,8 @@ fn has_exited(task: &v1::Task) -> bool {
 }
 
 /// A service that crashes has started too. It may need its dependents, and is reported in the end.
-fn has_started(seen: &v1::GetServiceResponse) -> bool {
-    seen.service.as_ref().is_some_and(|service| {
+fn has_started(details: &v1::GetServiceResponse) -> bool {
+    details.service.as_ref().is_some_and(|service| {
         service.running > 0
             || !["pending", "stopped", "updating"].contains(&service.status.as_str())
     })
@@ -203,15 +207,16 @@ fn dependencies(app: &v1::App, name: &str) -> Dependencies {
 /// The app's services in groups, each of which only depends on earlier ones. The cluster refuses cycles.
 fn waves(app: &v1::App) -> Vec<Vec<String>> {
     let mut waves = Vec::new();
-    let mut left = app.services.clone();
+    let mut remaining = app.services.clone();
     loop {
-        let is_free =
-            |name: &&String| !dependencies(app, name).keys().any(|other| left.contains(other));
-        let wave: Vec<_> = left.iter().filter(is_free).cloned().collect();
+        let is_unblocked =
+            |name: &&String| !dependencies(app, name).keys().any(|other| remaining.contains(other));
+        let wave: Vec<_> = remaining.iter().filter(is_unblocked).cloned().collect();
         if wave.is_empty() {
             return waves;
         }
-        left.retain(|name| !wave.contains(name));
+
+        remaining.retain(|name| !wave.contains(name));
         waves.push(wave);
     }
 }

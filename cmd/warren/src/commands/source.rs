@@ -14,6 +14,8 @@ use std::time::Duration;
 use warren_core::time::millis;
 use warren_wire::v1;
 
+/// The maximum size of a password on standard input, in case the wrong file is piped in.
+const PASSWORD_BYTES_MAX: u64 = 1 << 20;
 /// How long a poll may take, with the pulls of its images.
 const POLL_TIMEOUT: Duration = Duration::from_secs(16 * 60);
 
@@ -42,43 +44,52 @@ pub enum Source {
 
 impl Run for Source {
     async fn run(self, client: &ClientArgs) -> Result {
-        let (name, action, span, reason) = match self {
-            Self::Add(command) => return Box::pin(command.run(client)).await,
-            Self::Ls(command) => return Box::pin(command.run(client)).await,
-            Self::Plan(command) => return Box::pin(command.run(client)).await,
-            Self::Sync(command) => return Box::pin(command.run(client)).await,
-            Self::Rm(Named { name }) => {
-                client
-                    .connect()
-                    .await?
-                    .sources()
-                    .delete_source(change(v1::SourceRequest { name: name.clone() })?)
-                    .await?;
-                output::say(format_args!("deleted the source {name}; its app keeps running"));
-                return Ok(());
+        match self {
+            Self::Add(command) => Box::pin(command.run(client)).await,
+            Self::Ls(command) => Box::pin(command.run(client)).await,
+            Self::Plan(command) => Box::pin(command.run(client)).await,
+            Self::Sync(command) => Box::pin(command.run(client)).await,
+            Self::Retry(Named { name }) => steer(client, steer_request(name, "retry")).await,
+            Self::Pause(Named { name }) => steer(client, steer_request(name, "pause")).await,
+            Self::Resume(Named { name }) => steer(client, steer_request(name, "resume")).await,
+            Self::Override(Override { name, span, reason }) => {
+                let message = v1::SteerSourceRequest {
+                    for_ms: millis(span),
+                    reason,
+                    ..steer_request(name, "override")
+                };
+                steer(client, message).await
             }
-            Self::Retry(it) => (it.name, "retry", None, None),
-            Self::Pause(it) => (it.name, "pause", None, None),
-            Self::Resume(it) => (it.name, "resume", None, None),
-            Self::Override(it) => (it.name, "override", Some(it.span), Some(it.reason)),
-        };
-        let (for_ms, reason) = (span.map_or(0, millis), reason.unwrap_or_default());
-        let asked = v1::SteerSourceRequest {
-            name: name.clone(),
-            action: action.to_owned(),
-            for_ms,
-            reason,
-        };
-        let source =
-            client.connect().await?.sources().steer_source(change(asked)?).await?.into_inner();
-        output::say(match action {
-            "retry" | "resume" => {
-                format!("{name} polls now; `warren source sync {name}` waits for the outcome")
-            }
-            _ => format!("{name}: {}", state(&source)),
-        });
-        Ok(())
+            Self::Rm(Named { name }) => delete(client, &name).await,
+        }
     }
+}
+
+fn steer_request(name: String, action: &str) -> v1::SteerSourceRequest {
+    v1::SteerSourceRequest { name, action: action.to_owned(), ..Default::default() }
+}
+
+/// Retries, pauses, resumes or overrides a source.
+async fn steer(client: &ClientArgs, message: v1::SteerSourceRequest) -> Result {
+    let client = client.connect().await?;
+    let source = client.sources().steer_source(change(message.clone())?).await?.into_inner();
+
+    let name = &message.name;
+    output::say(match message.action.as_str() {
+        "retry" | "resume" => {
+            format!("{name} polls now; `warren source sync {name}` waits for the outcome")
+        }
+        _ => format!("{name}: {}", describe_state(&source)),
+    });
+    Ok(())
+}
+
+async fn delete(client: &ClientArgs, name: &str) -> Result {
+    let client = client.connect().await?;
+    client.sources().delete_source(change(v1::SourceRequest { name: name.to_owned() })?).await?;
+
+    output::say(format_args!("deleted the source {name}; its app keeps running"));
+    Ok(())
 }
 
 /// The name of a source.
@@ -154,46 +165,57 @@ pub struct Add {
 
 impl Run for Add {
     async fn run(self, client: &ClientArgs) -> Result {
-        let Self { name, git: url, branch, path, allow_host, prune, adopt, .. } = self;
-        let mut login = self.username.map(|user| user + ":").unwrap_or_default();
-        if self.password_stdin {
-            std::io::stdin().take(1 << 20).read_to_string(&mut login)?;
-            login.truncate(login.trim_end_matches(['\r', '\n']).len());
-        }
-        let read = |file: PathBuf| {
-            std::fs::read_to_string(&file)
-                .map_err(|error| Error::usage(format!("{}: {error}", file.display())))
-        };
-        let trust = self.host_keys.or(self.ca).map(read).transpose()?.unwrap_or_default();
-        let (env, every_ms, hint) = (
-            self.env.into_iter().collect(),
-            millis(self.every),
-            format!("`warren source sync {name}`"),
-        );
-        let asked = v1::AddSourceRequest {
-            name,
-            url,
-            branch,
-            path,
+        let login = self.read_login()?;
+        let trust = self.read_trust()?;
+        let sync_command = format!("`warren source sync {}`", self.name);
+        let message = v1::AddSourceRequest {
+            name: self.name,
+            url: self.git,
+            branch: self.branch,
+            path: self.path,
             login,
             trust,
-            env,
-            every_ms,
-            allow_host,
-            prune,
-            adopt,
+            env: self.env.into_iter().collect(),
+            every_ms: millis(self.every),
+            allow_host: self.allow_host,
+            prune: self.prune,
+            adopt: self.adopt,
         };
-        let added =
-            client.connect().await?.sources().add_source(change(asked)?).await?.into_inner();
+
+        let client = client.connect().await?;
+        let added = client.sources().add_source(change(message)?).await?.into_inner();
+
+        // Only SSH sources have a deploy key.
         if added.deploy_key.is_empty() {
-            output::say(format_args!("saved the source; {hint} waits for its release"));
+            output::say(format_args!("saved the source; {sync_command} waits for its release"));
             return Ok(());
         }
         output::say(format_args!("pinned the host key {}", added.host_keys));
         output::say(format_args!(
-            "add this read-only deploy key to the repository, then run {hint}:"
+            "add this read-only deploy key to the repository, then run {sync_command}:"
         ));
         output::line(added.deploy_key)
+    }
+}
+
+impl Add {
+    /// `USER:PASSWORD`, or an empty string without a login.
+    fn read_login(&self) -> Result<String> {
+        let mut login = self.username.as_ref().map(|user| format!("{user}:")).unwrap_or_default();
+        if self.password_stdin {
+            std::io::stdin().take(PASSWORD_BYTES_MAX).read_to_string(&mut login)?;
+            login.truncate(login.trim_end_matches(['\r', '\n']).len());
+        }
+        Ok(login)
+    }
+
+    /// The SSH host keys or the CA certificates, or an empty string for the default.
+    fn read_trust(&self) -> Result<String> {
+        let Some(file) = self.host_keys.as_ref().or(self.ca.as_ref()) else {
+            return Ok(String::new());
+        };
+        std::fs::read_to_string(file)
+            .map_err(|error| Error::usage(format!("{}: {error}", file.display())))
     }
 }
 
@@ -206,35 +228,41 @@ pub struct Ls {
 
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
-        let list = client
-            .connect()
-            .await?
-            .sources()
-            .list_sources(request(v1::ListSourcesRequest {}))
-            .await?;
-        output::print(self.output.output, &list.into_inner().sources, |sources| {
-            let row = |it: &v1::Source| {
-                vec![
-                    it.name.clone(),
-                    format!("{:.7}", it.commit),
-                    format!("{:.7}", it.applied),
-                    state(it),
-                ]
-            };
+        let sources = list(&client.connect().await?).await?;
+        output::print(self.output.output, &sources, |sources| {
             output::table(&["NAME", "COMMIT", "APPLIED", "STATE"], sources.iter().map(row))
         })
     }
 }
 
-fn state(source: &v1::Source) -> String {
-    let detail =
-        if source.detail.is_empty() { String::new() } else { format!(": {}", source.detail) };
-    let orphaned = if source.orphaned.is_empty() {
-        String::new()
-    } else {
-        format!("; orphaned: {}", source.orphaned.join(", "))
-    };
-    format!("{}{detail}{orphaned}", source.state)
+async fn list(client: &Client) -> Result<Vec<v1::Source>> {
+    let response = client.sources().list_sources(request(v1::ListSourcesRequest {})).await?;
+    Ok(response.into_inner().sources)
+}
+
+fn row(source: &v1::Source) -> Vec<String> {
+    vec![
+        source.name.clone(),
+        short_id(&source.commit),
+        short_id(&source.applied),
+        describe_state(source),
+    ]
+}
+
+/// Abbreviates a commit ID.
+fn short_id(commit: &str) -> String {
+    format!("{commit:.7}")
+}
+
+fn describe_state(source: &v1::Source) -> String {
+    let mut text = source.state.clone();
+    if !source.detail.is_empty() {
+        text += &format!(": {}", source.detail);
+    }
+    if !source.orphaned.is_empty() {
+        text += &format!("; orphaned: {}", source.orphaned.join(", "));
+    }
+    text
 }
 
 /// Show what the head of the branch would change; the exit code is 8 if there are changes
@@ -249,8 +277,9 @@ pub struct Plan {
 
 impl Run for Plan {
     async fn run(self, client: &ClientArgs) -> Result {
-        let asked = slow(v1::SourceRequest { name: self.name.clone() })?;
+        let asked = poll_request(v1::SourceRequest { name: self.name.clone() })?;
         let plan = client.connect().await?.sources().plan_source(asked).await?.into_inner();
+
         let page = deploy::page(&self.name, &plan)?;
         output::or_unread(output::print(self.output.output, &plan, |_| page))?;
         if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
@@ -278,49 +307,65 @@ pub struct SyncNow {
 
 impl Run for SyncNow {
     async fn run(self, client: &ClientArgs) -> Result {
-        let (client, name) = (client.connect().await?, &self.name);
-        let known = client.sources().list_sources(request(v1::ListSourcesRequest {})).await?;
-        let known = known.into_inner().sources.into_iter().find(|it| it.name == *name);
-        let is_confirmed = self.confirm.is_some();
-        let asked =
-            v1::SyncSourceRequest { name: name.clone(), confirm: self.confirm.unwrap_or_default() };
-        let mut source = client.sources().sync_source(slow(asked)?).await?.into_inner();
-        source.orphaned.retain(|_| !is_confirmed);
-        let is_new = known.is_none_or(|known| known.release != source.release);
-        let head = format!("{:.7}", source.commit);
-        match (source.state.as_str(), self.commit.filter(|it| !source.commit.starts_with(it))) {
-            ("error", _) => Err(Error::new(Exit::Failed, format!("{name}: {}", source.detail))),
-            (_, Some(other)) => Err(Error::new(
-                Exit::Superseded,
-                format!("the head of {} is {head}, not {other}", source.branch),
-            )),
-            ("held", _) => Err(Error::new(
-                Exit::RolledBack,
-                format!("{name} doesn't run {head}: {}", source.detail),
-            )),
-            _ => follow(&client, &source, is_new, &self.wait).await,
+        let client = client.connect().await?;
+        let name = &self.name;
+        let before = list(&client).await?.into_iter().find(|source| source.name == *name);
+
+        let confirm = self.confirm.clone().unwrap_or_default();
+        let request = poll_request(v1::SyncSourceRequest { name: name.clone(), confirm })?;
+        let source = client.sources().sync_source(request).await?.into_inner();
+        check_poll(&source, self.commit.as_deref())?;
+        if self.confirm.is_none() && !source.orphaned.is_empty() {
+            print_orphans(&source);
         }
+
+        let number = source.release;
+        let commit = short_id(&source.applied);
+        let is_new = before.is_none_or(|before| before.release != number);
+        if source.state == "synced" && !is_new {
+            output::say(format_args!("{name} runs {commit} (release {number})"));
+            return Ok(());
+        }
+
+        let since = if is_new { "" } else { ", which has already started; its steps so far:" };
+        output::say(format_args!("Deploying {name} at {commit}, release {number}{since}"));
+        release::follow(&client, name, number, &self.wait).await
     }
 }
 
-async fn follow(client: &Client, source: &v1::Source, is_new: bool, wait: &WaitArgs) -> Result {
-    let (name, number) = (&source.name, source.release);
-    if !source.orphaned.is_empty() {
-        let (services, commit) = (source.orphaned.join(", "), &source.commit);
-        output::say(format_args!(
-            "note: no longer in the files: {services}; if that stays so, `warren source sync {name} --confirm {commit:.7}` deletes them"
-        ));
+/// Fails if the poll did, if the head of the branch isn't the expected commit, or if it has been rolled back.
+fn check_poll(source: &v1::Source, expected_commit: Option<&str>) -> Result {
+    let name = &source.name;
+    if source.state == "error" {
+        return Err(Error::new(Exit::Failed, format!("{name}: {}", source.detail)));
     }
-    if source.state == "synced" && !is_new {
-        output::say(format_args!("{name} runs {:.7} (release {number})", source.applied));
-        return Ok(());
+
+    let head = short_id(&source.commit);
+    if let Some(expected) = expected_commit
+        && !source.commit.starts_with(expected)
+    {
+        let why = format!("the head of {} is {head}, not {expected}", source.branch);
+        return Err(Error::new(Exit::Superseded, why));
     }
-    let since = if is_new { "" } else { ", which has already started; its steps so far:" };
-    output::say(format_args!("Deploying {name} at {:.7}, release {number}{since}", source.applied));
-    release::follow(client, name, number, wait).await
+
+    if source.state == "held" {
+        let why = format!("{name} doesn't run {head}: {}", source.detail);
+        return Err(Error::new(Exit::RolledBack, why));
+    }
+    Ok(())
 }
 
-fn slow<T>(message: T) -> Result<tonic::Request<T>> {
+fn print_orphans(source: &v1::Source) {
+    let name = &source.name;
+    let services = source.orphaned.join(", ");
+    let commit = short_id(&source.commit);
+    output::say(format_args!(
+        "note: no longer in the files: {services}; if that stays so, `warren source sync {name} --confirm {commit}` deletes them"
+    ));
+}
+
+/// Creates a request that waits for a poll of the repository.
+fn poll_request<T>(message: T) -> Result<tonic::Request<T>> {
     let mut request = change(message)?;
     request.set_timeout(POLL_TIMEOUT);
     Ok(request)

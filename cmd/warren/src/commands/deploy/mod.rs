@@ -13,7 +13,9 @@ use crate::progress::{WaitArgs, all_faults, check_unchanged};
 use crate::{manifest, project, release};
 use clap::Args;
 use std::path::{Path, PathBuf};
-use warren_compose::{Deployed, ImageConfigs, Inputs, Options, Project, Release, UnsetReplicas};
+use warren_compose::{
+    Deployed, ImageConfigs, Inputs, Options, Plan, Project, Release, UnsetReplicas,
+};
 use warren_core::spec::{Analysis, FailureAction, IngressRoute, MountKind};
 use warren_wire::{convert, v1};
 
@@ -84,8 +86,19 @@ pub struct Deploy {
     wait: WaitArgs,
 }
 
-/// A note, with the service that it's about.
-type Note = (Option<String>, String);
+/// A release that's ready to be planned.
+struct PreparedRelease {
+    client: Client,
+    request: v1::ReleaseRequest,
+    notes: Vec<Note>,
+}
+
+/// A note from the conversion of a compose project.
+struct Note {
+    /// The service that it's about. `None` for the project as a whole.
+    service: Option<String>,
+    text: String,
+}
 
 fn route(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(service, _)| !service.contains(','));
@@ -96,37 +109,16 @@ fn route(text: &str) -> Result<(String, String), String> {
 
 impl Run for Deploy {
     async fn run(self, client: &ClientArgs) -> Result {
-        let node_id = self.node(client)?;
-        let (client, request, notes) = match &self.files[..] {
-            [directory] if directory.is_dir() => {
-                let request = self.of_manifests(directory)?;
-                (client.connect().await?, request, Vec::new())
-            }
-            _ => Box::pin(self.of_compose(client)).await?,
-        };
-        let once = self.overrides();
-        let reason = self.reason.unwrap_or_default();
-        let request = v1::ReleaseRequest { node_id, reason, once, prune: self.prune, ..request };
+        let PreparedRelease { client, request, notes } = self.prepare(client).await?;
         let app = request.app.clone();
-        let plan = client.apps().plan_release(change(request.clone())?).await?.into_inner();
-        // The notes about a service were shown when it last changed.
-        let changes =
-            |name: &String| plan.services.iter().any(|it| it.name == *name && it.action != "none");
-        for (service, note) in notes {
-            if self.dry_run || service.as_ref().map_or(plan.changed, changes) {
-                output::say(format_args!("note: {note}"));
-            }
-        }
-        plan.warnings.iter().for_each(|warning| output::say(format_args!("warning: {warning}")));
 
-        // Without a change, the release may still be running or paused.
-        let is_unfinished = !plan.changed
-            && release::get(&client, &app)
-                .await?
-                .releases
-                .iter()
-                .any(|release| release.ended_unix_ms == 0);
-        if !plan.changed && !is_unfinished && !self.dry_run {
+        let plan = client.apps().plan_release(change(request.clone())?).await?.into_inner();
+        self.print_notes(&notes, &plan);
+
+        // Without a change, the last release may still be running or paused.
+        let is_unfinished = !plan.changed && has_unfinished_release(&client, &app).await?;
+        let is_up_to_date = !plan.changed && !is_unfinished;
+        if is_up_to_date && !self.dry_run {
             check_members(&client, &request, &self.wait).await?;
         }
 
@@ -136,27 +128,74 @@ impl Run for Deploy {
             page(&app, &plan)?
         };
         output::or_unread(output::print(self.output, &plan, |_| page))?;
+
         if self.dry_run {
             return if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) };
         }
-        let mut number = plan.number;
-        if plan.changed {
-            for service in plan.services.iter().filter(|service| service.old != service.new) {
-                confirm_interruption(&client, &service.name, self.yes).await?;
-                confirm_data_left_behind(service, self.yes)?;
+        if is_up_to_date {
+            if self.wait.wait_probation {
+                release::follow(&client, &app, plan.number, &self.wait).await?;
             }
-            number = client.apps().apply_release(change(request)?).await?.into_inner().number;
-        } else if !is_unfinished && self.wait.wait_probation {
-            return release::follow(&client, &app, number, &self.wait).await;
-        } else if !is_unfinished {
             return Ok(());
         }
+
+        let number = if plan.changed {
+            self.confirm_risks(&client, &plan).await?;
+            client.apps().apply_release(change(request)?).await?.into_inner().number
+        } else {
+            plan.number
+        };
         output::say(format_args!("Deploying {app}, release {number}"));
         release::follow(&client, &app, number, &self.wait).await
     }
 }
 
 impl Deploy {
+    /// Builds the request from the files and the flags, and connects to the cluster.
+    async fn prepare(&self, client: &ClientArgs) -> Result<PreparedRelease> {
+        let node_id = self.node(client)?;
+        let mut prepared = match &self.files[..] {
+            [directory] if directory.is_dir() => {
+                let request = self.read_manifests(directory)?;
+                PreparedRelease { client: client.connect().await?, request, notes: Vec::new() }
+            }
+            _ => Box::pin(self.prepare_compose(client)).await?,
+        };
+
+        prepared.request.node_id = node_id;
+        prepared.request.reason = self.reason.clone().unwrap_or_default();
+        prepared.request.once = self.overrides();
+        prepared.request.prune = self.prune;
+        Ok(prepared)
+    }
+
+    /// Prints the notes that are relevant to this release, and the plan's warnings.
+    fn print_notes(&self, notes: &[Note], plan: &v1::PlanReleaseResponse) {
+        let is_changed = |name: &str| {
+            plan.services.iter().any(|service| service.name == name && service.action != "none")
+        };
+        for note in notes {
+            // The notes about an unchanged service were shown when it last changed.
+            let is_relevant = note.service.as_deref().map_or(plan.changed, is_changed);
+            if self.dry_run || is_relevant {
+                output::say(format_args!("note: {}", note.text));
+            }
+        }
+
+        for warning in &plan.warnings {
+            output::say(format_args!("warning: {warning}"));
+        }
+    }
+
+    /// Asks before each change that puts a service's data at risk.
+    async fn confirm_risks(&self, client: &Client, plan: &v1::PlanReleaseResponse) -> Result {
+        for service in plan.services.iter().filter(|service| service.old != service.new) {
+            confirm_interruption(client, &service.name, self.yes).await?;
+            confirm_data_left_behind(service, self.yes)?;
+        }
+        Ok(())
+    }
+
     /// The node that the app is to be tied to. Empty if that stays as it is.
     fn node(&self, client: &ClientArgs) -> Result<String> {
         if !self.in_place {
@@ -169,15 +208,13 @@ impl Deploy {
         Ok(format!("id:{id}"))
     }
 
+    /// The safety checks that flags override for this release only.
     fn overrides(&self) -> Option<v1::SafetyChecks> {
-        let checks = v1::SafetyChecks {
-            analysis: self.analysis.map(|mode| mode.to_string()).unwrap_or_default(),
-            failure_action: self
-                .failure_action
-                .map(|action| action.to_string())
-                .unwrap_or_default(),
-            ..Default::default()
-        };
+        let analysis = self.analysis.map(|mode| mode.to_string()).unwrap_or_default();
+        let failure_action =
+            self.failure_action.map(|action| action.to_string()).unwrap_or_default();
+
+        let checks = v1::SafetyChecks { analysis, failure_action, ..Default::default() };
         (checks != v1::SafetyChecks::default()).then_some(checks)
     }
 
@@ -209,27 +246,23 @@ impl Deploy {
             project::deployed(client, &warren_compose::app_name(&loaded.name)).await?;
 
         for removed in &self.removed_routes {
-            let is_meant = |route: &IngressRoute| route.is_at(&removed.host, &removed.path);
-            if !deployed.routes.values().flatten().any(is_meant) {
-                return Err(Error::usage(format!(
-                    "--route-rm: no --route has added {}",
-                    removed.place()
-                ))
-                .hint(
-                    "see `warren route ls`; if the route is in the compose file, delete it there",
-                ));
+            let is_removed = |route: &IngressRoute| route.is_at(&removed.host, &removed.path);
+            if !deployed.routes.values().flatten().any(is_removed) {
+                let why = format!("--route-rm: no --route has added {}", removed.place());
+                let hint =
+                    "see `warren route ls`; if the route is in the compose file, delete it there";
+                return Err(Error::usage(why).hint(hint));
             }
+
             for routes in deployed.routes.values_mut() {
-                routes.retain(|route| !is_meant(route));
+                routes.retain(|route| !is_removed(route));
             }
         }
         Ok(deployed)
     }
 
-    async fn of_compose(
-        &self,
-        client: &ClientArgs,
-    ) -> Result<(Client, v1::ReleaseRequest, Vec<Note>)> {
+    /// Converts the compose project, and builds and pushes its images.
+    async fn prepare_compose(&self, client: &ClientArgs) -> Result<PreparedRelease> {
         let loaded = self.load()?;
 
         // Without a cluster, the files can still be checked.
@@ -268,42 +301,56 @@ impl Deploy {
             confirm(self.yes || self.dry_run, "Start without that data?")?;
         }
 
+        // Convert again once the images exist, this time with their configs.
         project::build(&client, &draft).await?;
-        let Release { plan, request } = convert(&project::inspect(&client, &draft).await?)?;
-
-        let notes = plan.notes.iter().map(|note| {
-            let key = format!("{}.", note.key);
-            let about =
-                plan.members.iter().find(|member| key.starts_with(&format!("{}.", member.key)));
-            (about.map(|member| member.spec.name.to_string()), note.to_string())
-        });
-        Ok((client, request, notes.collect()))
+        let images = project::inspect(&client, &draft).await?;
+        let Release { plan, request } = convert(&images)?;
+        Ok(PreparedRelease { client, request, notes: conversion_notes(&plan) })
     }
 
     /// The services of a directory of manifests keep their names and networks.
-    fn of_manifests(&self, directory: &Path) -> Result<v1::ReleaseRequest> {
+    fn read_manifests(&self, directory: &Path) -> Result<v1::ReleaseRequest> {
         let mut members = Vec::new();
         for entry in directory.read_dir()? {
             let file = entry?.path();
             if file.extension().is_some_and(|extension| extension == "yaml" || extension == "yml") {
-                let specs = manifest::services(&file)?.services.into_iter();
-                let member = |(document, _)| v1::Member {
-                    spec: Some(convert::spec::render(&document)),
-                    ..Default::default()
-                };
-                members.extend(specs.map(member));
+                for (document, _) in manifest::services(&file)?.services {
+                    let spec = Some(convert::spec::render(&document));
+                    members.push(v1::Member { spec, ..Default::default() });
+                }
             }
         }
+
         if members.is_empty() || !self.routes.is_empty() {
             return Err(Error::usage(
                 "a directory needs manifests named *.yaml, and those have their own routes",
             ));
         }
-        let own =
-            directory.canonicalize()?.file_name().map(|name| name.to_string_lossy().into_owned());
-        let app = warren_compose::app_name(&self.app.clone().or(own).unwrap_or_default());
+
+        let directory = directory.canonicalize()?;
+        let default_name = directory.file_name().unwrap_or_default().to_string_lossy();
+        let app = warren_compose::app_name(self.app.as_deref().unwrap_or(&default_name));
         Ok(v1::ReleaseRequest { app, members, ..Default::default() })
     }
+}
+
+/// Attributes each note to the service that its compose key belongs to.
+fn conversion_notes(plan: &Plan) -> Vec<Note> {
+    let mut notes = Vec::new();
+    for note in &plan.notes {
+        // The trailing dots keep `services.web` from matching `services.web2`.
+        let key = format!("{}.", note.key);
+        let member =
+            plan.members.iter().find(|member| key.starts_with(&format!("{}.", member.key)));
+        let service = member.map(|member| member.spec.name.to_string());
+        notes.push(Note { service, text: note.to_string() });
+    }
+    notes
+}
+
+async fn has_unfinished_release(client: &Client, app: &str) -> Result<bool> {
+    let releases = release::get(client, app).await?.releases;
+    Ok(releases.iter().any(|release| release.ended_unix_ms == 0))
 }
 
 /// Asks before a service loses sight of its data. After a typo in the volume's name, a database starts

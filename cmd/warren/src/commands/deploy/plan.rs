@@ -7,9 +7,23 @@ use warren_core::id::Slot;
 use warren_core::spec::{ALL_VARIABLES, FileRef, Mode, Order, ServiceSpec};
 use warren_wire::v1;
 
-const GUARDED: &str = "only rolls back by itself while its data is unchanged";
+const DATA_GUARD_NOTE: &str = "only rolls back by itself while its data is unchanged";
 
-/// The plan of a release, for people.
+/// One service in the plan.
+struct Entry {
+    sign: char,
+    summary: String,
+    /// Indented lines below the summary.
+    details: Vec<String>,
+}
+
+impl Entry {
+    fn new(sign: char, summary: impl Into<String>) -> Self {
+        Self { sign, summary: summary.into(), details: Vec::new() }
+    }
+}
+
+/// Formats the plan of a release as text.
 ///
 /// # Errors
 /// This version of Warren can't read a spec in it.
@@ -17,54 +31,80 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
     if !plan.changed {
         return Ok(format!("{app} is up to date (release {})\n", plan.number));
     }
+
     let mut page = format!("Plan for {app}, release {}\n", plan.number);
     let width = plan.services.iter().map(|service| service.name.len()).max().unwrap_or(0);
     for service in plan.services.iter().filter(|service| service.action != "none") {
-        let [old, new] = [&service.old, &service.new]
-            .map(|spec| spec.clone().map(|it| read_spec(Some(it))).transpose());
-        let (mut details, name) = (Vec::new(), &service.name);
-        let (sign, what) = match (service.action.as_str(), old?, new?) {
-            ("run", _, _) => ('~', "runs again".to_owned()),
-            ("restart", _, _) => ('~', "starts again".to_owned()),
-            ("orphan", _, _) => ('!', "is no longer in the files, but keeps running".to_owned()),
-            ("create", _, Some(new)) => {
-                let ports = new.publish.iter().map(|port| format!(", publishes {port}"));
-                let routes = new.routes.iter().map(|route| format!(", {}", route.place()));
-                ('+', format!("{}{}", new.template.image, ports.chain(routes).collect::<String>()))
-            }
-            (_, Some(old), Some(new)) => {
-                details = changed_settings(&old, &new)?;
-                let is_kept = |name: &_| new.template.volumes(Slot(1)).any(|kept| kept == *name);
-                let left = old.template.volumes(Slot(1)).filter(|name| !is_kept(name));
-                details.extend(
-                    left.map(|name| {
-                        format!("no longer sees the data in {name}, which stays there")
-                    }),
-                );
-                let has_new_image = old.template.image == new.template.image
-                    && !old.template.has_image_of(&new.template);
-                details
-                    .extend(has_new_image.then(|| format!("new image for {}", new.template.image)));
-                if new.mode != Mode::Job
-                    && new.guards_mounts()
-                    && !old.template.has_image_of(&new.template)
-                {
-                    details.push(GUARDED.to_owned());
-                }
-                let is_late = service.action == "advance-later";
-                details.extend(is_late.then(|| crate::flags::ACCEPTED.to_owned()));
-                ('~', how(&old, &new))
-            }
-            _ => ('-', "is removed; its volumes stay".to_owned()),
-        };
-        page += &format!("  {sign} {name:width$}  {what}\n");
-        page.extend(details.iter().map(|line| format!("      {line}\n")));
+        let Entry { sign, summary, details } = describe_service(service)?;
+        page += &format!("  {sign} {:width$}  {summary}\n", service.name);
+        for line in details {
+            page += &format!("      {line}\n");
+        }
     }
 
     for (volume, node) in &plan.new_volumes {
         page += &format!("  + volume {volume} on {node}\n");
     }
     Ok(page)
+}
+
+fn describe_service(service: &v1::PlannedService) -> Result<Entry> {
+    let old = read_optional_spec(service.old.as_ref())?;
+    let new = read_optional_spec(service.new.as_ref())?;
+
+    Ok(match (service.action.as_str(), old, new) {
+        ("run", _, _) => Entry::new('~', "runs again"),
+        ("restart", _, _) => Entry::new('~', "starts again"),
+        ("orphan", _, _) => Entry::new('!', "is no longer in the files, but keeps running"),
+        ("create", _, Some(new)) => Entry::new('+', creation_summary(&new)),
+        (_, Some(old), Some(new)) => {
+            let mut details = update_details(&old, &new)?;
+            if service.action == "advance-later" {
+                details.push(crate::flags::ACCEPTED.to_owned());
+            }
+            Entry { sign: '~', summary: update_summary(&old, &new), details }
+        }
+        _ => Entry::new('-', "is removed; its volumes stay"),
+    })
+}
+
+fn read_optional_spec(spec: Option<&v1::ServiceSpec>) -> Result<Option<ServiceSpec>> {
+    spec.map(|spec| read_spec(Some(spec.clone()))).transpose()
+}
+
+/// The image of a new service, and where clients can reach it.
+fn creation_summary(spec: &ServiceSpec) -> String {
+    let mut summary = spec.template.image.to_string();
+    for port in &spec.publish {
+        summary += &format!(", publishes {port}");
+    }
+    for route in &spec.routes {
+        summary += &format!(", {}", route.place());
+    }
+    summary
+}
+
+/// The settings that an update changes, followed by the effects that a diff doesn't show.
+fn update_details(old: &ServiceSpec, new: &ServiceSpec) -> Result<Vec<String>> {
+    let mut details = changed_settings(old, new)?;
+
+    for volume in old.template.volumes(Slot(1)) {
+        let is_kept = new.template.volumes(Slot(1)).any(|kept| kept == volume);
+        if !is_kept {
+            details.push(format!("no longer sees the data in {volume}, which stays there"));
+        }
+    }
+
+    if !old.template.has_image_of(&new.template) {
+        // The same tag now points to another image.
+        if old.template.image == new.template.image {
+            details.push(format!("new image for {}", new.template.image));
+        }
+        if new.mode != Mode::Job && new.guards_mounts() {
+            details.push(DATA_GUARD_NOTE.to_owned());
+        }
+    }
+    Ok(details)
 }
 
 /// The lines that say what differs. Users edit files, so a file's version number would mean nothing to them.
@@ -92,19 +132,20 @@ fn changed_settings(old: &ServiceSpec, new: &ServiceSpec) -> Result<Vec<String>>
 }
 
 /// How an update affects clients, and how it's judged.
-fn how(old: &ServiceSpec, new: &ServiceSpec) -> String {
+fn update_summary(old: &ServiceSpec, new: &ServiceSpec) -> String {
     if old.template == new.template {
         return if old == new { "tries again" } else { "new settings, same tasks" }.to_owned();
     }
     if new.mode == Mode::Job {
         return "new version of the job".to_owned();
     }
+
     let is_exclusive = new.template.exclusive_volume(new.mode.replicas().unwrap_or(1)).is_some();
     let order = if is_exclusive { Order::StopFirst } else { new.update.order };
-    let judge = if new.is_analysed() {
+    let checks = if new.is_analysed() {
         "checked at startup and by its traffic"
     } else {
         "checked at startup"
     };
-    format!("{} update, {order}, {judge}", new.update.strategy)
+    format!("{} update, {order}, {checks}", new.update.strategy)
 }
