@@ -197,8 +197,8 @@ fn with_amounts(command: clap::Command) -> clap::Command {
         names.iter().any(|name| AMOUNTS.contains(&name.as_str()))
     };
     let command = command.mut_args(|arg| {
-        let takes = is_amount(&arg) && !arg.is_positional();
-        if takes { arg.allow_hyphen_values(true) } else { arg }
+        let allows_hyphens = is_amount(&arg) && !arg.is_positional();
+        if allows_hyphens { arg.allow_hyphen_values(true) } else { arg }
     });
     command.mut_subcommands(with_amounts)
 }
@@ -209,8 +209,9 @@ fn with_amounts(command: clap::Command) -> clap::Command {
 /// The command line is wrong, or the command failed.
 pub fn run() -> Result {
     completion::complete(tree);
-    let Cli { client, verbose, command } = parsed()?;
+    let Cli { client, verbose, command } = parse_args()?;
     crate::output::set_verbose(verbose);
+
     match command {
         // These start their own threads, because they run the node and its data plane.
         Command::Up(command) => command.run(&client),
@@ -257,13 +258,14 @@ pub fn run() -> Result {
     }
 }
 
-fn parsed() -> Result<Cli> {
+fn parse_args() -> Result<Cli> {
     let matches = tree().try_get_matches().or_else(|error| {
-        let words: Vec<_> = std::env::args_os().collect();
+        let args: Vec<_> = std::env::args_os().collect();
         match (error.kind(), error.get(ContextKind::InvalidSubcommand)) {
-            (ErrorKind::InvalidUtf8, _) => Err(not_text(&words)),
+            (ErrorKind::InvalidUtf8, _) => Err(invalid_utf8(&args)),
             (_, Some(ContextValue::String(wrong))) => {
-                Err(misplaced(wrong, &words).unwrap_or_else(|| without_guesses(error).exit()))
+                let Some(better) = misplaced(wrong, &args) else { without_guesses(error).exit() };
+                Err(better)
             }
             _ => without_guesses(error).exit(),
         }
@@ -308,7 +310,7 @@ fn without_guesses(mut error: clap::Error) -> clap::Error {
 }
 
 /// The error for a misplaced subcommand, such as `logs` instead of `service logs`.
-fn misplaced(wrong: &str, words: &[OsString]) -> Option<Error> {
+fn misplaced(wrong: &str, args: &[OsString]) -> Option<Error> {
     let tree = tree();
     let nouns = tree.get_subcommands().filter(|noun| !noun.is_hide_set());
     let verbs = nouns.filter_map(|noun| Some((noun, noun.find_subcommand(wrong)?)));
@@ -316,23 +318,25 @@ fn misplaced(wrong: &str, words: &[OsString]) -> Option<Error> {
     let (noun, verb) = verbs.min_by_key(|(noun, _)| noun.get_name() != "service")?;
 
     // Another noun changes the meaning: `cluster backup` is no `volume backup`. Only a job really is a service.
-    let mut before = words.iter().skip(1).take_while(|word| *word != wrong);
+    let mut before = args.iter().skip(1).take_while(|word| *word != wrong);
     let typed_noun = before.find_map(|word| tree.find_subcommand(word));
     if typed_noun.is_some_and(|typed| typed.get_name() != "job" || noun.get_name() != "service") {
         return None;
     }
 
-    let rest = words.iter().skip_while(|word| *word != wrong).skip(1);
+    let rest = args.iter().skip_while(|word| *word != wrong).skip(1);
     let rest: String = rest.map(|word| format!(" {}", word.to_string_lossy())).collect();
     let right = format!("warren {} {}{rest}", noun.get_name(), verb.get_name());
     Some(Error::usage(format!("there is no command `{wrong}`")).hint(format!("use `{right}`")))
 }
 
 /// The error for the first argument that is not UTF-8. It names the flag or the position.
-fn not_text(words: &[OsString]) -> Error {
-    let at = words.iter().position(|word| word.to_str().is_none()).unwrap_or_default();
-    let shown = |at: usize| words.get(at).map(|word| word.to_string_lossy()).unwrap_or_default();
-    let (word, before) = (shown(at), shown(at.saturating_sub(1)));
+fn invalid_utf8(args: &[OsString]) -> Error {
+    let at = args.iter().position(|word| word.to_str().is_none()).unwrap_or_default();
+    let shown = |at: usize| args.get(at).map(|word| word.to_string_lossy()).unwrap_or_default();
+    let word = shown(at);
+    let before = shown(at.saturating_sub(1));
+
     let is_flag = |word: &str| word.starts_with('-') && word != "--";
     let flag = match word.split_once('=').filter(|(flag, _)| is_flag(flag)) {
         Some((flag, _)) => flag.to_owned(),
@@ -440,7 +444,7 @@ mod tests {
         let told = |words: &[&[u8]]| {
             let words: Vec<_> =
                 words.iter().map(|word| OsString::from_vec(word.to_vec())).collect();
-            not_text(&words).message
+            invalid_utf8(&words).message
         };
         assert_eq!(told(&[b"warren", b"--env", b"A=\xff"]), "--env: \"A=\u{fffd}\" is not UTF-8");
         assert!(told(&[b"warren", b"--env=A=\xff"]).starts_with("--env: "));

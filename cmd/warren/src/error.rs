@@ -121,7 +121,7 @@ impl From<std::io::Error> for Error {
 impl From<tonic::Status> for Error {
     /// Names a wrong field by the flag that sets it.
     fn from(status: tonic::Status) -> Self {
-        Self::refused(status, |error| match error.field.as_str() {
+        Self::from_api(status, |error| match error.field.as_str() {
             "" => error.problem,
             field => format!("{}: {}", flag_or(field, was_typed), error.problem),
         })
@@ -141,18 +141,19 @@ fn was_typed(flag: &str) -> bool {
 impl Error {
     /// Converts an error of the API about a service in `file`, and says where in the file it is.
     pub fn in_manifest(status: tonic::Status, file: &ManifestFile, service: &str) -> Self {
-        Self::refused(status, |error| file.locate(service, &error))
+        Self::from_api(status, |error| file.locate(service, &error))
     }
 
     /// Converts an error of the API about an analysis template.
     pub fn in_template(status: tonic::Status) -> Self {
-        Self::refused(status, |error| error.to_string())
+        Self::from_api(status, |error| error.to_string())
     }
 
-    fn refused(status: tonic::Status, describe: impl FnOnce(FieldError) -> String) -> Self {
+    fn from_api(status: tonic::Status, describe: impl FnOnce(FieldError) -> String) -> Self {
         if is_disconnect(&status) {
             return warren_node::error::Error::from(status).into();
         }
+
         let error = ApiError::from(status);
         let exit = match error.code {
             Code::NotFound => Exit::NotFound,
@@ -161,6 +162,7 @@ impl Error {
             Code::Unknown => Exit::Unreachable,
             _ => Exit::Failed,
         };
+
         let field = error.field.as_deref().map(key_of).unwrap_or_default();
         let message = describe(FieldError::new(field, error.message));
         let aborted =

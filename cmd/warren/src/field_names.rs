@@ -30,15 +30,21 @@ pub fn flag_or(field: &str, exists: impl Fn(&str) -> bool) -> String {
     if let Some((_, flag)) = EXCEPTIONS.iter().find(|(start, _)| is_within(start)) {
         return (*flag).to_owned();
     }
+
     // `restart.delay_max` is --restart-delay-max, `resources.memory` is --memory, and `mounts[0].target` is --mount.
     let path = field.split('[').next().unwrap_or_default();
     let path = path.replace("readiness", "ready").replace('_', "-");
     let keys: Vec<&str> = path.split('.').collect();
-    let runs = (1..=keys.len()).rev().flat_map(|length| keys.windows(length));
-    let runs = runs.filter(|run| {
-        run[0] == keys[0] || ["update", "resources", "placement", "restart"].contains(&keys[0])
+
+    // Longer subpaths come first. Only the flags of these sections may leave out the section's name.
+    let subpaths = (1..=keys.len()).rev().flat_map(|length| keys.windows(length));
+    let subpaths = subpaths.filter(|subpath| {
+        subpath[0] == keys[0] || ["update", "resources", "placement", "restart"].contains(&keys[0])
     });
-    let names = runs.map(|run| format!("--{}", run.join("-"))).filter(|name| name != "--restart");
+
+    let names = subpaths
+        .map(|subpath| format!("--{}", subpath.join("-")))
+        .filter(|name| name != "--restart");
     let mut names = names.flat_map(|name| [name.trim_end_matches('s').to_owned(), name]);
     names.find(|name| exists(name)).unwrap_or_else(|| field.to_owned())
 }

@@ -43,5 +43,6 @@ pub fn load<T>(
         read.map_err(|error| Error::usage(format!("--file {source}: {error}")))?;
         source
     };
+
     parse(&source, &bytes).map_err(|error| Error::usage(error.message).hint(error.hint))
 }

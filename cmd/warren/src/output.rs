@@ -62,7 +62,7 @@ pub struct OutputArgs {
 /// exit code 0, so commands whose exit code matters must use [`or_unread`].
 pub fn raw(text: impl AsRef<[u8]>) -> Result {
     let mut out = std::io::stdout().lock();
-    out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(unwritten)
+    out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(write_error)
 }
 
 /// Waits for the next item to print, unless the reader of standard output goes away first. Otherwise
@@ -84,7 +84,7 @@ pub async fn while_read<T>(next: impl Future<Output = T>) -> Result<T> {
     }
 }
 
-fn unwritten(error: std::io::Error) -> Error {
+fn write_error(error: std::io::Error) -> Error {
     if error.kind() == std::io::ErrorKind::BrokenPipe { Error::code(0) } else { error.into() }
 }
 
@@ -93,10 +93,18 @@ fn unwritten(error: std::io::Error) -> Error {
 /// could set outputs in the job that deploys it.
 pub fn inert(text: &str) -> String {
     let text = safe_text::lines(text).replace("##[", "## [").replace("##vso[", "## vso[");
-    let is_command =
-        |line: &str| line.trim_start().strip_prefix("::").is_some_and(|it| it.contains("::"));
-    let lines = text.split_inclusive('\n');
-    lines.map(|line| line.replacen("::", ": :", is_command(line).into())).collect()
+
+    let mut escaped = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let is_command =
+            line.trim_start().strip_prefix("::").is_some_and(|rest| rest.contains("::"));
+        if is_command {
+            escaped += &line.replacen("::", ": :", 1);
+        } else {
+            escaped += line;
+        }
+    }
+    escaped
 }
 
 /// Like [`inert`], without changing what the JSON means.
@@ -126,14 +134,20 @@ pub fn line(text: impl std::fmt::Display) -> Result {
 /// # Errors
 /// Standard output cannot be written for another reason.
 pub fn or_unread(written: Result) -> Result {
-    written.or_else(|failure| if failure.exit == 0 { Ok(()) } else { Err(failure) })
+    match written {
+        Err(error) if error.exit == 0 => Ok(()),
+        result => result,
+    }
 }
 
 /// Prints a message to standard error. Errors are ignored, because nobody is reading then.
 pub fn say(text: impl std::fmt::Display) {
     let write = || drop(writeln!(std::io::stderr().lock(), "{}", inert(&text.to_string())));
     let live = LIVE.lock().ok().and_then(|bar| bar.as_ref()?.upgrade());
-    live.map_or_else(write, |bar| bar.suspend(write));
+    match live {
+        Some(bar) => bar.suspend(write),
+        None => write(),
+    }
 }
 
 /// The progress display that is being redrawn on standard error.
@@ -207,7 +221,11 @@ where
 {
     let is_shown = |name: &&str| is_verbose() || !details.contains(name);
     let rows = rows.into_iter().map(|row| {
-        row.into_iter().zip(header).filter(|(_, name)| is_shown(name)).map(|it| it.0).collect()
+        row.into_iter()
+            .zip(header)
+            .filter(|(_, name)| is_shown(name))
+            .map(|(cell, _)| cell)
+            .collect()
     });
     table(&header.iter().copied().filter(is_shown).collect::<Vec<_>>(), rows)
 }
@@ -287,7 +305,7 @@ mod tests {
 
     #[test]
     fn broken_pipe_is_ignored_but_other_errors_are_not() {
-        let failed = |kind: std::io::ErrorKind| Err(unwritten(kind.into()));
+        let failed = |kind: std::io::ErrorKind| Err(write_error(kind.into()));
         assert!(or_unread(failed(std::io::ErrorKind::BrokenPipe)).is_ok());
         assert!(or_unread(failed(std::io::ErrorKind::StorageFull)).is_err());
         let lost = Error::from(std::io::Error::from(std::io::ErrorKind::BrokenPipe));

@@ -12,6 +12,15 @@ use zeroize::Zeroizing;
 /// The environment variable with the passphrase, if no file is given.
 const VARIABLE: &str = "WARREN_BACKUP_PASSPHRASE";
 
+/// What a passphrase is needed for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// A new backup. A typo would make it unreadable, so the user types the passphrase twice.
+    Encrypt,
+    /// An existing backup.
+    Decrypt,
+}
+
 /// The flag for the passphrase.
 #[derive(Args, Debug)]
 pub struct PassphraseArgs {
@@ -21,15 +30,15 @@ pub struct PassphraseArgs {
 }
 
 impl PassphraseArgs {
-    /// Reads the passphrase. A new one must be typed twice.
+    /// Reads the passphrase.
     ///
     /// # Errors
     /// There is no passphrase, or it is not valid.
-    pub fn read(&self, new: bool) -> Result<Zeroizing<String>> {
+    pub fn read(&self, purpose: Purpose) -> Result<Zeroizing<String>> {
         let given = match (&self.passphrase_file, std::env::var(VARIABLE)) {
             (Some(path), _) => from_file(path)?,
             (None, Ok(text)) => Zeroizing::new(text),
-            (None, Err(_)) => typed(new)?,
+            (None, Err(_)) => from_terminal(purpose)?,
         };
         match check_passphrase(given.as_bytes()) {
             Ok(()) => Ok(given),
@@ -49,15 +58,16 @@ fn from_file(path: &Path) -> Result<Zeroizing<String>> {
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 
-fn typed(new: bool) -> Result<Zeroizing<String>> {
+fn from_terminal(purpose: Purpose) -> Result<Zeroizing<String>> {
     if !std::io::stdin().is_terminal() {
         return Err(Error::usage(
             "the passphrase is missing, and there is no terminal to ask for it",
         )
         .hint(format!("pass a file with --passphrase-file, or set {VARIABLE}")));
     }
-    let first = ask("Passphrase: ")?;
-    if new && *ask("Repeat the passphrase: ")? != *first {
+
+    let first = prompt_hidden("Passphrase: ")?;
+    if purpose == Purpose::Encrypt && *prompt_hidden("Repeat the passphrase: ")? != *first {
         return Err(Error::usage("the passphrases do not match: nothing was changed"));
     }
     Ok(first)
@@ -67,7 +77,7 @@ fn typed(new: bool) -> Result<Zeroizing<String>> {
 ///
 /// # Errors
 /// There is no terminal.
-pub fn ask(prompt: &str) -> Result<Zeroizing<String>> {
+pub fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>> {
     let stdin = std::io::stdin();
     // Before the prompt, because this discards earlier input, and a program may answer the prompt at once.
     let quiet = EchoGuard::begin(&stdin)?;
@@ -109,7 +119,7 @@ mod tests {
     fn read(content: &str) -> Result<Zeroizing<String>> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), content).unwrap();
-        PassphraseArgs { passphrase_file: Some(file.path().to_owned()) }.read(true)
+        PassphraseArgs { passphrase_file: Some(file.path().to_owned()) }.read(Purpose::Encrypt)
     }
 
     #[test]
@@ -120,6 +130,6 @@ mod tests {
             assert_eq!(read(wrong).unwrap_err().exit, 2, "{wrong:?}");
         }
         let missing = PassphraseArgs { passphrase_file: Some("/does/not/exist".into()) };
-        assert!(missing.read(false).unwrap_err().message.contains("/does/not/exist"));
+        assert!(missing.read(Purpose::Decrypt).unwrap_err().message.contains("/does/not/exist"));
     }
 }

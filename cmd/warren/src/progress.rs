@@ -56,8 +56,8 @@ impl WaitArgs {
 
     /// What is left of `--wait-timeout`.
     pub fn left(&self) -> Option<Duration> {
-        let gone = self.begun.map_or(Duration::ZERO, |begun| begun.elapsed());
-        self.wait_timeout.map(|limit| limit.saturating_sub(gone))
+        let elapsed = self.begun.map_or(Duration::ZERO, |begun| begun.elapsed());
+        self.wait_timeout.map(|limit| limit.saturating_sub(elapsed))
     }
 }
 
@@ -94,7 +94,7 @@ impl Goal {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum GoalStatus {
     Reached,
-    OnTheWay,
+    InProgress,
     /// The service cannot reach the goal without help.
     Stuck(String),
 }
@@ -105,13 +105,14 @@ enum GoalStatus {
 /// The wait timed out or Ctrl-C was pressed (the work continues), the tasks fail, or no manager is reachable.
 pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> Result {
     if wait.detach {
-        output::say(format_args!("{name}: accepted; {}", continues(name)));
+        output::say(format_args!("{name}: accepted; {}", continue_hint(name)));
         return Ok(());
     }
+
     let timeout = wait.wait_timeout.unwrap_or(WAIT_TIMEOUT);
-    let mut shown = ProgressLines::new();
+    let mut display = ProgressLines::new();
     let mut last = v1::WatchServiceResponse::default();
-    let reached = Box::pin(until_reached(client, name, goal, &mut shown, &mut last));
+    let reached = Box::pin(until_reached(client, name, goal, &mut display, &mut last));
     let end = tokio::select! {
         end = crate::runs::with_steps(client, name, None, wait.begun, reached) => end,
         () = tokio::time::sleep(wait.left().unwrap_or(timeout)) => {
@@ -120,7 +121,8 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
         }
         _ = tokio::signal::ctrl_c() => Err(stopped_waiting(name, goal, &last, "stopped watching")),
     };
-    shown.end();
+    display.end();
+
     if last.service.as_ref().is_some_and(is_one_off) {
         task_output::show(client, &last).await;
     }
@@ -133,13 +135,13 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
     Ok(())
 }
 
-fn continues(name: &str) -> String {
+fn continue_hint(name: &str) -> String {
     format!("the work continues: see `warren service ps {name}` and `warren why {name}`")
 }
 
 fn stopped_waiting(name: &str, goal: Goal, last: &v1::WatchServiceResponse, why: &str) -> Error {
-    let standing = summary(last, goal);
-    Error::new(Exit::Unfinished, format!("{name}: {why}; {standing}")).hint(continues(name))
+    let progress = summary(last, goal);
+    Error::new(Exit::Unfinished, format!("{name}: {why}; {progress}")).hint(continue_hint(name))
 }
 
 /// Watches the service until it has reached the goal. Returns what to tell the user.
@@ -147,15 +149,15 @@ async fn until_reached(
     client: &Client,
     name: &str,
     goal: Goal,
-    shown: &mut ProgressLines,
+    display: &mut ProgressLines,
     last: &mut v1::WatchServiceResponse,
 ) -> Result<String> {
     let mut watch = client.watch(v1::WatchServiceRequest { service_id: name.to_owned() });
     loop {
-        let seen = match watch.next().await {
-            Ok(Update::Seen(seen)) => seen,
+        let snapshot = match watch.next().await {
+            Ok(Update::Seen(snapshot)) => snapshot,
             Ok(Update::Lost(why)) => {
-                shown.show(vec![format!("{name}: {why}")]);
+                display.show(vec![format!("{name}: {why}")]);
                 continue;
             }
             // The service was deleted while nobody watched it.
@@ -164,31 +166,35 @@ async fn until_reached(
             }
             Err(failure) if failure.exit == Exit::Unreachable as u8 => {
                 let message = format!("{name}: {}", failure.message);
-                return Err(Error { message, ..failure }.hint(continues(name)));
+                return Err(Error { message, ..failure }.hint(continue_hint(name)));
             }
             Err(failure) => return Err(failure),
         };
-        *last = seen;
-        let seen = &*last;
-        match standing(seen, goal) {
-            GoalStatus::Reached => return Ok(reached(name, seen, goal)),
+
+        *last = snapshot;
+        let snapshot = &*last;
+        match goal_status(snapshot, goal) {
+            GoalStatus::Reached => return Ok(reached(name, snapshot, goal)),
             GoalStatus::Stuck(why) => {
                 let mut message = format!("{name}: {why}");
                 // The whole output of a one-off service is shown later.
-                if let Some(service) = seen.service.as_ref().filter(|it| !is_one_off(it))
-                    && let Some(output) = last_output(client, (name, service.revision), 0).await
+                if let Some(service) =
+                    snapshot.service.as_ref().filter(|service| !is_one_off(service))
+                    && let Some(output) = last_output(client, name, service.revision, 0).await
                 {
                     message += &format!("\n{output}");
                 }
-                return Err(Error::new(Exit::Failed, message).hint(stuck_hint(name, seen)));
+                return Err(Error::new(Exit::Failed, message).hint(stuck_hint(name, snapshot)));
             }
-            GoalStatus::OnTheWay => shown.show(lines(name, seen, goal, output::is_verbose())),
+            GoalStatus::InProgress => {
+                display.show(lines(name, snapshot, goal, output::is_verbose()))
+            }
         }
     }
 }
 
-fn reached(name: &str, seen: &v1::WatchServiceResponse, goal: Goal) -> String {
-    match &seen.service {
+fn reached(name: &str, snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
+    match &snapshot.service {
         None => format!("{name} is deleted"),
         Some(service) if service.status == "completed" => {
             format!("{name} has completed: {} succeeded", counted(service.desired, "task"))
@@ -197,7 +203,7 @@ fn reached(name: &str, seen: &v1::WatchServiceResponse, goal: Goal) -> String {
             format!("job {name} is ready; `warren job ls` shows when it runs")
         }
         Some(service) if service.desired == 0 => format!("{name} has no tasks"),
-        Some(_) => format!("{name} is up: {}", summary(seen, goal)),
+        Some(_) => format!("{name} is up: {}", summary(snapshot, goal)),
     }
 }
 
@@ -339,13 +345,14 @@ pub fn retry_steps(name: &str) -> String {
 }
 
 /// The hint for failing tasks. It names the logs if any task has run.
-fn stuck_hint(name: &str, seen: &v1::WatchServiceResponse) -> String {
-    if let Some(service) = seen.service.as_ref().filter(|service| service.status == "failed") {
+fn stuck_hint(name: &str, snapshot: &v1::WatchServiceResponse) -> String {
+    if let Some(service) = snapshot.service.as_ref().filter(|service| service.status == "failed") {
         return fault_hint(name, service);
     }
+
     let rejected = |task: &v1::Task| task.phase == "rejected";
-    let mut others = seen.tasks.iter().filter(|task| !rejected(task));
-    if seen.tasks.iter().any(rejected)
+    let mut others = snapshot.tasks.iter().filter(|task| !rejected(task));
+    if snapshot.tasks.iter().any(rejected)
         && others.all(|task| task.phase != "running" && !has_ended(task))
     {
         return format!(
@@ -355,10 +362,10 @@ fn stuck_hint(name: &str, seen: &v1::WatchServiceResponse) -> String {
     format!("Warren keeps trying; see the output of the tasks with `warren service logs {name}`")
 }
 
-fn standing(seen: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
-    let (generation, service) = match (goal, &seen.service) {
+fn goal_status(snapshot: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
+    let (generation, service) = match (goal, &snapshot.service) {
         (Goal::Gone, None) => return GoalStatus::Reached,
-        (Goal::Gone, Some(_)) => return GoalStatus::OnTheWay,
+        (Goal::Gone, Some(_)) => return GoalStatus::InProgress,
         (Goal::Settled { .. } | Goal::Serving { .. }, None) => {
             return GoalStatus::Stuck("it was deleted in the meantime".into());
         }
@@ -367,21 +374,27 @@ fn standing(seen: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
         }
     };
     if service.generation < generation {
-        return GoalStatus::OnTheWay;
+        return GoalStatus::InProgress;
     }
-    let restarted = || seen.tasks.iter().filter(|task| task.restarts() > 1 && !has_ended(task));
+
+    let restarted = || snapshot.tasks.iter().filter(|task| task.restarts() > 1 && !has_ended(task));
     let is_up_again = restarted().next().is_some() && restarted().all(v1::Task::ready);
     match service.status.as_str() {
         "completed" => GoalStatus::Reached,
         "stopped" => GoalStatus::Stuck("its app was stopped".into()),
         _ if is_job(service) => GoalStatus::Reached,
-        "failed" => GoalStatus::Stuck(format!("it failed and will not restart: {}", why(seen))),
-        "crash-looping" if is_up_again || may_recover(service) => GoalStatus::OnTheWay,
-        "crash-looping" => GoalStatus::Stuck(format!("its tasks keep failing: {}", why(seen))),
+        "failed" => GoalStatus::Stuck(format!(
+            "it failed and will not restart: {}",
+            failure_reason(snapshot)
+        )),
+        "crash-looping" if is_up_again || may_recover(service) => GoalStatus::InProgress,
+        "crash-looping" => {
+            GoalStatus::Stuck(format!("its tasks keep failing: {}", failure_reason(snapshot)))
+        }
         "deleting" => GoalStatus::Stuck("it is being deleted".into()),
-        _ if is_one_off(service) => GoalStatus::OnTheWay,
-        _ if has_converged(service, &seen.tasks, goal) => GoalStatus::Reached,
-        _ => GoalStatus::OnTheWay,
+        _ if is_one_off(service) => GoalStatus::InProgress,
+        _ if has_converged(service, &snapshot.tasks, goal) => GoalStatus::Reached,
+        _ => GoalStatus::InProgress,
     }
 }
 
@@ -397,15 +410,16 @@ pub fn is_one_off(service: &v1::Service) -> bool {
 
 /// Whether every desired slot is filled, and there are no other tasks.
 fn has_converged(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> bool {
-    let counts = |task: &v1::Task| counts(service, task, goal);
-    if filled(service, tasks, goal) != service.desired {
+    if filled_slots(service, tasks, goal) != service.desired {
         return false;
     }
+
     match goal {
         // The tasks must have been ready for `min_ready`, so that a later rollback returns to this version.
         Goal::Settled { .. } => {
             let is_proven = service.stable_revision == service.revision;
-            let is_alone = tasks.iter().all(|task| has_ended(task) || counts(task));
+            let is_alone =
+                tasks.iter().all(|task| has_ended(task) || fills_slot(service, task, goal));
             service.status == "running" && is_proven && is_alone
         }
         Goal::Serving { .. } => {
@@ -418,17 +432,18 @@ fn has_converged(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> bool 
 }
 
 /// The number of slots that are filled.
-fn filled(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> u32 {
-    let counted = tasks.iter().filter(|task| counts(service, task, goal));
+fn filled_slots(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> u32 {
+    let counted = tasks.iter().filter(|task| fills_slot(service, task, goal));
     let slots: BTreeSet<u32> = counted.map(|task| task.slot).collect();
     u32::try_from(slots.len()).unwrap_or(u32::MAX)
 }
 
 /// Whether a task fills its slot: it serves, or has done its work.
-fn counts(service: &v1::Service, task: &v1::Task, goal: Goal) -> bool {
+fn fills_slot(service: &v1::Service, task: &v1::Task, goal: Goal) -> bool {
     let serves = task.ready() && task.desired == "run";
-    let is_any = matches!(goal, Goal::Serving { .. });
-    (serves || task.phase == "completed") && (is_any || task.revision == service.revision)
+    let accepts_any_version = matches!(goal, Goal::Serving { .. });
+    (serves || task.phase == "completed")
+        && (accepts_any_version || task.revision == service.revision)
 }
 
 /// Whether a task has exited.
@@ -437,24 +452,25 @@ pub fn has_ended(task: &v1::Task) -> bool {
 }
 
 /// The newest reason why a task failed.
-fn why(seen: &v1::WatchServiceResponse) -> String {
-    let failed = |task: &&v1::Task| matches!(task.phase.as_str(), "failed" | "rejected");
-    let details = |task: &&v1::Task| !task.detail.is_empty();
+fn failure_reason(snapshot: &v1::WatchServiceResponse) -> String {
+    let has_failed = |task: &&v1::Task| matches!(task.phase.as_str(), "failed" | "rejected");
+    let has_detail = |task: &&v1::Task| !task.detail.is_empty();
     let newest = |task: &&v1::Task| std::cmp::Reverse(task.phase_age_ms);
-    let tasks = || seen.tasks.iter().filter(details);
-    let task = tasks().filter(failed).max_by_key(newest).or_else(|| tasks().max_by_key(newest));
-    match (task, seen.waits.first()) {
+    let tasks = || snapshot.tasks.iter().filter(has_detail);
+    let task = tasks().filter(has_failed).max_by_key(newest).or_else(|| tasks().max_by_key(newest));
+
+    match (task, snapshot.waits.first()) {
         (Some(task), _) => format!("{}.{}: {}", task.service, task.slot, task.detail),
         (None, Some(wait)) => wait.reason.clone(),
         (None, None) => "no reason was reported".into(),
     }
 }
 
-fn summary(seen: &v1::WatchServiceResponse, goal: Goal) -> String {
-    match &seen.service {
+fn summary(snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
+    match &snapshot.service {
         None => "the cluster has not responded yet".into(),
         Some(service) if goal == Goal::Gone || service.status == "deleting" => {
-            let live = seen.tasks.iter().filter(|task| !has_ended(task)).count();
+            let live = snapshot.tasks.iter().filter(|task| !has_ended(task)).count();
             let live = u32::try_from(live).unwrap_or(u32::MAX);
             format!("{} to stop", counted(live, "task"))
         }
@@ -463,22 +479,29 @@ fn summary(seen: &v1::WatchServiceResponse, goal: Goal) -> String {
         }
         Some(service) => {
             // While tasks are replaced, there are more of them for a moment.
-            let have = filled(service, &seen.tasks, goal).min(service.desired);
+            let have = filled_slots(service, &snapshot.tasks, goal).min(service.desired);
             let ready = format!("{have} of {} ready", counted(service.desired, "task"));
-            let is_any = matches!(goal, Goal::Serving { .. });
+            if matches!(goal, Goal::Serving { .. }) {
+                return ready;
+            }
+
             let image = service.spec.as_ref().map(|spec| format!(" ({})", image(&spec.image)));
-            let version = format!(" on v{}{}", service.revision, image.unwrap_or_default());
-            if is_any { ready } else { ready + &version }
+            format!("{ready} on v{}{}", service.revision, image.unwrap_or_default())
         }
     }
 }
 
 /// The progress on standard error. On a terminal it is redrawn in place. Elsewhere each change is a new line, but a
-/// line in which only numbers change is repeated at most every [`REPEAT`].
+/// line in which only numbers change is repeated at most every [`REPEAT_INTERVAL`].
 pub struct ProgressLines {
     bar: Option<ProgressBar>,
-    /// Without a terminal: the patterns of the current lines, each with its text and time when it was last printed.
-    last: BTreeMap<String, (String, Instant)>,
+    /// Without a terminal: the current lines as they were last printed, by their patterns.
+    last: BTreeMap<String, PrintedLine>,
+}
+
+struct PrintedLine {
+    text: String,
+    at: Instant,
 }
 
 impl ProgressLines {
@@ -499,24 +522,25 @@ impl ProgressLines {
 
     /// Shows `lines` instead of the previous ones.
     pub fn show(&mut self, lines: Vec<String>) {
-        match &self.bar {
-            Some(bar) => {
-                let lines: Vec<_> = lines.iter().map(|line| cut(&safe_text::line(line))).collect();
-                bar.set_message(lines.join("\n  "));
-            }
-            None => {
-                let mut known = std::mem::take(&mut self.last);
-                for line in lines {
-                    let pattern = output::pattern(&line);
-                    let printed = known.remove(&pattern).or_else(|| self.last.remove(&pattern));
-                    let printed = printed.filter(|(old, at)| *old == line || at.elapsed() < REPEAT);
-                    let printed = printed.unwrap_or_else(|| {
-                        output::say(&line);
-                        (line, Instant::now())
-                    });
-                    self.last.insert(pattern, printed);
+        if let Some(bar) = &self.bar {
+            let lines: Vec<_> =
+                lines.iter().map(|line| truncate_line(&safe_text::line(line))).collect();
+            bar.set_message(lines.join("\n  "));
+            return;
+        }
+
+        let mut previous = std::mem::take(&mut self.last);
+        for line in lines {
+            // An earlier line of this call may have the same pattern.
+            let pattern = output::pattern(&line);
+            let printed = match previous.remove(&pattern).or_else(|| self.last.remove(&pattern)) {
+                Some(old) if old.text == line || old.at.elapsed() < REPEAT_INTERVAL => old,
+                Some(_) | None => {
+                    output::say(&line);
+                    PrintedLine { text: line, at: Instant::now() }
                 }
-            }
+            };
+            self.last.insert(pattern, printed);
         }
     }
 
@@ -529,10 +553,10 @@ impl ProgressLines {
 }
 
 /// How often a log repeats a count that keeps changing.
-const REPEAT: Duration = Duration::from_secs(15);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Cuts a line to the terminal's width, less the spinner's. Wrapped lines couldn't be redrawn after a resize.
-fn cut(line: &str) -> String {
+fn truncate_line(line: &str) -> String {
     let columns = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| width.0);
     let width = usize::from(columns.unwrap_or(80)).saturating_sub(4);
     match line.char_indices().nth(width) {
@@ -545,54 +569,67 @@ fn cut(line: &str) -> String {
 const LINES_MAX: usize = 8;
 
 /// The summary, followed by whatever is in the way. Tasks that simply start or stop only appear if `is_verbose`.
-fn lines(name: &str, seen: &v1::WatchServiceResponse, goal: Goal, is_verbose: bool) -> Vec<String> {
-    let Some(service) = &seen.service else {
+fn lines(
+    name: &str,
+    snapshot: &v1::WatchServiceResponse,
+    goal: Goal,
+    is_verbose: bool,
+) -> Vec<String> {
+    let Some(service) = &snapshot.service else {
         return vec![format!("{name}: waiting for the cluster")];
     };
-    let mut lines = vec![format!("{name}: {}", summary(seen, goal))];
-    // The reason why the cluster waits says more than the state of the task.
-    let explained = |task: &v1::Task| {
-        let name = format!("{}.{}", task.service, task.slot);
-        task.detail.is_empty() && seen.waits.iter().any(|wait| wait.subject == name)
-    };
-    let pending =
-        |task: &&v1::Task| !has_ended(task) && !counts(service, task, goal) && !explained(task);
-    let is_routine = |task: &v1::Task| {
-        !is_verbose
-            && !has_ended(task)
-            && !task.node.is_empty()
-            && !task.restarting
-            && task.detail.is_empty()
-    };
-    let tasks = seen.tasks.iter().filter(|task| pending(task) && !is_routine(task)).map(|task| {
-        let doing = match (task.phase.as_str(), task.desired.as_str()) {
-            (_, "run") if task.restarting => "waiting to restart",
-            ("running", "run") => "running, not ready yet",
-            ("running", _) => "stopping",
-            (phase, _) => phase,
-        };
-        let detail = if task.detail.is_empty() { "" } else { ": " };
-        format!("{name}.{} on {}: {doing}{detail}{}", task.slot, task.node, task.detail)
-    });
-    let tasks: Vec<String> = tasks.collect();
-    // Nothing is shown twice: a task shows its own reason, and the line above shows how many tasks are ready.
-    let told = |wait: &&v1::Wait| {
+    let is_hidden = |task: &v1::Task| !is_verbose && is_routine(task);
+
+    let mut task_lines = Vec::new();
+    for task in &snapshot.tasks {
+        let is_pending = !has_ended(task) && !fills_slot(service, task, goal);
+        if is_pending && !is_hidden(task) && !is_explained(task, &snapshot.waits) {
+            task_lines.push(task_line(name, task));
+        }
+    }
+
+    // Nothing is shown twice: a task shows its own reason, and the summary shows how many tasks are ready.
+    let is_redundant = |wait: &v1::Wait| {
         let subject = format!("{} on ", wait.subject);
         let is_about = |task: &v1::Task| wait.reason.starts_with(&format!("{} ", task.id));
-        tasks.iter().any(|task| task.starts_with(&subject))
-            || seen.tasks.iter().any(|task| is_about(task) && is_routine(task))
+        task_lines.iter().any(|line| line.starts_with(&subject))
+            || snapshot.tasks.iter().any(|task| is_about(task) && is_hidden(task))
             || (service.stable_revision == 0 && wait.reason.ends_with("been ready long enough"))
     };
-    let waits = seen.waits.iter().filter(|wait| !told(wait));
-    let waits: Vec<_> = waits.map(|wait| format!("{}: {}", wait.subject, wait.reason)).collect();
-    let mut more: Vec<String> = waits.into_iter().chain(tasks).collect();
-    if more.len() > LINES_MAX {
-        let rest = more.len() - LINES_MAX;
-        more.truncate(LINES_MAX);
-        more.push(format!("and {rest} more"));
+    let waits = snapshot.waits.iter().filter(|wait| !is_redundant(wait));
+    let mut lines: Vec<_> =
+        waits.map(|wait| format!("{}: {}", wait.subject, wait.reason)).collect();
+    lines.extend(task_lines);
+
+    if lines.len() > LINES_MAX {
+        let rest = lines.len() - LINES_MAX;
+        lines.truncate(LINES_MAX);
+        lines.push(format!("and {rest} more"));
     }
-    lines.extend(more);
+    lines.insert(0, format!("{name}: {}", summary(snapshot, goal)));
     lines
+}
+
+/// Whether a task is starting or stopping without any sign of trouble.
+fn is_routine(task: &v1::Task) -> bool {
+    !has_ended(task) && !task.node.is_empty() && !task.restarting && task.detail.is_empty()
+}
+
+/// Whether one of the cluster's `waits` says more about a task than its own state does.
+fn is_explained(task: &v1::Task, waits: &[v1::Wait]) -> bool {
+    let name = format!("{}.{}", task.service, task.slot);
+    task.detail.is_empty() && waits.iter().any(|wait| wait.subject == name)
+}
+
+fn task_line(service: &str, task: &v1::Task) -> String {
+    let state = match (task.phase.as_str(), task.desired.as_str()) {
+        (_, "run") if task.restarting => "waiting to restart",
+        ("running", "run") => "running, not ready yet",
+        ("running", _) => "stopping",
+        (phase, _) => phase,
+    };
+    let separator = if task.detail.is_empty() { "" } else { ": " };
+    format!("{service}.{} on {}: {state}{separator}{}", task.slot, task.node, task.detail)
 }
 
 #[cfg(test)]
@@ -645,15 +682,15 @@ mod tests {
     #[test]
     fn service_settles_when_only_new_tasks_remain_and_all_serve() {
         let both = vec![task(1, 2, "running", true), task(2, 2, "running", true)];
-        assert_eq!(standing(&seen("running", both.clone()), GOAL), GoalStatus::Reached);
+        assert_eq!(goal_status(&seen("running", both.clone()), GOAL), GoalStatus::Reached);
         let later = Goal::Settled { generation: 3 };
-        assert_eq!(standing(&seen("running", both.clone()), later), GoalStatus::OnTheWay);
+        assert_eq!(goal_status(&seen("running", both.clone()), later), GoalStatus::InProgress);
         let mut old_still_lives = both.clone();
         old_still_lives.push(task(1, 1, "running", false));
-        assert_eq!(standing(&seen("running", old_still_lives), GOAL), GoalStatus::OnTheWay);
+        assert_eq!(goal_status(&seen("running", old_still_lives), GOAL), GoalStatus::InProgress);
         let mut old_has_ended = both;
         old_has_ended.push(task(1, 1, "stopped", false));
-        assert_eq!(standing(&seen("running", old_has_ended), GOAL), GoalStatus::Reached);
+        assert_eq!(goal_status(&seen("running", old_has_ended), GOAL), GoalStatus::Reached);
     }
 
     #[test]
@@ -666,40 +703,40 @@ mod tests {
             seen
         };
         let one = waits(vec![task(1, 1, "running", true), task(2, 1, "starting", false)]);
-        assert_eq!(standing(&one, goal), GoalStatus::OnTheWay);
+        assert_eq!(goal_status(&one, goal), GoalStatus::InProgress);
         assert_eq!(summary(&one, goal), "1 of 2 tasks ready");
         let both = vec![task(1, 1, "running", true), task(2, 1, "running", true)];
-        assert_eq!(standing(&waits(both.clone()), goal), GoalStatus::Reached);
+        assert_eq!(goal_status(&waits(both.clone()), goal), GoalStatus::Reached);
         let mut too_many = both.clone();
         too_many.push(task(3, 1, "running", false));
-        assert_eq!(standing(&waits(too_many), goal), GoalStatus::OnTheWay, "scaled in");
+        assert_eq!(goal_status(&waits(too_many), goal), GoalStatus::InProgress, "scaled in");
         let mut canary = both;
         canary.push(task(1, 2, "starting", false));
-        assert_eq!(standing(&waits(canary), goal), GoalStatus::Reached);
+        assert_eq!(goal_status(&waits(canary), goal), GoalStatus::Reached);
     }
 
     #[test]
     fn one_off_task_exit_ends_the_wait_with_its_result() {
         let mut done = seen("completed", vec![task(1, 2, "completed", false)]);
         done.service.as_mut().unwrap().desired = 1;
-        assert_eq!(standing(&done, GOAL), GoalStatus::Reached);
+        assert_eq!(goal_status(&done, GOAL), GoalStatus::Reached);
         assert_eq!(reached("job", &done, GOAL), "job has completed: 1 task succeeded");
         let mut failed = task(1, 2, "failed", false);
         failed.detail = "exit code 3".into();
-        let GoalStatus::Stuck(why) = standing(&seen("failed", vec![failed]), GOAL) else {
+        let GoalStatus::Stuck(why) = goal_status(&seen("failed", vec![failed]), GOAL) else {
             panic!("a failure is no success");
         };
         assert!(why.contains("exit code 3"), "{why}");
         // One of two is done, and the other one is meant to stay.
         let mixed = vec![task(1, 2, "completed", false), task(2, 2, "running", true)];
-        assert_eq!(standing(&seen("running", mixed), GOAL), GoalStatus::Reached);
+        assert_eq!(goal_status(&seen("running", mixed), GOAL), GoalStatus::Reached);
     }
 
     #[test]
     fn service_without_tasks_is_not_reported_as_up() {
         let mut none = seen("running", Vec::new());
         none.service.as_mut().unwrap().desired = 0;
-        assert_eq!(standing(&none, GOAL), GoalStatus::Reached);
+        assert_eq!(goal_status(&none, GOAL), GoalStatus::Reached);
         assert_eq!(reached("web", &none, GOAL), "web has no tasks");
     }
 
@@ -708,20 +745,24 @@ mod tests {
         let both = vec![task(1, 2, "running", true), task(2, 2, "running", true)];
         let mut young = seen("running", both);
         young.service.as_mut().unwrap().stable_revision = 0;
-        assert_eq!(standing(&young, GOAL), GoalStatus::OnTheWay);
+        assert_eq!(goal_status(&young, GOAL), GoalStatus::InProgress);
         let health = Some(v1::HealthCheck::default());
         let spec = v1::ServiceSpec { health, ..v1::ServiceSpec::default() };
         young.service.as_mut().unwrap().spec = Some(spec);
-        assert_eq!(standing(&young, GOAL), GoalStatus::OnTheWay, "a check alone proves nothing");
+        assert_eq!(
+            goal_status(&young, GOAL),
+            GoalStatus::InProgress,
+            "a check alone proves nothing"
+        );
         young.service.as_mut().unwrap().stable_revision = 2;
-        assert_eq!(standing(&young, GOAL), GoalStatus::Reached);
+        assert_eq!(goal_status(&young, GOAL), GoalStatus::Reached);
     }
 
     #[test]
     fn crash_loop_reports_the_task_failure_reason() {
         let mut failed = task(1, 2, "failed", false);
         failed.detail = "exited with 1".into();
-        let GoalStatus::Stuck(why) = standing(&seen("crash-looping", vec![failed]), GOAL) else {
+        let GoalStatus::Stuck(why) = goal_status(&seen("crash-looping", vec![failed]), GOAL) else {
             panic!("not stuck");
         };
         assert!(why.contains("web.1: exited with 1"), "{why}");
@@ -731,9 +772,9 @@ mod tests {
     fn task_that_is_up_again_gets_a_chance_to_recover() {
         let status = |ready| {
             let task = v1::Task { restarts: Some(2), ..task(1, 2, "running", ready) };
-            standing(&seen("crash-looping", vec![task]), GOAL)
+            goal_status(&seen("crash-looping", vec![task]), GOAL)
         };
-        assert_eq!(status(true), GoalStatus::OnTheWay);
+        assert_eq!(status(true), GoalStatus::InProgress);
         assert!(matches!(status(false), GoalStatus::Stuck(_)));
     }
 
@@ -752,8 +793,8 @@ mod tests {
     #[test]
     fn a_deleted_service_is_gone_or_lost() {
         let gone = v1::WatchServiceResponse::default();
-        assert_eq!(standing(&gone, Goal::Gone), GoalStatus::Reached);
-        assert!(matches!(standing(&gone, GOAL), GoalStatus::Stuck(_)));
+        assert_eq!(goal_status(&gone, Goal::Gone), GoalStatus::Reached);
+        assert!(matches!(goal_status(&gone, GOAL), GoalStatus::Stuck(_)));
     }
 
     #[test]

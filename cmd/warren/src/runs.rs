@@ -13,7 +13,7 @@ use warren_wire::v1;
 /// How often a run is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a run may wait before the reason is shown. Most start sooner.
-const QUIET: Duration = Duration::from_secs(2);
+const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 /// How long polls may fail, which they do while a new leader is elected.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of `pre_start` steps. The result of the command doesn't depend on it.
@@ -32,14 +32,8 @@ pub fn has_ended(run: &v1::Run) -> bool {
 }
 
 pub async fn start(client: &Client, asked: v1::StartRunRequest) -> Result<v1::Run> {
-    Ok(client
-        .jobs()
-        .start_run(change(asked)?)
-        .await
-        .map_err(of_service)?
-        .into_inner()
-        .run
-        .unwrap_or_default())
+    let response = client.jobs().start_run(change(asked)?).await.map_err(of_service)?;
+    Ok(response.into_inner().run.unwrap_or_default())
 }
 
 pub async fn stop(client: &Client, run: &v1::Run) -> Result {
@@ -51,14 +45,8 @@ pub async fn stop(client: &Client, run: &v1::Run) -> Result {
 /// Reads a run, and keeps it alive if this client is attached to it.
 pub async fn get(client: &Client, name: &str, number: u32) -> Result<v1::Run> {
     let asked = v1::GetRunRequest { service_id: name.to_owned(), number, keep_alive: true };
-    Ok(client
-        .jobs()
-        .get_run(request(asked))
-        .await
-        .map_err(of_service)?
-        .into_inner()
-        .run
-        .unwrap_or_default())
+    let response = client.jobs().get_run(request(asked)).await.map_err(of_service)?;
+    Ok(response.into_inner().run.unwrap_or_default())
 }
 
 pub async fn list(client: &Client, name: &str) -> Result<Vec<v1::Run>> {
@@ -68,7 +56,7 @@ pub async fn list(client: &Client, name: &str) -> Result<Vec<v1::Run>> {
 
 /// Prints the number of a run that nobody waits for.
 pub fn detach(run: &v1::Run) -> Result {
-    let (name, number) = (&run.service, run.number);
+    let v1::Run { service: name, number, .. } = run;
     output::say(format_args!("`warren job logs {name} {number} --follow` shows its output"));
     output::line(number)
 }
@@ -96,22 +84,26 @@ pub async fn until(
     mut run: v1::Run,
     is_done: impl Fn(&v1::Run) -> bool,
 ) -> Result<v1::Run> {
-    let (begun, mut heard, mut said) =
-        (Instant::now(), Instant::now(), (String::new(), None::<Instant>));
+    let mut last_response = Instant::now();
+    let mut last_report = Instant::now();
+    let mut reported_detail = String::new();
+
     while !has_ended(&run) && !is_done(&run) {
-        if !run.detail.is_empty()
-            && run.detail != said.0
-            && said.1.unwrap_or(begun).elapsed() > QUIET
-        {
+        let has_new_detail = !run.detail.is_empty() && run.detail != reported_detail;
+        if has_new_detail && last_report.elapsed() > EXPLAIN_AFTER {
             output::say(format_args!("run {} of {}: {}", run.number, run.service, run.detail));
-            said = (run.detail.clone(), Some(Instant::now()));
+            reported_detail.clone_from(&run.detail);
+            last_report = Instant::now();
         }
+
         sleep(POLL_INTERVAL).await;
         match get(client, &run.service, run.number).await {
-            Ok(next) => (run, heard) = (next, Instant::now()),
-            Err(error) if error.exit == Exit::NotFound as u8 || heard.elapsed() > OUTAGE_MAX => {
-                return Err(error);
+            Ok(next) => {
+                run = next;
+                last_response = Instant::now();
             }
+            Err(error) if error.exit == Exit::NotFound as u8 => return Err(error),
+            Err(error) if last_response.elapsed() > OUTAGE_MAX => return Err(error),
             Err(_) => {}
         }
     }
@@ -140,38 +132,51 @@ pub async fn logs(
 /// Prints a run's output until it ends, and returns it as it ended. If the stream breaks, say because the leader
 /// changes, it resumes after the last line.
 pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v1::Run> {
-    let (mut seen_ns, mut was_followed) = (0, false);
+    let mut newest_ns = 0;
+    let mut was_followed = false;
     loop {
         run = until(client, run, |run| run.status == "running" && !was_followed).await?;
         if has_ended(&run) && run.exit_code.is_none() {
             return Ok(run);
         }
-        let (task_id, after, follow) = (run.task_id.clone(), seen_ns, !has_ended(&run));
+
+        let resume_ns = newest_ns;
+        let follow = !has_ended(&run);
         let asked = v1::LogsRequest {
-            task_id,
+            task_id: run.task_id.clone(),
             follow,
-            since_unix_ms: after / 1_000_000,
+            since_unix_ms: resume_ns / 1_000_000,
             ..Default::default()
         };
-        let mut is_lost = false;
-        let fresh = |log: &v1::LogsResponse| {
-            seen_ns = seen_ns.max(log.at_unix_ns);
-            let printed = if log.at_unix_ns > after { print(log) } else { Ok(()) };
-            // A closed pipe has another code: its reader has seen enough, and the run's result still matters.
-            printed.inspect_err(|error| is_lost = error.exit == Exit::Failed as u8)
+
+        let mut has_write_failed = false;
+        let print_new = |log: &v1::LogsResponse| {
+            newest_ns = newest_ns.max(log.at_unix_ns);
+            // The request only has millisecond precision, so lines can arrive twice.
+            if log.at_unix_ns <= resume_ns {
+                return Ok(());
+            }
+
+            let printed = print(log);
+            if let Err(error) = &printed {
+                // A closed pipe has another code: its reader has seen enough, and the run's result still matters.
+                has_write_failed = error.exit == Exit::Failed as u8;
+            }
+            printed
         };
-        match logs(client, asked, fresh).await {
+
+        match logs(client, asked, print_new).await {
             // Docker ends the stream when the container exits, even if its reader is behind, so read once more.
             Ok(()) if follow => was_followed = true,
             Ok(()) => {
-                if was_followed && seen_ns > after {
+                if was_followed && newest_ns > resume_ns {
                     output::say(
                         "warning: the run wrote faster than its log was read, so lines may be missing",
                     );
                 }
                 return Ok(run);
             }
-            Err(error) if is_lost => return Err(error),
+            Err(error) if has_write_failed => return Err(error),
             Err(error) if has_ended(&run) => {
                 output::say(format_args!("warning: {}", error.message));
                 return Ok(run);
@@ -196,6 +201,7 @@ pub async fn with_steps<T>(
         let _done = done.clone().drop_guard();
         work.await
     };
+
     let since = since.unwrap_or_else(Instant::now);
     let steps = async {
         let drained = async {
@@ -207,6 +213,7 @@ pub async fn with_steps<T>(
             () = drained => {}
         }
     };
+
     tokio::join!(work, steps).0
 }
 
@@ -218,24 +225,26 @@ async fn print_steps(
     done: &CancellationToken,
 ) -> Option<()> {
     let service = timeout(DRAIN_TIMEOUT, client.service(name)).await.ok()?.ok()?.service?;
-    let current = service.rollout.as_ref();
     // A queued update has a spec of its own.
-    if service.spec?.pre_start.is_empty() && current.is_none_or(|current| current.queued.is_none())
-    {
+    let has_queued = service.rollout.as_ref().is_some_and(|current| current.queued.is_some());
+    if service.spec?.pre_start.is_empty() && !has_queued {
         return None;
     }
-    let mut shown = 0;
+
+    let mut last_printed = 0;
     loop {
+        // Checked before listing, so that one more pass follows the end of the work.
         let is_last = done.is_cancelled();
         for run in list(client, name).await.unwrap_or_default() {
             // An earlier attempt of the rollout has left its runs behind.
-            let is_old =
-                has_ended(&run) && Duration::from_millis(run.age_ms) > since.elapsed() + QUIET;
+            let is_old = has_ended(&run)
+                && Duration::from_millis(run.age_ms) > since.elapsed() + EXPLAIN_AFTER;
             let is_step = rollout.map_or(!run.rollout_id.is_empty(), |id| id == run.rollout_id);
-            if !is_step || run.number <= shown || is_old {
+            if !is_step || run.number <= last_printed || is_old {
                 continue;
             }
-            shown = run.number;
+
+            last_printed = run.number;
             output::say(format_args!("{name}: running {}", run.cause));
             let print = |log: &v1::LogsResponse| {
                 output::say(format_args!("  | {}", String::from_utf8_lossy(&log.line)));
@@ -243,6 +252,7 @@ async fn print_steps(
             };
             follow(client, run, print).await.ok()?;
         }
+
         if is_last {
             return Some(());
         }

@@ -68,8 +68,8 @@ pub fn expanding(
 
     // Most commands have no short name in them, and shouldn't pay for another call.
     let mut names = of_project();
-    let mut words = leaf.ids().filter_map(|id| leaf.get_raw(id.as_str())).flatten();
-    if !words.any(|word| expand(&word.to_string_lossy(), &names).is_some()) {
+    let mut values = leaf.ids().filter_map(|id| leaf.get_raw(id.as_str())).flatten();
+    if !values.any(|value| expand(&value.to_string_lossy(), &names).is_some()) {
         return None;
     }
 
@@ -110,6 +110,7 @@ fn existing_names(client: &ClientArgs) -> Result<Vec<String>> {
         names.extend(listed.services.into_iter().filter_map(|service| Some(service.spec?.name)));
         Ok(())
     };
+
     block_on(async {
         tokio::time::timeout(LOOKUP_TIMEOUT, Box::pin(lookup)).await.unwrap_or(Ok(()))
     })?;

@@ -18,10 +18,13 @@ const TASKS_MAX: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Prints the output of the current tasks of a one-off service to standard error.
-pub async fn show(client: &Client, seen: &v1::WatchServiceResponse) {
-    let revision = seen.service.as_ref().map(|service| service.revision);
-    let current =
-        seen.tasks.iter().filter(|task| Some(task.revision) == revision && task.desired == "run");
+pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
+    let revision = snapshot.service.as_ref().map(|service| service.revision);
+    let current = snapshot
+        .tasks
+        .iter()
+        .filter(|task| Some(task.revision) == revision && task.desired == "run");
+
     let print = async {
         for task in current.take(TASKS_MAX) {
             let asked = v1::LogsRequest {
@@ -41,6 +44,7 @@ pub async fn show(client: &Client, seen: &v1::WatchServiceResponse) {
         }
         Ok::<_, tonic::Status>(())
     };
+
     if !matches!(tokio::time::timeout(TIMEOUT, print).await, Ok(Ok(()))) {
         output::say("warning: the output of the tasks is incomplete; see `warren service logs`");
     }
@@ -50,6 +54,7 @@ pub async fn show(client: &Client, seen: &v1::WatchServiceResponse) {
 pub async fn warn_of_kills(client: &Client, name: &str, begun: Instant) {
     let asked = v1::ListTasksRequest { service_id: name.to_owned(), ..Default::default() };
     let Ok(listed) = client.tasks().list_tasks(request(asked)).await else { return };
+
     let is_killed = |task: &&v1::Task| {
         task.phase == "stopped"
             && task.detail.starts_with("killed: ")
@@ -73,6 +78,7 @@ pub fn write_line(mut line: Vec<u8>, log: &v1::LogsResponse, raw: bool) -> Resul
     let is_escaped = !raw && (on_terminal || !line.is_empty());
     line.extend_from_slice(&written(&log.line, is_escaped));
     line.push(b'\n');
+
     if log.stderr {
         // Standard error of the task goes to standard error here.
         return Ok(std::io::stderr().lock().write_all(&line)?);

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Full};
 use nix::unistd::geteuid;
 use std::error::Error as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context as Waker, Poll};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -27,9 +27,9 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 /// relaxed timings.
 pub const ELECTION_MAX: Duration = Duration::from_secs(5);
 /// The initial retry delay, which doubles with each attempt.
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The maximum retry delay.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Name prefixes of read-only RPCs.
 const READS: [&str; 4] = ["Get", "List", "Explain", "Plan"];
 
@@ -114,32 +114,37 @@ impl Connection {
     }
 
     /// Retries a request until a manager responds.
-    async fn repeat(
+    async fn send_with_retries(
         self,
         request: Request<Body>,
         idempotency: Idempotency,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Response<Body>, Status> {
         let begun = Instant::now();
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
-        let (mut pause, mut unsure) = (PAUSE, false);
+
+        let mut backoff = BACKOFF_MIN;
+        let mut may_have_applied = false;
         loop {
             let copy = Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
             let status = match self.attempt(copy, idempotency).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
-            unsure |= !is_unchanged(&status);
-            if !may_retry(idempotency, &status) || begun.elapsed() + pause > patience {
-                let is_unknown = unsure && idempotency == Idempotency::HasId;
+
+            may_have_applied |= !is_unchanged(&status);
+            if !may_retry(idempotency, &status) || begun.elapsed() + backoff > timeout {
+                let is_unknown = may_have_applied && idempotency == Idempotency::HasId;
                 return Err(if is_unknown { unknown_outcome(&status) } else { status });
             }
-            if pause == PAUSE && patience == PATIENCE {
+
+            // Only announce the first retry, and only if the retries may go on for long.
+            if backoff == BACKOFF_MIN && timeout == PATIENCE {
                 output::say(retrying(&status));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
             self.switch().await;
         }
     }
@@ -151,14 +156,16 @@ impl Connection {
         idempotency: Idempotency,
     ) -> Result<Response<Body>, Status> {
         let response = self.send(request).await?;
-        let refused = Status::from_header_map(response.headers());
-        if idempotency == Idempotency::Unsafe || refused.is_some() {
+        let header_status = Status::from_header_map(response.headers());
+        if idempotency == Idempotency::Unsafe || header_status.is_some() {
             // The response may be a long stream, so it is not read here.
-            return match refused {
+            return match header_status {
                 Some(status) if !is_definitive(&status) => Err(status),
                 Some(_) | None => Ok(response),
             };
         }
+
+        // Buffer the response, so that the call can still be retried if its body breaks off.
         let (head, body) = response.into_parts();
         let body = body.collect().await?;
         let status = body.trailers().and_then(Status::from_header_map);
@@ -173,11 +180,11 @@ impl Connection {
 
 /// Whether the status comes from a manager that knows the outcome.
 fn is_definitive(status: &Status) -> bool {
-    let is_open = matches!(
+    let is_ambiguous = matches!(
         status.code(),
         Code::Unavailable | Code::Unknown | Code::DeadlineExceeded | Code::Cancelled
     );
-    !is_open && !is_disconnect(status)
+    !is_ambiguous && !is_disconnect(status)
 }
 
 /// Whether a request that got no response is certain to have had no effect.
@@ -216,17 +223,17 @@ impl Service<Request<Body>> for Connection {
     type Error = Status;
     type Future = BoxFuture<'static, Result<Response<Body>, Status>>;
 
-    fn poll_ready(&mut self, _: &mut Waker<'_>) -> Poll<Result<(), Status>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let idempotency = Idempotency::of(&request);
-        let patience = request.extensions().get::<Repeatable>().map(|Repeatable(time)| *time);
+        let timeout = request.extensions().get::<Repeatable>().map(|Repeatable(time)| *time);
         let connection = self.clone();
         Box::pin(async move {
-            match patience {
-                Some(patience) => connection.repeat(request, idempotency, patience).await,
+            match timeout {
+                Some(timeout) => connection.send_with_retries(request, idempotency, timeout).await,
                 None => connection.send(request).await,
             }
         })

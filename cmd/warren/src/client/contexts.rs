@@ -3,10 +3,10 @@
 use crate::error::{Error, Exit, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use warren_core::cluster::known_managers::KnownManager;
 
 /// The maximum file size, enough for hundreds of clusters with their certificates.
@@ -54,6 +54,7 @@ impl Contexts {
             Error::new(Exit::Failed, format!("cannot read {}: {why}", path.display()))
                 .hint("repair the file, or delete it and log in again")
         };
+
         match std::fs::metadata(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(Self::default());
@@ -64,6 +65,7 @@ impl Contexts {
             }
             Ok(_) => {}
         }
+
         let text = std::fs::read_to_string(&path).map_err(|error| refuse(error.to_string()))?;
         toml::from_str(&text).map_err(|error: toml::de::Error| refuse(error.to_string()))
     }
@@ -78,20 +80,8 @@ impl Contexts {
                 .hint("set HOME, or XDG_CONFIG_HOME")
         })?;
         let text = toml::to_string(self).map_err(anyhow::Error::new)?;
-        let written = || -> std::io::Result<()> {
-            if let Some(directory) = path.parent() {
-                std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            }
-            // Concurrent commands must not write to the same temporary file.
-            let draft = path.with_extension(format!("{}.new", std::process::id()));
-            let mut options = OpenOptions::new();
-            let mut file: File =
-                options.write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&draft, &path)
-        };
-        written().map_err(|error| {
+
+        write_private(&path, &text).map_err(|error| {
             Error::new(Exit::Failed, format!("cannot write {}: {error}", path.display()))
         })
     }
@@ -122,6 +112,21 @@ impl Contexts {
             }
         })
     }
+}
+
+/// Atomically replaces a file with one that only the user can read.
+fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+    if let Some(directory) = path.parent() {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    }
+
+    // Concurrent commands must not write to the same temporary file.
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&temporary, path)
 }
 
 /// The path of the file.

@@ -30,14 +30,16 @@ pub enum Managers {
 pub async fn of_login(context: &Context) -> Result<Channel> {
     let ca = from_pem(&context.authority)
         .map_err(|error| Error::new(Exit::Failed, error).hint("log in again: `warren login`"))?;
-    let nobody = watch::channel(None).1;
-    let discovery = ask_managers(&context.managers, &ca, &nobody, &context.reached_at).await;
+    let no_credentials = watch::channel(None).1;
+    let discovery =
+        ask_managers(&context.managers, &ca, &no_credentials, &context.reached_at).await;
+
     let trusted = match discovery.conclusion {
         Conclusion::Changed { managers, .. } => {
             let ca = discovery.ca.map_or_else(|| context.authority.clone(), |ca| to_pem(&ca));
-            let now = Context { managers, authority: ca, ..context.clone() };
-            if now != *context
-                && let Err(failure) = Contexts::update(context, &now)
+            let updated = Context { managers, authority: ca, ..context.clone() };
+            if updated != *context
+                && let Err(failure) = Contexts::update(context, &updated)
             {
                 // In a pipeline, the file may be read-only. This command does not need it any more.
                 output::say(format_args!(
@@ -45,7 +47,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
                     failure.message
                 ));
             }
-            now
+            updated
         }
         // Without a leader, no manager can say more. `--stale` shows what the managers know.
         Conclusion::Unchanged => context.clone(),
@@ -58,13 +60,16 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
             ));
         }
     };
+
     if let Some(channel) = first_trusted(discovery.channels, &trusted.managers) {
         return Ok(channel);
     }
+
+    // Discovery left no connection to a trusted manager, so dial each known address.
     let mut why = discovery.failures.join("; ");
     let addresses = trusted.managers.iter().map(|manager| &manager.address);
     for address in addresses.chain(&trusted.reached_at) {
-        match connect_known(address, &trusted.managers, nobody.clone()).await {
+        match connect_known(address, &trusted.managers, no_credentials.clone()).await {
             Ok((_, channel)) => return Ok(channel),
             Err(error) => why = error.to_string(),
         }

@@ -108,9 +108,10 @@ impl ClientArgs {
     /// # Errors
     /// Nothing is listening on the socket. The error says what to do.
     pub async fn connect(&self) -> Result<Client> {
-        if let Some(context) = self.chosen()? {
+        if let Some(context) = self.selected_context()? {
             return self.connect_to(&context).await;
         }
+
         let path = self.socket();
         match channel::connect(&Target::Unix(path.clone())).await {
             Ok(channel) => {
@@ -118,7 +119,7 @@ impl ClientArgs {
                 let connection = Connection::new(channel, Managers::Node(data_dir));
                 Ok(Client { connection, auth: Auth::default(), age: None })
             }
-            Err(error) => match self.worker() {
+            Err(error) => match self.worker_error() {
                 Some(failure) => Err(failure),
                 None => Err(unreachable(&path, &error)),
             },
@@ -129,7 +130,7 @@ impl ClientArgs {
 impl ClientArgs {
     /// The login to use. `None` for the node of this machine. A named login comes first, then a named socket or data
     /// directory, and then the login of `warren context use`.
-    fn chosen(&self) -> Result<Option<Context>> {
+    fn selected_context(&self) -> Result<Option<Context>> {
         if let Some(name) = &self.context {
             return Contexts::load()?.named(name).cloned().map(Some);
         }
@@ -157,7 +158,7 @@ impl ClientArgs {
     /// # Errors
     /// The saved logins or the data directory can't be read.
     pub fn local_node(&self) -> Result<Option<String>> {
-        if self.chosen()?.is_some() {
+        if self.selected_context()?.is_some() {
             return Ok(None);
         }
         let socket = self.socket();
@@ -166,7 +167,7 @@ impl ClientArgs {
     }
 
     /// The error if the data directory belongs to a running worker, which doesn't serve the API.
-    fn worker(&self) -> Option<Error> {
+    fn worker_error(&self) -> Option<Error> {
         if self.socket.is_some() {
             return None;
         }
@@ -185,6 +186,7 @@ fn unreachable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error 
     let mut chain = std::iter::successors(Some(error), |error| (*error).source());
     let io = chain.find_map(|error| error.downcast_ref::<std::io::Error>());
     let shown = path.display();
+
     let (why, hint) = match io.map(std::io::Error::kind) {
         Some(ErrorKind::NotFound) => (
             format!("Warren is not running here: there is no socket {shown}"),
@@ -323,9 +325,9 @@ impl Client {
 /// The error of a call that named an object. If the object does not exist, the error has the hint.
 fn not_found_hint(status: tonic::Status, hint: &str) -> Error {
     let failure = Error::from(status);
-    let says_more = !failure.hint.is_empty()
-        || ["did you mean", "`warren "].iter().any(|way| failure.message.contains(way));
-    if failure.exit != Exit::NotFound as u8 || says_more {
+    let has_advice = !failure.hint.is_empty()
+        || ["did you mean", "`warren "].iter().any(|marker| failure.message.contains(marker));
+    if failure.exit != Exit::NotFound as u8 || has_advice {
         return failure;
     }
     failure.hint(hint)
@@ -395,9 +397,9 @@ pub fn change<T>(message: T) -> Result<tonic::Request<T>> {
 /// The known name that the user probably meant with `wrong`.
 pub fn suggest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     // One typo in three letters is allowed. With more, it is another name.
-    let slips_max = (wrong.chars().count() / 3).max(1);
-    let slips = |name: &&str| strsim::damerau_levenshtein(wrong, name);
-    known.filter(|name| slips(name) <= slips_max).min_by_key(slips)
+    let distance_max = (wrong.chars().count() / 3).max(1);
+    let distance = |name: &&str| strsim::damerau_levenshtein(wrong, name);
+    known.filter(|name| distance(name) <= distance_max).min_by_key(distance)
 }
 
 #[cfg(test)]

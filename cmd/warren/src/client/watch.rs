@@ -11,7 +11,7 @@ use warren_wire::v1;
 
 /// The delay before the watch reconnects. It is short compared with a change of leader, and long enough to avoid a busy
 /// loop.
-const PAUSE: Duration = Duration::from_millis(300);
+const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 /// How long a manager may take to start responding.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -72,13 +72,13 @@ pub struct Watch<'a, R: Watched> {
     pub request: R,
     stream: Option<Streaming<R::Seen>>,
     /// Since when no manager has been reachable.
-    lost: Option<Instant>,
+    disconnected_at: Option<Instant>,
 }
 
 impl Client {
     /// Starts a watch.
     pub fn watch<R: Watched>(&self, request: R) -> Watch<'_, R> {
-        Watch { client: self, request, stream: None, lost: None }
+        Watch { client: self, request, stream: None, disconnected_at: None }
     }
 }
 
@@ -89,26 +89,29 @@ impl<R: Watched> Watch<'_, R> {
     /// The cluster refuses the request, or no manager has responded for [`PATIENCE`].
     pub async fn next(&mut self) -> Result<Update<R::Seen>> {
         loop {
-            if self.lost.is_some() {
-                sleep(PAUSE).await;
+            if self.disconnected_at.is_some() {
+                sleep(RECONNECT_DELAY).await;
                 self.client.connection.switch().await;
             }
+
             let status = match self.message().await {
                 Ok(seen) => {
-                    self.lost = None;
+                    self.disconnected_at = None;
                     return Ok(Update::Seen(seen));
                 }
                 Err(status) => status,
             };
+
             self.stream = None;
             if is_final(&status) {
                 return Err(of_service(status));
             }
-            let Some(lost) = self.lost else {
-                self.lost = Some(Instant::now());
+
+            let Some(disconnected_at) = self.disconnected_at else {
+                self.disconnected_at = Some(Instant::now());
                 return Ok(Update::Lost(retrying(&status)));
             };
-            if lost.elapsed() > PATIENCE {
+            if disconnected_at.elapsed() > PATIENCE {
                 let time = output::duration(PATIENCE);
                 let why = format!("no manager has responded for {time}: {}", status.message());
                 return Err(Error::new(Exit::Unreachable, why));

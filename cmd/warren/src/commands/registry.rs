@@ -52,7 +52,7 @@ impl Run for Login {
             std::io::stdin().take(1 << 20).read_to_string(&mut password)?;
             password.truncate(password.trim_end_matches(['\r', '\n']).len());
         } else if std::io::stdin().is_terminal() {
-            password.push_str(&passphrase::ask("Password: ")?);
+            password.push_str(&passphrase::prompt_hidden("Password: ")?);
         } else {
             return Err(Error::usage("there is no terminal to ask for the password")
                 .hint("pipe it in, and add --password-stdin"));

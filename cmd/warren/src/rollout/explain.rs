@@ -27,7 +27,7 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
 
     if !rollout.verdict.is_empty() {
         text += &format!("; {}", rollout.verdict);
-        for flag in rollout.analysis.iter().flat_map(|seen| &seen.flags) {
+        for flag in rollout.analysis.iter().flat_map(|analysis| &analysis.flags) {
             text += &format!("; flagged: {flag}");
         }
     }
@@ -37,18 +37,18 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
 /// What an accepted version was seen to do. Unlike [`acceptance`], it leaves out a comparison that didn't happen.
 pub fn checks(rollout: &v1::Rollout) -> String {
     let mut checks = vec![rollout.smoke_test.clone()];
-    if let Some(seen) = &rollout.analysis {
-        if seen.new_requests >= REQUESTS_MIN {
+    if let Some(analysis) = &rollout.analysis {
+        if analysis.new_requests >= REQUESTS_MIN {
             checks.push(rollout.verdict.clone());
-        } else if seen.new_errors > 0 {
+        } else if analysis.new_errors > 0 {
             checks.push(format!(
                 "{} of {} {}s failed",
-                seen.new_errors,
-                seen.new_requests,
-                seen.unit()
+                analysis.new_errors,
+                analysis.new_requests,
+                analysis.unit()
             ));
         }
-        checks.extend(seen.flags.iter().map(|flag| format!("flagged: {flag}")));
+        checks.extend(analysis.flags.iter().map(|flag| format!("flagged: {flag}")));
     }
     checks.retain(|check| !check.is_empty());
     checks.join("; ")
@@ -108,29 +108,31 @@ fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
 /// A table of both versions' requests, if they caused a rollback.
 pub fn figures(rollout: &v1::Rollout) -> Option<String> {
     let is_cause = matches!(rollout.trigger.as_str(), "error_rate" | "latency");
-    let seen = rollout.analysis.as_ref().filter(|_| is_cause)?;
-    let (old, new) = (seen.stable_figures?, seen.new_figures.filter(|new| new.requests > 0)?);
-    let row = |name: &str, [old, new]: [String; 2]| format!("\n    {name:<18}{old:<14}{new}");
-    let count = |part: fn(&v1::RequestFigures) -> u64| {
-        [old, new].map(|it| format!("{} of {}", part(&it), it.requests))
-    };
-    let time = |part: fn(&v1::RequestFigures) -> Option<u64>| {
-        [old, new].map(|it| {
-            part(&it).map_or_else(|| "-".to_owned(), |us| latency(Duration::from_micros(us)))
-        })
-    };
-    let (mut errors, mut rejected) = (count(|it| it.errors), count(|it| it.rejected));
-    match seen.status {
+    if !is_cause {
+        return None;
+    }
+    let analysis = rollout.analysis.as_ref()?;
+    let old = analysis.stable_figures?;
+    let new = analysis.new_figures.filter(|new| new.requests > 0)?;
+    let both = [old, new];
+
+    let mut errors = both.map(|side| format!("{} of {}", side.errors, side.requests));
+    let mut rejected = both.map(|side| format!("{} of {}", side.rejected, side.requests));
+    match analysis.status {
         0 => {}
         status @ 500.. => errors[1] += &format!(" ({status})"),
         status => rejected[1] += &format!(" ({status})"),
     }
-    let (from, to) = (format!("v{}", rollout.from_revision), format!("v{}", rollout.to_revision));
-    let subject = if seen.endpoint.is_empty() {
-        format!("All {}s", seen.unit())
+
+    let from = format!("v{}", rollout.from_revision);
+    let to = format!("v{}", rollout.to_revision);
+    let subject = if analysis.endpoint.is_empty() {
+        format!("All {}s", analysis.unit())
     } else {
-        seen.endpoint.clone()
+        analysis.endpoint.clone()
     };
+
+    let row = |name: &str, [old, new]: [String; 2]| format!("\n    {name:<18}{old:<14}{new}");
     let mut table =
         format!("  {subject}, on {from} ({}) and {to} ({})", rollout.from_image, rollout.to_image);
     table += &row("", [from, to]);
@@ -138,9 +140,13 @@ pub fn figures(rollout: &v1::Rollout) -> Option<String> {
     if old.rejected + new.rejected > 0 {
         table += &row("4xx and redirects", rejected);
     }
-    table += &row("median latency", time(|it| it.median_us));
-    table += &row("p95 latency", time(|it| it.p95_us));
+    table += &row("median latency", both.map(|side| latency_cell(side.median_us)));
+    table += &row("p95 latency", both.map(|side| latency_cell(side.p95_us)));
     Some(table)
+}
+
+fn latency_cell(micros: Option<u64>) -> String {
+    micros.map_or_else(|| "-".to_owned(), |micros| latency(Duration::from_micros(micros)))
 }
 
 /// The [last output](last_output) of the new version, if its tasks were to blame for a rollback.
@@ -148,14 +154,15 @@ pub async fn blamed_output(client: &Client, rollout: &v1::Rollout) -> Option<Str
     if !matches!(rollout.trigger.as_str(), "error_rate" | "latency" | "health_check") {
         return None;
     }
-    last_output(client, (&rollout.service, rollout.to_revision), rollout.started_unix_ms).await
+    last_output(client, &rollout.service, rollout.to_revision, rollout.started_unix_ms).await
 }
 
 /// The last lines of the revision's task that last wrote to standard error, or else to standard output. `None` if the
 /// tasks have no output, or the caller may not read it.
 pub async fn last_output(
     client: &Client,
-    (service, revision): (&str, u32),
+    service: &str,
+    revision: u32,
     since_unix_ms: u64,
 ) -> Option<String> {
     let request = v1::LogsRequest {
@@ -166,26 +173,26 @@ pub async fn last_output(
         node_timeout_ms: 8_000,
         ..v1::LogsRequest::default()
     };
+
+    // Whatever has arrived before an error or the timeout is still worth showing.
     let mut logs = Vec::new();
     let read = async {
-        let mut stream = client.tasks().logs(request).await.ok()?.into_inner();
-        loop {
-            logs.push(stream.message().await.ok()??);
+        let Ok(response) = client.tasks().logs(request).await else { return };
+        let mut stream = response.into_inner();
+        while let Ok(Some(log)) = stream.message().await {
+            logs.push(log);
         }
     };
-    let _: Result<Option<()>, _> = timeout(LOGS_TIMEOUT, read).await;
+    let _ = timeout(LOGS_TIMEOUT, read).await;
     logs.retain(|log| log.problem.is_empty());
+
     let last = logs.iter().max_by_key(|log| (log.stderr, log.at_unix_ns))?;
-    let lines = logs.iter().filter(|log| log.task_id == last.task_id).map(|log| {
+    let mut text = format!("  Last output of {} (v{}):", last.task, last.revision);
+    for log in logs.iter().filter(|log| log.task_id == last.task_id) {
         let line: String = String::from_utf8_lossy(&log.line).chars().take(LINE_MAX).collect();
-        format!("\n    {}", safe_text::line(&line))
-    });
-    Some(format!(
-        "  Last output of {} (v{}):{}",
-        last.task,
-        last.revision,
-        lines.collect::<String>()
-    ))
+        text += &format!("\n    {}", safe_text::line(&line));
+    }
+    Some(text)
 }
 
 #[cfg(test)]

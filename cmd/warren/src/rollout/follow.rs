@@ -67,19 +67,20 @@ const TICK: Duration = Duration::from_secs(1);
 pub async fn follow(
     client: &Client,
     name: &str,
-    aim: &AwaitedRollout,
+    awaited: &AwaitedRollout,
     show: Show,
     wait: &WaitArgs,
 ) -> Result {
     if wait.detach {
-        output::say(format_args!("{name}: the rollout continues; {}", again(name)));
+        output::say(format_args!("{name}: the rollout continues; {}", watch_hint(name)));
         return Ok(());
     }
+
     let mut screen = Screen::new(show);
-    let ended = Box::pin(until_end(client, name, aim, wait, &mut screen));
+    let ended = Box::pin(until_end(client, name, awaited, wait, &mut screen));
     let end = tokio::select! {
-        end = crate::runs::with_steps(client, name, Some(&aim.id), wait.begun, ended) => end,
-        () = passed(wait.left()) => {
+        end = crate::runs::with_steps(client, name, Some(&awaited.id), wait.begun, ended) => end,
+        () = expire_after(wait.left()) => {
             let time = output::duration(wait.wait_timeout.unwrap_or_default());
             Err(stopped_waiting(name, &screen, &format!("not done after {time}")))
         }
@@ -87,33 +88,38 @@ pub async fn follow(
     };
     screen.end();
     let end = end?;
-    match verdict(&end, aim) {
-        Ok(line) => {
-            if show == Show::Talk && end.outcome == "completed" {
-                let service = client.service(name).await?.service.unwrap_or_default();
-                check_working(client, name, &service).await?;
-            }
-            output::say(line);
-        }
-        Err(mut failure) => {
-            let last_output = explain::blamed_output(client, &end).await;
-            for part in explain::figures(&end).into_iter().chain(last_output) {
-                failure.message += &format!("\n{part}");
-            }
-            return Err(failure);
-        }
+
+    let line = match verdict(&end, awaited) {
+        Ok(line) => line,
+        Err(error) => return Err(with_evidence(client, &end, error).await),
+    };
+    if show == Show::Talk && end.outcome == "completed" {
+        let service = client.service(name).await?.service.unwrap_or_default();
+        check_working(client, name, &service).await?;
     }
+    output::say(line);
     Ok(())
 }
 
-async fn passed(timeout: Option<Duration>) {
+/// Adds the request figures and the task output that explain a rollback.
+async fn with_evidence(client: &Client, rollout: &v1::Rollout, mut error: Error) -> Error {
+    if let Some(figures) = explain::figures(rollout) {
+        error.message += &format!("\n{figures}");
+    }
+    if let Some(output) = explain::blamed_output(client, rollout).await {
+        error.message += &format!("\n{output}");
+    }
+    error
+}
+
+async fn expire_after(timeout: Option<Duration>) {
     match timeout {
         Some(timeout) => sleep(timeout).await,
         None => std::future::pending().await,
     }
 }
 
-fn again(name: &str) -> String {
+fn watch_hint(name: &str) -> String {
     format!("see it with `warren rollout watch {name}`")
 }
 
@@ -121,52 +127,53 @@ fn stopped_waiting(name: &str, screen: &Screen, why: &str) -> Error {
     let unfinished = |how: &str| Error::new(Exit::Unfinished, format!("{name}: {why}; {how}"));
     let Some(last) = &screen.last else {
         // A rollback would undo the rollout that is in progress, which may be somebody else's.
-        let shown = format!("`warren rollout status {name}` shows what it waits for");
-        return unfinished("it has not started").hint(format!("it starts when it can; {shown}"));
+        let status_hint = format!("`warren rollout status {name}` shows what it waits for");
+        return unfinished("it has not started")
+            .hint(format!("it starts when it can; {status_hint}"));
     };
+
     let (what, instead) = if is_rolling_back(last) {
         let now = format!("`warren service rollback {name} --now`");
         ("the rollback", format!("move all traffic back at once with {now}"))
     } else {
         ("the rollout", format!("undo it with `warren service rollback {name}`"))
     };
-    unfinished(&super::brief(last)).hint(format!("{what} continues; {}, {instead}", again(name)))
+    unfinished(&super::brief(last))
+        .hint(format!("{what} continues; {}, {instead}", watch_hint(name)))
 }
 
 /// Watches the expected rollout until it ends.
 async fn until_end(
     client: &Client,
     name: &str,
-    aim: &AwaitedRollout,
+    awaited: &AwaitedRollout,
     wait: &WaitArgs,
     screen: &mut Screen,
 ) -> Result<v1::Rollout> {
-    let (service_id, rollout_id) = (name.to_owned(), aim.id.clone());
-    let mut watch = client.watch(v1::WatchRolloutRequest { service_id, rollout_id });
+    let request =
+        v1::WatchRolloutRequest { service_id: name.to_owned(), rollout_id: awaited.id.clone() };
+    let mut watch = client.watch(request);
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_connected = false;
     let mut log = MigrationLog::default();
+
     loop {
+        // A tick cancels `watch.next()`, which would restart a reconnect.
         let update = tokio::select! {
             update = watch.next() => update,
             _ = tick.tick(), if is_connected && screen.show != Show::Json => {
                 if let Some(last) = &screen.last {
                     log.update(client, last).await;
                 }
-                if screen.shown.is_none() {
-                    screen.age()?;
-                } else if let Ok(Ok(seen)) = timeout(TICK, one(client, name)).await
-                    && seen.id == aim.id
-                {
-                    screen.show(&seen)?;
-                }
+                screen.refresh(client, name, &awaited.id).await?;
                 continue;
             }
         };
         is_connected = matches!(update, Ok(Update::Seen(_)));
-        let seen = match update {
-            Ok(Update::Seen(seen)) => seen.rollout,
+
+        let rollout = match update {
+            Ok(Update::Seen(rollout)) => rollout.rollout,
             Ok(Update::Lost(why)) => {
                 screen.note(format!("{name}: {why}"));
                 continue;
@@ -175,22 +182,24 @@ async fn until_end(
             Err(failure) if failure.exit == Exit::NotFound as u8 => None,
             Err(failure) if failure.exit == Exit::Unreachable as u8 => {
                 let message = format!("{name}: {}", failure.message);
-                let hint = format!("the rollout continues; {}", again(name));
+                let hint = format!("the rollout continues; {}", watch_hint(name));
                 return Err(Error { message, hint, ..failure });
             }
             Err(failure) => return Err(failure),
         };
-        let awaits_probation =
-            wait.wait_probation && seen.as_ref().is_some_and(|seen| seen.probation.is_some());
-        match standing(name, seen, aim, screen.show == Show::Talk && !awaits_probation) {
-            AwaitedStatus::Queued(before) => screen.before(&before),
-            AwaitedStatus::InProgress(seen) => {
+
+        let awaits_probation = wait.wait_probation
+            && rollout.as_ref().is_some_and(|rollout| rollout.probation.is_some());
+        let ends_early = screen.show == Show::Talk && !awaits_probation;
+        match awaited_status(name, rollout, awaited, ends_early) {
+            AwaitedStatus::Queued(current) => screen.show_queued(&current),
+            AwaitedStatus::InProgress(rollout) => {
                 if screen.show == Show::Talk
-                    && let Some(error) = migration::held(client, &seen).await
+                    && let Some(error) = migration::held(client, &rollout).await
                 {
                     return Err(error);
                 }
-                screen.show(&seen)?;
+                screen.show(&rollout)?;
             }
             AwaitedStatus::Ended(end) => {
                 // A rollout that was dropped or deleted has nothing to show.
@@ -246,54 +255,57 @@ enum AwaitedStatus {
 
 /// Evaluates a message about the rollouts of the service `name`. It has no rollout if the service was deleted. With
 /// `early`, the rollout counts as ended once its outcome is certain.
-fn standing(
+fn awaited_status(
     name: &str,
-    seen: Option<v1::Rollout>,
-    aim: &AwaitedRollout,
+    rollout: Option<v1::Rollout>,
+    awaited: &AwaitedRollout,
     early: bool,
 ) -> AwaitedStatus {
-    let Some(mut seen) = seen.map(Box::new) else {
+    let Some(mut rollout) = rollout.map(Box::new) else {
         return AwaitedStatus::Ended(Box::new(v1::Rollout {
-            id: aim.id.clone(),
+            id: awaited.id.clone(),
             service: name.to_owned(),
             outcome: "cancelled".into(),
             reason: "the service was deleted".into(),
             ..v1::Rollout::default()
         }));
     };
-    if seen.id != aim.id {
-        let waits = seen.queued.as_ref().is_some_and(|queued| queued.id == aim.id);
-        return if waits {
-            AwaitedStatus::Queued(seen)
+
+    if rollout.id != awaited.id {
+        let is_queued = rollout.queued.as_ref().is_some_and(|queued| queued.id == awaited.id);
+        return if is_queued {
+            AwaitedStatus::Queued(rollout)
         } else {
-            AwaitedStatus::Ended(dropped(&seen, aim))
+            AwaitedStatus::Ended(dropped(&rollout, awaited))
         };
     }
-    if seen.outcome.is_empty() && early {
-        seen.outcome.clone_from(&seen.expected_outcome);
+
+    if rollout.outcome.is_empty() && early {
+        rollout.outcome.clone_from(&rollout.expected_outcome);
     }
-    let is_held = early && seen.action_needed == "advance";
-    let is_over =
-        is_held || !seen.outcome.is_empty() || aim.step.is_some_and(|step| has_passed(&seen, step));
-    if is_over { AwaitedStatus::Ended(seen) } else { AwaitedStatus::InProgress(seen) }
+    let is_held = early && rollout.action_needed == "advance";
+    let is_over = is_held
+        || !rollout.outcome.is_empty()
+        || awaited.step.is_some_and(|step| has_passed(&rollout, step));
+    if is_over { AwaitedStatus::Ended(rollout) } else { AwaitedStatus::InProgress(rollout) }
 }
 
 /// Whether a rollout in progress has passed a step. This includes the time in which it only waits for an approval.
-fn has_passed(seen: &v1::Rollout, step: u32) -> bool {
-    let is_asking = seen.phase == "gating" && !seen.approval_wanted.is_empty();
-    !is_rolling_back(seen) && (seen.step > step || (seen.step == step && is_asking))
+fn has_passed(rollout: &v1::Rollout, step: u32) -> bool {
+    let awaits_approval = rollout.phase == "gating" && !rollout.approval_wanted.is_empty();
+    !is_rolling_back(rollout) && (rollout.step > step || (rollout.step == step && awaits_approval))
 }
 
-/// The outcome of a queued update that was dropped before its rollout started. `seen` is the rollout that took its
+/// The outcome of a queued update that was dropped before its rollout started. `rollout` is the rollout that took its
 /// place.
-fn dropped(seen: &v1::Rollout, aim: &AwaitedRollout) -> Box<v1::Rollout> {
-    let told = seen.timeline.iter().rev().find(|moment| moment.action == "unqueued");
-    let why = told.map(|moment| view::by(moment, &moment.text));
+fn dropped(rollout: &v1::Rollout, awaited: &AwaitedRollout) -> Box<v1::Rollout> {
+    let event = rollout.timeline.iter().rev().find(|moment| moment.action == "unqueued");
+    let why = event.map(|moment| view::by(moment, &moment.text));
     Box::new(v1::Rollout {
-        id: aim.id.clone(),
-        service: seen.service.clone(),
+        id: awaited.id.clone(),
+        service: rollout.service.clone(),
         outcome: DROPPED.into(),
-        reason: why.unwrap_or_else(|| format!("rollout {} took its place", seen.id)),
+        reason: why.unwrap_or_else(|| format!("rollout {} took its place", rollout.id)),
         ..v1::Rollout::default()
     })
 }
@@ -302,17 +314,22 @@ fn dropped(seen: &v1::Rollout, aim: &AwaitedRollout) -> Box<v1::Rollout> {
 const DROPPED: &str = "dropped";
 
 /// Turns the end of a rollout into the result of the command that waited for it.
-fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
-    let (name, after) = (&end.service, span(end.duration_ms));
+fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
+    let name = &end.service;
+
+    // The wait can end before the rollout does.
     if end.outcome.is_empty() && end.action_needed == "advance" {
         return Ok(format!(
             "{name}: {}; continue with `warren service update {name} --advance finished`",
             super::brief(end)
         ));
     }
-    if let Some(step) = aim.step.filter(|_| end.outcome.is_empty()) {
+    if end.outcome.is_empty()
+        && let Some(step) = awaited.step
+    {
         return Ok(format!("{name}: step {step} is over; {}", super::brief(end)));
     }
+
     if end.outcome == "completed" && end.phase == "probation" && !end.reason.is_empty() {
         return Err(explain::probation_error(end, &end.reason));
     }
@@ -322,23 +339,38 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
         "rolled-back" | "cancelled" => end.from_revision,
         _ => 0,
     };
-    let wanted = if aim.revision == 0 { end.to_revision } else { aim.revision };
+    let wanted = if awaited.revision == 0 { end.to_revision } else { awaited.revision };
     if reached != 0 && reached == wanted {
-        return Ok(match end.outcome.as_str() {
-            "cancelled" => format!("{name}: {} was cancelled before anything changed", end.id),
-            _ => format!(
-                "{name}: v{reached} ({}) is live after {after}{}{}{}",
-                image(if reached == end.to_revision { &end.to_image } else { &end.from_image }),
-                explain::acceptance(end),
-                kept(end, reached),
-                explain::probation(end.probation.iter())
-            ),
-        });
+        Ok(success_message(end, reached))
+    } else {
+        Err(outcome_error(end, reached))
     }
+}
+
+/// The last line about a rollout that has left its service on the wanted revision, `reached`.
+fn success_message(end: &v1::Rollout, reached: u32) -> String {
+    let name = &end.service;
+    if end.outcome == "cancelled" {
+        return format!("{name}: {} was cancelled before anything changed", end.id);
+    }
+
+    let image = image(if reached == end.to_revision { &end.to_image } else { &end.from_image });
+    let after = span(end.duration_ms);
+    let acceptance = explain::acceptance(end);
+    let kept = kept(end, reached);
+    let probation = explain::probation(end.probation.iter());
+    format!("{name}: v{reached} ({image}) is live after {after}{acceptance}{kept}{probation}")
+}
+
+/// The error for any other outcome. `reached` is 0 if that outcome doesn't determine the service's revision.
+fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
+    let name = &end.service;
+    let after = span(end.duration_ms);
     let rollout = match end.to_revision {
         0 => format!("rollout {}", end.id),
         _ => format!("the rollout {}", versions(end)),
     };
+
     let (exit, what) = match end.outcome.as_str() {
         "rolled-back" => (Exit::RolledBack, format!("{rollout} was rolled back after {after}")),
         "superseded" | "cancelled" => (Exit::Superseded, format!("{rollout} was {}", end.outcome)),
@@ -348,6 +380,7 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
     };
     let reason = if end.reason.is_empty() { String::new() } else { format!(": {}", end.reason) };
     let kept = kept(end, reached);
+
     let mut hint = format!("`warren rollout timeline {name}` shows what happened");
     if exit == Exit::RolledBack {
         hint += &format!("; `warren rollout retry {name}` tries again");
@@ -355,7 +388,7 @@ fn verdict(end: &v1::Rollout, aim: &AwaitedRollout) -> Result<String> {
             hint += &format!("; {advice}");
         }
     }
-    Err(Error::new(exit, format!("{name}: {what}{reason}{kept}")).hint(hint))
+    Error::new(exit, format!("{name}: {what}{reason}{kept}")).hint(hint)
 }
 
 /// Mentions the tasks that still run without traffic, if the command does not wait for their end.
@@ -376,41 +409,60 @@ fn kept(end: &v1::Rollout, reached: u32) -> String {
 /// The display of a rollout, and its last observed state.
 struct Screen {
     show: Show,
-    shown: Option<ProgressLines>,
+    live: Option<ProgressLines>,
     log: view::Log,
     last: Option<v1::Rollout>,
     /// The last message about what the rollout waits for before it can begin.
-    waited: String,
+    queue_message: String,
 }
 
 impl Screen {
     fn new(show: Show) -> Self {
-        let live = match show {
+        let is_live = match show {
             Show::Talk => output::live(),
             Show::Data => output::live() && std::io::stdout().is_terminal(),
             Show::Json => false,
         };
-        let (shown, log) = (live.then(ProgressLines::new), view::Log::new(output::is_verbose()));
-        Self { show, shown, log, last: None, waited: String::new() }
+        let live = is_live.then(ProgressLines::new);
+        let log = view::Log::new(output::is_verbose());
+        Self { show, live, log, last: None, queue_message: String::new() }
     }
 
     /// Prints what a queued update is waiting for, once for each change.
-    fn before(&mut self, seen: &v1::Rollout) {
-        let Some(queued) = seen.queued.as_ref().filter(|_| seen.outcome.is_empty()) else { return };
-        let (name, id, brief) = (&seen.service, &seen.id, super::brief(seen));
+    fn show_queued(&mut self, current: &v1::Rollout) {
+        let Some(queued) = &current.queued else { return };
+        if !current.outcome.is_empty() {
+            return;
+        }
+
+        let v1::Rollout { service: name, id, .. } = current;
+        let brief = super::brief(current);
         let text = format!("{name}: {} waits for the end of {id}: {brief}", queued.id);
-        if text != self.waited && self.show != Show::Json {
+        if text != self.queue_message && self.show != Show::Json {
             self.note(text.clone());
-            self.waited = text;
+            self.queue_message = text;
         }
     }
 
     /// Prints a message about the command itself.
     fn note(&mut self, text: String) {
-        match &mut self.shown {
-            Some(shown) => shown.show(vec![text]),
+        match &mut self.live {
+            Some(live) => live.show(vec![text]),
             None => output::say(text),
         }
+    }
+
+    /// Advances the times on display between two messages of the watch.
+    async fn refresh(&mut self, client: &Client, name: &str, rollout_id: &str) -> Result {
+        if self.live.is_none() {
+            return self.age();
+        }
+        if let Ok(Ok(rollout)) = timeout(TICK, one(client, name)).await
+            && rollout.id == rollout_id
+        {
+            self.show(&rollout)?;
+        }
+        Ok(())
     }
 
     /// Lets a tick pass without a message, so that the log says why a phase takes long. Polling for this would race
@@ -421,26 +473,33 @@ impl Screen {
     }
 
     fn show(&mut self, rollout: &v1::Rollout) -> Result {
-        match (&mut self.shown, self.show) {
-            (Some(shown), _) if output::is_verbose() => {
-                shown.show(page(rollout).lines().map(str::to_owned).collect());
+        match (&mut self.live, self.show) {
+            (Some(live), _) if output::is_verbose() => {
+                live.show(page(rollout).lines().map(str::to_owned).collect());
             }
-            (Some(shown), _) => shown.show(view::live(rollout)),
+            (Some(live), _) => live.show(view::live(rollout)),
             (None, Show::Json) => {
                 output::or_unread(output::line(output::json_line(rollout)?))?;
             }
-            (None, Show::Talk) => self.log.add(rollout).iter().for_each(output::say),
+            (None, Show::Talk) => {
+                for line in self.log.add(rollout) {
+                    output::say(line);
+                }
+            }
             (None, Show::Data) => {
-                output::or_unread(self.log.add(rollout).iter().try_for_each(output::line))?
+                for line in self.log.add(rollout) {
+                    output::or_unread(output::line(line))?;
+                }
             }
         }
+
         self.last = Some(rollout.clone());
         Ok(())
     }
 
     fn end(&self) {
-        if let Some(shown) = &self.shown {
-            shown.end();
+        if let Some(live) = &self.live {
+            live.end();
         }
     }
 }
@@ -550,7 +609,7 @@ mod tests {
                 let is_kept = |at: usize| at == last || kept & (1 << at) != 0;
                 let seen = messages.iter().enumerate().filter(|(at, _)| is_kept(*at));
                 let ends = seen.filter_map(|(at, message)| {
-                    match standing("web", message.clone(), &awaiting(2), true) {
+                    match awaited_status("web", message.clone(), &awaiting(2), true) {
                         AwaitedStatus::Ended(end) => Some((at, exit(&end, &awaiting(2)))),
                         AwaitedStatus::Queued(_) | AwaitedStatus::InProgress(_) => None,
                     }
@@ -558,7 +617,9 @@ mod tests {
                 assert_eq!(ends.collect::<Vec<_>>(), [(last, code)], "{outcome}, {kept:b}");
             }
         }
-        let AwaitedStatus::Ended(end) = standing("web", None, &awaiting(2), true) else { panic!() };
+        let AwaitedStatus::Ended(end) = awaited_status("web", None, &awaiting(2), true) else {
+            panic!()
+        };
         let failure = verdict(&end, &awaiting(2)).unwrap_err();
         assert_eq!(failure.exit, Exit::Superseded as u8);
         assert!(failure.message.contains("the service was deleted"), "{failure}");
@@ -567,7 +628,7 @@ mod tests {
     #[test]
     fn watching_one_step_returns_before_the_rollout_ends() {
         let aim = AwaitedRollout { step: Some(2), ..awaiting(0) };
-        let code = |seen| match standing("web", Some(seen), &aim, false) {
+        let code = |seen| match awaited_status("web", Some(seen), &aim, false) {
             AwaitedStatus::Ended(end) => Some(exit(&end, &aim)),
             AwaitedStatus::Queued(_) | AwaitedStatus::InProgress(_) => None,
         };
@@ -585,15 +646,21 @@ mod tests {
     fn command_returns_once_traffic_is_back_and_mentions_remaining_tasks() {
         let mut back = canary();
         (back.phase, back.trigger) = ("rolling-back".into(), "health_check".into());
-        let standing =
-            |seen: &v1::Rollout, early| standing("web", Some(seen.clone()), &awaiting(2), early);
+        let awaited_status = |seen: &v1::Rollout, early| {
+            awaited_status("web", Some(seen.clone()), &awaiting(2), early)
+        };
         assert!(
-            matches!(standing(&back, true), AwaitedStatus::InProgress(_)),
+            matches!(awaited_status(&back, true), AwaitedStatus::InProgress(_)),
             "traffic still moves"
         );
         back.expected_outcome = "rolled-back".into();
-        assert!(matches!(standing(&back, false), AwaitedStatus::InProgress(_)), "`rollout watch`");
-        let AwaitedStatus::Ended(end) = standing(&back, true) else { panic!("it is certain") };
+        assert!(
+            matches!(awaited_status(&back, false), AwaitedStatus::InProgress(_)),
+            "`rollout watch`"
+        );
+        let AwaitedStatus::Ended(end) = awaited_status(&back, true) else {
+            panic!("it is certain")
+        };
         let failure = verdict(&end, &awaiting(2)).unwrap_err();
         assert_eq!(failure.exit, Exit::RolledBack as u8);
         assert!(failure.message.ends_with("keeps 2 tasks of v2 without traffic for a while"));
@@ -622,13 +689,13 @@ mod tests {
         let text = "the queued update by ann (rollout r9) was dropped: rolled back".to_owned();
         let (by, action) = ("bob".to_owned(), "unqueued".to_owned());
         let queued = AwaitedRollout { id: "r9".into(), ..awaiting(0) };
-        let dropped = |seen: &v1::Rollout| match standing("web", Some(seen.clone()), &queued, true)
-        {
-            AwaitedStatus::Ended(end) => verdict(&end, &queued).unwrap_err(),
-            AwaitedStatus::Queued(_) | AwaitedStatus::InProgress(_) => {
-                panic!("it waits for nothing")
-            }
-        };
+        let dropped =
+            |seen: &v1::Rollout| match awaited_status("web", Some(seen.clone()), &queued, true) {
+                AwaitedStatus::Ended(end) => verdict(&end, &queued).unwrap_err(),
+                AwaitedStatus::Queued(_) | AwaitedStatus::InProgress(_) => {
+                    panic!("it waits for nothing")
+                }
+            };
         let failure = dropped(&canary());
         assert_eq!(failure.exit, Exit::Superseded as u8);
         assert!(failure.message.contains("never started: rollout r7 took its place"), "{failure}");

@@ -17,8 +17,8 @@ fn line(metric: &v1::MetricStatus) -> String {
     if last.is_empty() {
         return format!("{name}: not measured in this step yet");
     }
-    let standing = if result.is_empty() { "undecided" } else { result };
-    format!("{name}: {standing} after {good} good and {failed} bad measurements; the last: {text}")
+    let verdict = if result.is_empty() { "undecided" } else { result };
+    format!("{name}: {verdict} after {good} good and {failed} bad measurements; the last: {text}")
 }
 
 #[cfg(test)]

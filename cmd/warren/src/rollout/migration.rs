@@ -54,6 +54,11 @@ pub async fn held(client: &Client, rollout: &v1::Rollout) -> Option<Error> {
 }
 
 async fn last_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
-    let revision = (rollout.service.as_str(), rollout.to_revision);
-    Box::pin(explain::last_output(client, revision, rollout.started_unix_ms)).await
+    let output = explain::last_output(
+        client,
+        &rollout.service,
+        rollout.to_revision,
+        rollout.started_unix_ms,
+    );
+    Box::pin(output).await
 }

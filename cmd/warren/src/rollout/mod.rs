@@ -26,11 +26,11 @@ pub fn span(ms: u64) -> String {
 
 /// The kind of a rollout in one word. A rollback without steps is a switch, whatever the strategy of the service is.
 pub fn shape(rollout: &v1::Rollout) -> &str {
-    let tried = |step: &v1::RolloutStep| step.weight_per_mille == Some(0) && step.hold_ms == 0;
-    let straight = rollout.kind == "rollback"
+    let is_instant = |step: &v1::RolloutStep| step.weight_per_mille == Some(0) && step.hold_ms == 0;
+    let is_switch = rollout.kind == "rollback"
         && rollout.strategy == "blue-green"
-        && rollout.plan.first().is_some_and(tried);
-    if straight { "one switch" } else { &rollout.strategy }
+        && rollout.plan.first().is_some_and(is_instant);
+    if is_switch { "one switch" } else { &rollout.strategy }
 }
 
 /// The progress of a running rollout as a short text: `canary v1 → v2: holding, step 2 of 4, 25%`.
@@ -39,8 +39,8 @@ pub fn brief(rollout: &v1::Rollout) -> String {
     for pause in &rollout.pauses {
         text.push_str(&format!(", paused {pause}"));
     }
-    let asks = matches!(rollout.phase.as_str(), "preparing" | "gating");
-    if asks && !rollout.approval_wanted.is_empty() {
+    let is_at_gate = matches!(rollout.phase.as_str(), "preparing" | "gating");
+    if is_at_gate && !rollout.approval_wanted.is_empty() {
         text.push_str(", waits for approval");
     }
     text

@@ -21,20 +21,25 @@ pub fn page(rollout: &v1::Rollout) -> String {
         ("started", started(rollout)),
         ("cause", rollout.cause.clone()),
         ("freeze", overridden(rollout)),
-        ("state", now(rollout)),
+        ("state", current_state(rollout)),
         ("why", rollout.reason.clone()),
         ("tasks", tasks.collect::<Vec<_>>().join("; ")),
     ]);
+
     list(&mut text, "steps", rollout.plan.iter().enumerate().map(|(i, s)| step(rollout, i, s)));
     list(&mut text, "requests", requests(rollout, output::is_verbose()).into_iter());
     list(&mut text, "metrics", metrics(rollout).into_iter());
+
     // If the plan already knows about the pause, its text says how to continue.
-    let seen = rollout.waits.iter().any(|wait| wait.starts_with("paused"));
-    list(&mut text, "paused", rollout.pauses.iter().filter(|_| !seen).cloned());
+    let is_pause_explained = rollout.waits.iter().any(|wait| wait.starts_with("paused"));
+    if !is_pause_explained {
+        list(&mut text, "paused", rollout.pauses.iter().cloned());
+    }
     list(&mut text, "waiting", rollout.waits.iter().cloned());
-    list(&mut text, "approval needed", some(&rollout.approval_wanted).into_iter());
+    list(&mut text, "approval needed", non_empty(&rollout.approval_wanted).into_iter());
     list(&mut text, "approvals", rollout.approvals.iter().cloned());
     list(&mut text, "queued", rollout.queued.iter().map(view::queued));
+
     list(&mut text, "failed", rollout.failures.iter().cloned());
     list(&mut text, "hook responses", rollout.hook_responses.iter().cloned());
     let from = rollout.timeline.len().saturating_sub(MOMENTS_SHOWN);
@@ -43,10 +48,10 @@ pub fn page(rollout: &v1::Rollout) -> String {
 }
 
 fn overridden(rollout: &v1::Rollout) -> String {
-    some(&rollout.freeze_override).map(|why| format!("overridden: {why}")).unwrap_or_default()
+    non_empty(&rollout.freeze_override).map(|why| format!("overridden: {why}")).unwrap_or_default()
 }
 
-fn some(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
@@ -61,7 +66,8 @@ fn list(text: &mut String, name: &str, lines: impl Iterator<Item = String>) {
 
 fn started(rollout: &v1::Rollout) -> String {
     let at = output::moment(rollout.started_unix_ms);
-    let (by, duration) = (&rollout.started_by, span(rollout.duration_ms));
+    let by = &rollout.started_by;
+    let duration = span(rollout.duration_ms);
     if rollout.ended_unix_ms == 0 {
         format!("{at} by {by}, {duration} ago")
     } else {
@@ -69,7 +75,7 @@ fn started(rollout: &v1::Rollout) -> String {
     }
 }
 
-fn now(rollout: &v1::Rollout) -> String {
+fn current_state(rollout: &v1::Rollout) -> String {
     let standing = standing(rollout);
     if !rollout.outcome.is_empty() {
         return standing;
@@ -83,7 +89,6 @@ fn now(rollout: &v1::Rollout) -> String {
 
 /// Formats one step: `2. 25% for 5m (now)`.
 fn step(rollout: &v1::Rollout, index: usize, step: &v1::RolloutStep) -> String {
-    let number = index + 1;
     let mut parts = Vec::new();
     match step.weight_per_mille {
         Some(0) => parts.push("no traffic".into()),
@@ -101,6 +106,7 @@ fn step(rollout: &v1::Rollout, index: usize, step: &v1::RolloutStep) -> String {
             scale => format!("{scale} tasks"),
         });
     }
+
     if step.analyze && rollout.analysis.is_some() {
         parts.push("until it has had enough requests".into());
     }
@@ -113,8 +119,10 @@ fn step(rollout: &v1::Rollout, index: usize, step: &v1::RolloutStep) -> String {
     if !step.run.is_empty() {
         parts.push(format!("calls {}", step.run));
     }
-    let at = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    let mark = match (number.cmp(&at), rollout.outcome.as_str()) {
+
+    let number = index + 1;
+    let current = usize::try_from(rollout.step).unwrap_or(usize::MAX);
+    let mark = match (number.cmp(&current), rollout.outcome.as_str()) {
         (std::cmp::Ordering::Less, _) | (_, "completed") => " (done)",
         (std::cmp::Ordering::Equal, "") => " (now)",
         (std::cmp::Ordering::Equal, _) => " (reached)",

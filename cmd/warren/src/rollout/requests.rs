@@ -8,47 +8,53 @@ const EVIDENCE_SHOWN: f64 = 1e6;
 /// Says how many requests failed, and whether that is evidence against the new version. Empty if Warren does not
 /// compare the requests. Empty in a rollback, too, because its reason has newer numbers. `is_verbose` adds the e-value.
 pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
-    let Some(seen) = rollout.analysis.as_ref().filter(|_| rollout.trigger.is_empty()) else {
+    let Some(analysis) = &rollout.analysis else { return Vec::new() };
+    if !rollout.trigger.is_empty() {
         return Vec::new();
-    };
-    if seen.new_requests == 0 && seen.finding.is_empty() {
+    }
+    if analysis.new_requests == 0 && analysis.finding.is_empty() {
         return vec!["none to the new version, so there is nothing to compare".to_owned()];
     }
-    let said = std::iter::once(counts(seen)).chain(evidence(seen, is_verbose));
-    let said = said.chain(seen.outlier_tasks.iter().cloned());
-    let said = said.chain(seen.flags.iter().map(|flag| format!("flagged: {flag}")));
+
+    let mut lines = vec![counts(analysis)];
+    lines.extend(evidence(analysis, is_verbose));
+    lines.extend_from_slice(&analysis.outlier_tasks);
+    lines.extend(analysis.flags.iter().map(|flag| format!("flagged: {flag}")));
     if rollout.kind != "rollback" {
-        return said.collect();
+        return lines;
     }
+
     // The new version of a rollback is an old one.
     let to = format!("v{}", rollout.to_revision);
     let from = format!("v{}", rollout.from_revision);
-    said.map(|text| text.replace("the new version", &to).replace("the old one", &from)).collect()
+    let name_versions =
+        |line: &String| line.replace("the new version", &to).replace("the old one", &from);
+    lines.iter().map(name_versions).collect()
 }
 
 /// How many requests to each version failed.
-fn counts(seen: &v1::RequestAnalysis) -> String {
-    let (failed, all) = (seen.new_errors, seen.new_requests);
-    let mut counts = format!("{failed} of {all} to the new version failed");
-    if seen.stable_requests > 0 {
-        let (failed, all) = (seen.stable_errors, seen.stable_requests);
-        counts.push_str(&format!(", {failed} of {all} to the old one"));
+fn counts(analysis: &v1::RequestAnalysis) -> String {
+    let v1::RequestAnalysis { new_errors, new_requests, stable_errors, stable_requests, .. } =
+        analysis;
+    let mut counts = format!("{new_errors} of {new_requests} to the new version failed");
+    if *stable_requests > 0 {
+        counts.push_str(&format!(", {stable_errors} of {stable_requests} to the old one"));
     }
     counts
 }
 
 /// The evidence against the new version. Absent after the end of the rollout, if nothing was found.
-fn evidence(seen: &v1::RequestAnalysis, is_verbose: bool) -> Option<String> {
-    if !seen.finding.is_empty() {
-        return Some(format!("against the new version: {}", seen.finding));
+fn evidence(analysis: &v1::RequestAnalysis, is_verbose: bool) -> Option<String> {
+    if !analysis.finding.is_empty() {
+        return Some(format!("against the new version: {}", analysis.finding));
     }
-    let evidence = seen.evidence?.min(EVIDENCE_SHOWN);
+    let evidence = analysis.evidence?.min(EVIDENCE_SHOWN);
     let signs = Signs::of(evidence);
     if !is_verbose {
         return Some(signs.to_string());
     }
-    let then = if seen.mode == "observe" { "reported" } else { "fails" };
-    Some(format!("{signs} (evidence {evidence:.0}, {then} at {})", seen.needed))
+    let then = if analysis.mode == "observe" { "reported" } else { "fails" };
+    Some(format!("{signs} (evidence {evidence:.0}, {then} at {})", analysis.needed))
 }
 
 #[cfg(test)]

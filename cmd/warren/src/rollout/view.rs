@@ -28,31 +28,35 @@ pub fn live(rollout: &v1::Rollout) -> Vec<String> {
 pub fn status(rollout: &v1::Rollout) -> String {
     let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == rollout.to_revision);
     let ready = tasks.and_then(|tasks| Some(format!("{}/{}  ", tasks.ready?, tasks.live)));
-    let left = Summary::of(rollout).next_in_ms.map(|ms| format!(", {} left", span(ms)));
-    let compared = rollout.analysis.as_ref().filter(|_| rollout.phase == "gating");
-    let left = left.or_else(|| {
-        compared.map(|seen| format!(", {} {}s so far", seen.new_requests, seen.unit()))
+
+    let stage = stage(rollout).unwrap_or_else(|| match rollout.phase.as_str() {
+        "scaling" | "promoting" => "checking that the new tasks stay ready".to_owned(),
+        "shifting" => "moving traffic".to_owned(),
+        phase => phase.to_owned(),
     });
-    format!(
-        "{}  {}{}{}",
-        images(&rollout.from_image, &rollout.to_image),
-        ready.unwrap_or_default(),
-        stage(rollout).unwrap_or_else(|| match rollout.phase.as_str() {
-            "scaling" | "promoting" => "checking that the new tasks stay ready".to_owned(),
-            "shifting" => "moving traffic".to_owned(),
-            phase => phase.to_owned(),
-        }),
-        left.unwrap_or_default()
-    )
+
+    let images = images(&rollout.from_image, &rollout.to_image);
+    let mut line = format!("{images}  {}{stage}", ready.unwrap_or_default());
+    if let Some(remaining_ms) = Summary::of(rollout).next_in_ms {
+        line += &format!(", {} left", span(remaining_ms));
+    } else if rollout.phase == "gating"
+        && let Some(analysis) = &rollout.analysis
+    {
+        line += &format!(", {} {}s so far", analysis.new_requests, analysis.unit());
+    }
+    line
 }
 
 /// What the rollout is doing. `None` in the brief phases between two stages, and after the end.
 pub fn stage(rollout: &v1::Rollout) -> Option<String> {
+    if !rollout.outcome.is_empty() {
+        return None;
+    }
+
     let new = rollout.to_revision;
     let is_starting =
         |tasks: &v1::RevisionTasks| tasks.revision == new && tasks.ready() < tasks.live;
     Some(match rollout.phase.as_str() {
-        _ if !rollout.outcome.is_empty() => return None,
         "queued" => "queued".to_owned(),
         "scaling" | "promoting" if rollout.tasks.iter().any(is_starting) => {
             format!("starting tasks of v{new}")
@@ -61,8 +65,9 @@ pub fn stage(rollout: &v1::Rollout) -> Option<String> {
         "updating" => "replacing tasks".to_owned(),
         "holding" | "gating" if rollout.steps == 0 => format!("checking v{new}"),
         "holding" | "gating" => {
-            let (weight, step, steps) = (rollout.weight_per_mille(), rollout.step, rollout.steps);
-            format!("{} of the traffic to v{new} (step {step} of {steps})", share(weight))
+            let v1::Rollout { step, steps, .. } = rollout;
+            let weight = share(rollout.weight_per_mille());
+            format!("{weight} of the traffic to v{new} (step {step} of {steps})")
         }
         "monitoring" => format!("monitoring v{new} with all traffic"),
         "standby" | "finalizing" => format!("v{new} is accepted"),
@@ -75,15 +80,23 @@ pub fn stage(rollout: &v1::Rollout) -> Option<String> {
 /// Signs of trouble, and what the rollout is waiting for if that takes long or needs a person.
 pub fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let summary = Summary::of(rollout);
+    let mut notes = Vec::new();
+    if summary.state == RolloutState::Suspicious {
+        notes.push(summary.health);
+    }
+    notes.extend(smoke_problem(rollout));
+
     let is_blocked = summary.state == RolloutState::Waiting || rollout.phase == "queued";
-    let has_waits = is_verbose || is_blocked || rollout.phase_for_ms >= SLOW_MS;
-    // The wait that begins with the phase is the countdown of a hold.
-    let waits = rollout.waits.iter().filter(|wait| has_waits && !wait.starts_with(&rollout.phase));
-    let trouble = (summary.state == RolloutState::Suspicious).then_some(summary.health);
-    let waits = waits.take(WAITS_MAX).map(|wait| format!("waiting: {wait}"));
-    let analysis = if is_verbose { requests(rollout, true) } else { Vec::new() };
-    let analysis = analysis.iter().map(|text| format!("requests: {text}"));
-    trouble.into_iter().chain(smoke_problem(rollout)).chain(waits).chain(analysis).collect()
+    if is_verbose || is_blocked || rollout.phase_for_ms >= SLOW_MS {
+        // The wait that begins with the phase is the countdown of a hold.
+        let waits = rollout.waits.iter().filter(|wait| !wait.starts_with(&rollout.phase));
+        notes.extend(waits.take(WAITS_MAX).map(|wait| format!("waiting: {wait}")));
+    }
+
+    if is_verbose {
+        notes.extend(requests(rollout, true).iter().map(|text| format!("requests: {text}")));
+    }
+    notes
 }
 
 /// Why a new task hasn't passed its smoke test, unless it has only just started.
@@ -98,7 +111,7 @@ pub fn smoke_problem(rollout: &v1::Rollout) -> Option<String> {
 pub struct Log {
     /// Whether it also has the timeline, every wait and the request analysis.
     is_verbose: bool,
-    has_head: bool,
+    has_header: bool,
     stage: String,
     /// The notes of this stage, by their pattern.
     notes: BTreeSet<String>,
@@ -114,23 +127,32 @@ impl Log {
     /// The lines that are new in this message.
     pub fn add(&mut self, rollout: &v1::Rollout) -> Vec<String> {
         let mut lines = Vec::new();
-        if !std::mem::replace(&mut self.has_head, true) {
+        if !self.has_header {
+            self.has_header = true;
             let kind = if rollout.kind == "rollback" { "rollback" } else { shape(rollout) };
             lines.push(format!("{kind}, {}", versions(rollout)));
         }
+
         if self.is_verbose {
-            let known = rollout.timeline.iter().rposition(|it| Some(it) == self.moment.as_ref());
-            lines.extend(rollout.timeline.iter().skip(known.map_or(0, |at| at + 1)).map(told));
+            let is_last_logged = |moment: &v1::Moment| Some(moment) == self.moment.as_ref();
+            let logged = rollout.timeline.iter().rposition(is_last_logged).map_or(0, |at| at + 1);
+            lines.extend(rollout.timeline.iter().skip(logged).map(told));
             self.moment = rollout.timeline.last().cloned();
         }
+
         if let Some(stage) = stage(rollout).filter(|stage| *stage != self.stage) {
             let hold = (rollout.hold_ms > 0).then(|| format!(" for {}", span(rollout.hold_ms)));
             lines.push(format!("{stage}{}", hold.unwrap_or_default()));
             self.stage = stage;
             self.notes.clear();
         }
-        let notes = notes(rollout, self.is_verbose).into_iter();
-        lines.extend(notes.filter(|note| self.notes.insert(pattern(note))));
+
+        for note in notes(rollout, self.is_verbose) {
+            if self.notes.insert(pattern(&note)) {
+                lines.push(note);
+            }
+        }
+
         lines.iter().map(|line| format!("{}: {line}", rollout.service)).collect()
     }
 }

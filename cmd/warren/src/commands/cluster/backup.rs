@@ -4,7 +4,7 @@ use crate::client::{ClientArgs, request};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format, OutputArgs};
-use crate::passphrase::PassphraseArgs;
+use crate::passphrase::{PassphraseArgs, Purpose};
 use clap::Args;
 use serde::Serialize;
 use std::fs::File;
@@ -84,7 +84,7 @@ impl Run for Backup {
             let why = format!("{} already exists", self.file.display());
             return Err(Error::usage(why).hint("choose another name: Warren overwrites no backups"));
         }
-        let passphrase = self.passphrase.read(true)?;
+        let passphrase = self.passphrase.read(Purpose::Encrypt)?;
         let (header, contents) = fetch(client).await?;
         let state = decode(&self.file, &contents.state)?;
         let sealed = backup::seal(header, &contents, passphrase.as_bytes());
@@ -200,7 +200,7 @@ pub fn open(path: &Path, passphrase: &PassphraseArgs) -> Result<Opened> {
 
 fn open_file(path: &Path, file: &[u8], passphrase: &PassphraseArgs) -> Result<Opened> {
     let read = backup::Backup::read(file).map_err(|error| unusable(path, &error))?;
-    let opened = read.open(passphrase.read(false)?.as_bytes());
+    let opened = read.open(passphrase.read(Purpose::Decrypt)?.as_bytes());
     let contents = opened.map_err(|error| unusable(path, &error))?;
     let state = decode(path, &contents.state)?;
     let Contents { seal_key, node_key, .. } = contents;
