@@ -125,37 +125,41 @@ pub fn settings(
     client: &ClientArgs,
     env: impl Fn(&str) -> Option<String>,
 ) -> Result<Settings> {
-    let mut settings: Settings = KEYS
-        .iter()
-        .map(|key| {
-            let value = key.default.to_owned();
-            (key.name, Setting { value, source: Source::Default })
-        })
-        .collect();
+    let mut settings = Settings::new();
+    for key in KEYS {
+        let value = key.default.to_owned();
+        settings.insert(key.name, Setting { value, source: Source::Default });
+    }
+
     let default_file = Path::new(CONFIG_FILE);
     let file = flags.config.as_deref().or_else(|| default_file.exists().then_some(default_file));
     if let Some(path) = file {
         settings.extend(read_file(path)?);
     }
+
     for key in KEYS {
         let name = key.env();
         if let Some(value) = env(&name) {
             settings.insert(key.name, Setting { value, source: Source::Env(name) });
         }
     }
+
     let data_dir = client.data_dir.as_ref().map(|path| ("data_dir", path.display().to_string()));
     for (key, value) in data_dir.into_iter().chain(flags.given.iter().cloned()) {
         // clap also reads `--data-dir` from the environment. If it did, name the environment as the source.
-        let same =
+        let is_from_env =
             |setting: &Setting| matches!(setting.source, Source::Env(_)) && setting.value == value;
-        if !settings.get(key).is_some_and(same) {
+        if !settings.get(key).is_some_and(is_from_env) {
             let source = Source::Flag(format!("--{}", key.replace('_', "-")));
             settings.insert(key, Setting { value, source });
         }
     }
+
     if let Some(token) = settings.get_mut("token").filter(|token| token.value == "-") {
         token.value = read_token()?;
     }
+
+    // The saved settings rank low, but come last: they're in the data directory, which any other source may set.
     saved::recall(&mut settings)?;
     Ok(settings)
 }

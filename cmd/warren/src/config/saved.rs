@@ -33,6 +33,7 @@ fn read(settings: &Settings) -> Result<Vec<(&'static str, Setting)>> {
         Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(Vec::new()),
         Err(error) => return Err(refused(&path, error)),
     }
+
     let mut table = read_table(&path)?;
     table.retain(|name, _| KEYS.iter().any(|key| key.name == name));
     let mut kept = settings_of(&path, table)?;
@@ -47,9 +48,11 @@ fn read(settings: &Settings) -> Result<Vec<(&'static str, Setting)>> {
 /// # Errors
 /// The file cannot be read.
 pub(super) fn recall(settings: &mut Settings) -> Result {
-    for (key, before) in read(settings)? {
-        if let Some(now) = settings.get_mut(key).filter(|now| now.source == Source::Default) {
-            *now = before;
+    for (key, saved) in read(settings)? {
+        if let Some(current) =
+            settings.get_mut(key).filter(|current| current.source == Source::Default)
+        {
+            *current = saved;
         }
     }
     Ok(())
@@ -61,8 +64,11 @@ pub(super) fn text(settings: &Settings) -> String {
         Source::Flag(_) | Source::Env(_) | Source::LastStart(_) => true,
         Source::File(_) | Source::Default => false,
     };
-    let kept = settings.iter().filter(|(key, now)| !NOT_KEPT.contains(key) && is_kept(&now.source));
-    let kept = kept.map(|(key, now)| ((*key).to_owned(), toml::Value::String(now.value.clone())));
+    let kept = settings
+        .iter()
+        .filter(|(key, current)| !NOT_KEPT.contains(key) && is_kept(&current.source));
+    let kept =
+        kept.map(|(key, current)| ((*key).to_owned(), toml::Value::String(current.value.clone())));
     format!("{HEAD}{}", kept.collect::<toml::Table>())
 }
 
@@ -71,20 +77,25 @@ pub(super) fn text(settings: &Settings) -> String {
 /// # Errors
 /// The file cannot be read.
 pub fn setting_changes(settings: &Settings) -> Result<Vec<String>> {
-    let (mut kept, mut lines) = (Vec::new(), Vec::new());
-    for (key, before) in read(settings)? {
-        let Some(now) = settings.get(key) else { continue };
-        if now.value != before.value && FIXED.contains(&key) {
+    let mut kept = Vec::new();
+    let mut lines = Vec::new();
+    for (key, saved) in read(settings)? {
+        let Some(current) = settings.get(key) else { continue };
+        if current.value != saved.value && FIXED.contains(&key) {
             lines.push(format!(
                 "{key} {:?} only applies to a new cluster: an existing one keeps its own",
-                now.value
+                current.value
             ));
-        } else if now.value != before.value {
-            lines.push(format!("{key} is {:?} now, and was {:?} before", now.value, before.value));
-        } else if now.source == before.source {
-            kept.push(format!("{key} {:?}", now.value));
+        } else if current.value != saved.value {
+            lines.push(format!(
+                "{key} is {:?} now, and was {:?} before",
+                current.value, saved.value
+            ));
+        } else if current.source == saved.source {
+            kept.push(format!("{key} {:?}", current.value));
         }
     }
+
     if !kept.is_empty() {
         lines.push(format!(
             "kept from the last start: {}. To change a setting, pass its flag. To return to the defaults, delete {}",

@@ -51,14 +51,22 @@ impl ChangeFlags {
         let before = read_spec(service.spec.clone())?;
         let mut spec = before.clone();
         self.apply_to(&mut spec)?;
+
         // Flags that skip a check belong to the rollout at hand. Without one, they're meant as settings.
         let rolls_out = self.spec.image().is_some() || spec.template != before.template;
-        let usual = self
-            .spec
-            .profile()
-            .map_or_else(|| before.update.safety(), |name| profile(name).safety());
-        let urgent = convert::spec::render(&spec.update.safety());
-        let is_urgent = rolls_out && !spec.update.restore_weakened(usual).is_empty();
+        let usual_checks = match self.spec.profile() {
+            Some(name) => profile(name).safety(),
+            None => before.update.safety(),
+        };
+        let requested_checks = convert::spec::render(&spec.update.safety());
+        let mut once = None;
+        if rolls_out {
+            let weakened = spec.update.restore_weakened(usual_checks);
+            if !weakened.is_empty() {
+                once = Some(requested_checks);
+            }
+        }
+
         let request = v1::UpdateServiceRequest {
             service_id: service.id.clone(),
             image: self.spec.image().map(ToString::to_string).unwrap_or_default(),
@@ -66,16 +74,20 @@ impl ChangeFlags {
             update_mask: warren_manifest::changed_paths(&before, &spec),
             seen: service.spec.clone().map(Box::new),
             expect_generation: service.generation,
-            once: is_urgent.then_some(urgent),
+            once,
             reason: self.reason.clone().unwrap_or_default(),
             skip_resolve: self.skip_resolve,
             override_freeze: self.override_freeze.clone().unwrap_or_default(),
             ..Default::default()
         };
+
         let is_accepted = service.stable_revision == service.revision && !rolls_out;
-        let late =
-            (is_accepted && spec.advance != before.advance && spec.advance != Advance::Finished)
-                .then(|| format!("note: {}", super::ACCEPTED));
-        Ok((request, late.or_else(|| self.spec.note(&spec))))
+        let limits_advance = spec.advance != before.advance && spec.advance != Advance::Finished;
+        let note = if is_accepted && limits_advance {
+            Some(format!("note: {}", super::ACCEPTED))
+        } else {
+            self.spec.note(&spec)
+        };
+        Ok((request, note))
     }
 }

@@ -53,6 +53,7 @@ impl FileChangeFlags {
             (FileKind::Secret, &self.secret_rm, self.secret_rotate),
             (FileKind::Config, &self.config_rm, self.config_rotate),
         ];
+
         let files = &mut template.files;
         for (kind, names, rotate) in lists {
             for name in names {
@@ -62,11 +63,15 @@ impl FileChangeFlags {
                     return Err(missing(format!("--{kind}-rm: the service has no {kind} {name}")));
                 }
             }
-            let mut of_kind = files.iter_mut().filter(|file| file.kind == kind).peekable();
-            if rotate && of_kind.peek().is_none() {
-                return Err(missing(format!("--{kind}-rotate: the service has no {kind}")));
+
+            if rotate {
+                if !files.iter().any(|file| file.kind == kind) {
+                    return Err(missing(format!("--{kind}-rotate: the service has no {kind}")));
+                }
+                for file in files.iter_mut().filter(|file| file.kind == kind) {
+                    file.version = None;
+                }
             }
-            of_kind.filter(|_| rotate).for_each(|file| file.version = None);
         }
         Ok(())
     }
@@ -89,6 +94,7 @@ fn reference(kind: FileKind, text: &str) -> Result<FileRef, String> {
     let mut parts = text.split(',');
     let first = parts.next().unwrap_or_default();
     let (name, target) = first.split_once(':').unwrap_or((first, ""));
+
     let (name, version) = match name.split_once('@') {
         None => (name, None),
         Some((name, version)) => {
@@ -98,6 +104,7 @@ fn reference(kind: FileKind, text: &str) -> Result<FileRef, String> {
         }
     };
     let name = FileName::parse(name).map_err(|error| error.to_string())?;
+
     let target = match (target, kind) {
         ("", FileKind::Secret) => FileRef::secret_target(&name),
         ("", FileKind::Config) => {
@@ -107,6 +114,7 @@ fn reference(kind: FileKind, text: &str) -> Result<FileRef, String> {
         }
         (target, _) => target.to_owned(),
     };
+
     let mode = FileRef::MODE;
     let mut file = FileRef {
         archive: false,
@@ -119,6 +127,7 @@ fn reference(kind: FileKind, text: &str) -> Result<FileRef, String> {
         gid: None,
         env: None,
     };
+
     for part in parts {
         let owner = |text: &str| {
             text.parse().map_err(|_| format!("{part:?}: write a number, as in uid=1000"))

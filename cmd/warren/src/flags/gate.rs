@@ -62,34 +62,38 @@ impl GateFlags {
     pub fn apply_to(&self, settings: &mut UpdateSettings) -> Result {
         self.apply_approval(&mut settings.approve)?;
         self.apply_switch_approval(settings)?;
+
         let hooks = &mut settings.hooks;
         let same = |hook: &Hook, other: &Hook| hook.on == other.on && hook.url == other.url;
         for named in &self.hook {
-            let at = hooks.iter().position(|there| same(there, named));
-            let mut hook = at.map_or_else(|| named.clone(), |at| hooks.remove(at));
+            let mut hook = match hooks.iter().position(|existing| same(existing, named)) {
+                Some(index) => hooks.remove(index),
+                None => named.clone(),
+            };
             set(&mut hook.timeout, self.hook_timeout);
             set(&mut hook.format, self.hook_format);
             hooks.push(hook);
         }
+
         if let Some(path) = &self.hook_key_file {
             let key = read_key(path)?;
-            let meant = |hook: &Hook| {
-                self.hook.is_empty() || self.hook.iter().any(|named| same(hook, named))
-            };
             if hooks.is_empty() {
                 return Err(Error::usage("--hook-key-file: there is no hook to sign for")
                     .hint("add one with --hook ON=URL"));
             }
-            let meant = hooks.iter_mut().filter(|hook| meant(hook));
-            meant.for_each(|hook| hook.key = Some(key.clone()));
+            for hook in hooks {
+                if self.hook.is_empty() || self.hook.iter().any(|named| same(hook, named)) {
+                    hook.key = Some(key.clone());
+                }
+            }
         }
         Ok(())
     }
 
     /// The steps of blue-green that have no traffic are gates before the switch. The last one asks for the approval.
     fn apply_switch_approval(&self, settings: &mut UpdateSettings) -> Result {
-        let Some(asks) = self.approve_switch else { return Ok(()) };
-        let (strategy, steps) = (settings.strategy, &mut settings.steps);
+        let Some(needs_approval) = self.approve_switch else { return Ok(()) };
+        let strategy = settings.strategy;
         if strategy != Strategy::BlueGreen {
             let why = format!(
                 "--approve-switch: only blue-green switches all traffic at once, and the strategy is {strategy}"
@@ -97,12 +101,14 @@ impl GateFlags {
             let hint = "add --strategy blue-green, or leave --approve-switch out";
             return Err(Error::usage(why).hint(hint));
         }
-        let approve = asks.then_some(ApprovalRule { roles: Vec::new(), min: 1 });
+
+        let steps = &mut settings.steps;
+        let approve = needs_approval.then_some(ApprovalRule { roles: Vec::new(), min: 1 });
         steps
             .retain(|step| step.ramp.is_none() && matches!(step.weight, None | Some(Weight::ZERO)));
         match steps.last_mut() {
             Some(gate) => gate.approve = approve,
-            None if asks => {
+            None if needs_approval => {
                 steps.push(Step { approve, ..Step::weight(Weight::ZERO, Duration::ZERO) });
             }
             None => {}
@@ -128,6 +134,7 @@ impl GateFlags {
             }
             (_, None | Some(_)) => {}
         }
+
         let mut new = rule.take().unwrap_or(ApprovalRule { roles: Vec::new(), min: 1 });
         if !self.approve_roles.is_empty() {
             new.roles.clone_from(&self.approve_roles);

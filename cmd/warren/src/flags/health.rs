@@ -73,6 +73,7 @@ macro_rules! check_flags {
                 if let Some(probe) = probes.into_iter().flatten().next() {
                     check.get_or_insert_with(|| $new(probe.clone())).probe = probe.clone();
                 }
+
                 if !self.headers.is_empty() {
                     let probe = check.as_mut().map(|check| &mut check.probe);
                     let Some(Probe::Http { headers, .. }) = probe else {
@@ -80,6 +81,7 @@ macro_rules! check_flags {
                     };
                     headers.extend(self.headers.iter().cloned());
                 }
+
                 let times = [self.interval, self.timeout, self.start_period];
                 let counts = [self.retries, self.successes];
                 if times.iter().all(Option::is_none) && counts.iter().all(Option::is_none) {
@@ -88,6 +90,7 @@ macro_rules! check_flags {
                 let Some(check) = check.as_mut().filter(|check| check.probe != Probe::None) else {
                     return Err(no_check($name));
                 };
+
                 set(&mut check.interval, self.interval);
                 set(&mut check.timeout, self.timeout);
                 check.start_period = self.start_period.or(check.start_period);

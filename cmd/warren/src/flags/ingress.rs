@@ -50,7 +50,9 @@ impl GivenRoute {
     fn after(&self, routes: &[IngressRoute]) -> IngressRoute {
         let mut route = self.route.clone();
         let old = routes.iter().find(|old| old.is_at(&route.host, &route.path));
-        if let Some(old) = old.filter(|_| !self.has_tls) {
+        if !self.has_tls
+            && let Some(old) = old
+        {
             route.tls = old.tls.clone();
         }
         route

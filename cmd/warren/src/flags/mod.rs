@@ -71,7 +71,7 @@ struct TaskFlags {
     image: Option<Image>,
     /// Command to run instead of the image's entrypoint (no shell; quotes keep spaces); "" clears it
     #[arg(long, value_name = "COMMAND", value_parser = command)]
-    command: Option<Words>,
+    command: Option<CommandLine>,
     /// Number of tasks [default: 1]
     #[arg(long, short, value_name = "N", allow_negative_numbers = true, value_parser = replicas)]
     replicas: Option<u32>,
@@ -205,22 +205,22 @@ struct RestartFlags {
 
 /// A command line, split into words. It has its own type because clap takes a plain list for a repeatable flag.
 #[derive(Clone, Debug)]
-struct Words(Vec<String>);
+struct CommandLine(Vec<String>);
 
-fn command(text: &str) -> Result<Words, String> {
+fn command(text: &str) -> Result<CommandLine, String> {
     if text.is_empty() {
-        return Ok(Words(vec![String::new()]));
+        return Ok(CommandLine(vec![String::new()]));
     }
-    parse::command_line(text).map(Words)
+    parse::command_line(text).map(CommandLine)
 }
 
 /// Parses a replica count.
 pub fn replicas(text: &str) -> Result<u32, String> {
-    let most = warren_core::spec::REPLICAS_MAX;
+    let max = warren_core::spec::REPLICAS_MAX;
     text.parse()
         .ok()
-        .filter(|count| *count <= most)
-        .ok_or_else(|| format!("{text:?} is not a number of tasks: write 0 to {most}"))
+        .filter(|count| *count <= max)
+        .ok_or_else(|| format!("{text:?} is not a number of tasks: write 0 to {max}"))
 }
 
 fn spread(text: &str) -> Result<LabelKey, String> {
@@ -232,7 +232,7 @@ fn spread(text: &str) -> Result<LabelKey, String> {
 pub fn invalid(error: FieldError) -> Error {
     let command = SpecFlags::augment_args(clap::Command::new(""));
     let exists =
-        |flag: &str| command.get_arguments().any(|one| one.get_long() == flag.strip_prefix("--"));
+        |flag: &str| command.get_arguments().any(|arg| arg.get_long() == flag.strip_prefix("--"));
     Error::usage(format!("{}: {}", flag_or(&error.field, exists), error.problem))
 }
 
@@ -261,9 +261,10 @@ impl SpecFlags {
     /// # Errors
     /// A value is invalid, flags contradict each other, or a file cannot be read.
     pub fn apply_to(&self, spec: &mut ServiceSpec) -> Result {
-        let template = &mut spec.template;
         let mode = self.tasks.mode.or_else(|| self.tasks.schedule.as_ref().map(|_| ModeName::Job));
         spec.mode = spec.mode.changed(mode, self.tasks.replicas).map_err(invalid)?;
+
+        let template = &mut spec.template;
         self.tasks.apply_to(template)?;
         if !self.args.is_empty() {
             template.args.clone_from(&self.args);
@@ -272,6 +273,7 @@ impl SpecFlags {
         self.resources.apply_to(&mut template.resources);
         self.health.apply_to(&mut template.health)?;
         self.ready.apply_to(&mut template.readiness)?;
+
         publish::apply_to(&self.tasks.publish, spec)?;
         self.ingress.apply_to(spec);
         spec.labels.extend(self.tasks.label.iter().cloned());
@@ -279,11 +281,23 @@ impl SpecFlags {
         self.restart.apply_to(&mut spec.restart);
         self.rollout.apply_to(&mut spec.update)?;
         set(&mut spec.advance, self.rollout.advance);
-        // This also validates the result, as the manager will.
-        let schedule =
-            self.tasks.schedule.iter().map(|cron| ("schedule.cron".to_owned(), cron.clone()));
-        let values = &schedule.chain(self.tasks.set.iter().cloned()).collect::<Vec<_>>();
-        *spec = warren_manifest::set(spec, values).map_err(|error| {
+
+        self.apply_keys(spec)?;
+        if self.tasks.replicas.is_some() && spec.autoscale.is_some() {
+            return Err(Error::usage(format!("--replicas: {}", warren_manifest::AUTOSCALED)));
+        }
+        Ok(())
+    }
+
+    /// Applies `--schedule` and `--set`. Even without them, this validates the spec, as the manager will.
+    fn apply_keys(&self, spec: &mut ServiceSpec) -> Result {
+        let mut values = Vec::new();
+        if let Some(cron) = &self.tasks.schedule {
+            values.push(("schedule.cron".to_owned(), cron.clone()));
+        }
+        values.extend_from_slice(&self.tasks.set);
+
+        *spec = warren_manifest::set(spec, &values).map_err(|error| {
             let is_cause = |(key, _): &(String, String)| {
                 error.field.starts_with(key) || key.starts_with(&error.field)
             };
@@ -293,9 +307,6 @@ impl SpecFlags {
                 invalid(error)
             }
         })?;
-        if self.tasks.replicas.is_some() && spec.autoscale.is_some() {
-            return Err(Error::usage(format!("--replicas: {}", warren_manifest::AUTOSCALED)));
-        }
         Ok(())
     }
 
@@ -319,14 +330,17 @@ impl TaskFlags {
     fn apply_to(&self, template: &mut Template) -> Result {
         set(&mut template.image, self.image.clone());
         set(&mut template.command, self.command.clone().map(|command| command.0));
+
         for file in &self.env_file {
             template.env.extend(read_env(file)?);
         }
         template.env.extend(self.env.iter().cloned());
-        refuse_twice(&self.port)?;
+
+        check_unique_ports(&self.port)?;
         for port in &self.port {
             add_port(&mut template.ports, port);
         }
+
         upsert(&mut template.mounts, &self.mount, |mount| &mount.target);
         template.user = self.user.clone().or_else(|| template.user.take());
         template.working_dir = self.workdir.clone().or_else(|| template.working_dir.take());
@@ -345,7 +359,7 @@ fn is_same(one: &Port, other: &Port) -> bool {
 }
 
 /// Refuses a port that is given twice.
-fn refuse_twice(ports: &[Port]) -> Result {
+fn check_unique_ports(ports: &[Port]) -> Result {
     for (i, port) in ports.iter().enumerate() {
         if ports[..i].iter().any(|other| is_same(port, other)) {
             let number = port.container;

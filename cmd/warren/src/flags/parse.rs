@@ -10,7 +10,7 @@ use std::time::Duration;
 use warren_core::spec::{LabelKey, Mount, MountKind, Port, PortName, Probe, Protocol, VolumeName};
 use warren_core::units::{Bytes, Span};
 
-/// Reads one of `words`, and lists them in the help.
+/// Parses one of an enum's variants, and lists them in the help.
 pub fn word<T>() -> impl TypedValueParser<Value = T>
 where
     T: strum::VariantNames + FromStr<Err = String> + Clone + Send + Sync + 'static,
@@ -102,8 +102,12 @@ pub fn port(text: &str) -> Result<Port, String> {
 /// The value is invalid. The message says what to write instead.
 pub fn mount(text: &str) -> Result<Mount, String> {
     let mut kind = "volume";
-    let (mut source, mut target, mut size) = (None, None, None);
-    let (mut read_only, mut per_task) = (false, false);
+    let mut source = None;
+    let mut target = None;
+    let mut size = None;
+    let mut read_only = false;
+    let mut per_task = false;
+
     for part in text.split(',') {
         match part.split_once('=').unwrap_or((part, "true")) {
             ("type", value) => kind = value,
@@ -121,6 +125,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
             }
         }
     }
+
     let target = target.ok_or("target is missing: write target=/path/in/the/container")?;
     let kind = match (mount_kind(kind, source, size)?, per_task) {
         (MountKind::Volume(name), true) => MountKind::VolumePerTask(name),
@@ -157,8 +162,7 @@ fn mount_kind(
 /// The value is invalid. The message says what to write instead.
 pub fn http_probe(text: &str) -> Result<Probe, String> {
     let (port, path) = text.split_once('/').unwrap_or((text, ""));
-    let (port, path) = (port_number(port)?, format!("/{path}"));
-    Ok(Probe::Http { port, path, headers: BTreeMap::new() })
+    Ok(Probe::Http { port: port_number(port)?, path: format!("/{path}"), headers: BTreeMap::new() })
 }
 
 /// Parses the port of a TCP check.
@@ -192,14 +196,12 @@ pub fn grpc_probe(text: &str) -> Result<Probe, String> {
 /// A quote is not closed, or the command is empty.
 pub fn command_line(text: &str) -> Result<Vec<String>, String> {
     // A Dockerfile's exec form. `[ -f x ]` is a command, though.
-    if text
-        .trim_start()
-        .strip_prefix('[')
-        .is_some_and(|rest| rest.trim_start().starts_with(['"', '\'']))
-    {
+    let after_bracket = text.trim_start().strip_prefix('[');
+    if after_bracket.is_some_and(|rest| rest.trim_start().starts_with(['"', '\''])) {
         let form = r#"write it as in ["sh", "-c", "sleep 9"], with double quotes, or as in sh -c 'sleep 9'"#;
         return serde_json::from_str(text).map_err(|error| format!("{error}: {form}"));
     }
+
     let words =
         shlex::split(text).ok_or("a quote is not closed, or nothing follows a backslash")?;
     if words.is_empty() { Err("the command is empty".into()) } else { Ok(words) }

@@ -12,7 +12,7 @@ use warren_core::spec::{
 pub struct Publish {
     port: PublishedPort,
     /// Whether only a node that runs a task opens it, and forwards to that task: `mode=host`.
-    is_own: bool,
+    is_host_port: bool,
 }
 
 /// Parses `[ADDRESS:]PORT[-LAST]:TARGET[-LAST][/PROTOCOL][,OPTION=VALUE]…`. The option `mode=host` is only for flags.
@@ -20,18 +20,20 @@ pub struct Publish {
 /// # Errors
 /// The value is invalid. The message says what to write instead.
 pub fn parse(text: &str) -> Result<Publish, String> {
-    if let Some(why) = as_in_docker(text) {
+    if let Some(why) = docker_syntax_hint(text) {
         return Err(why);
     }
+
     let (modes, rest): (Vec<&str>, Vec<&str>) =
         text.split(',').partition(|part| part.starts_with("mode="));
     let port: PublishedPort = rest.join(",").parse()?;
     let plain = PublishedPort::new(port.port, port.to.clone());
     let is_plain = port == PublishedPort { app: port.app, ..plain };
+
     match &modes[..] {
-        [] => Ok(Publish { port, is_own: false }),
+        [] => Ok(Publish { port, is_host_port: false }),
         ["mode=host"] if is_plain && !port.app.is_some_and(AppProtocol::has_requests) => {
-            Ok(Publish { port, is_own: true })
+            Ok(Publish { port, is_host_port: true })
         }
         ["mode=host"] => {
             let why = "mode=host opens one port on all addresses of the node, and Warren does not read what passes: \
@@ -49,13 +51,14 @@ pub fn parse(text: &str) -> Result<Publish, String> {
 }
 
 /// What to write instead of something that Docker reads in another way, or not at all.
-fn as_in_docker(text: &str) -> Option<String> {
+fn docker_syntax_hint(text: &str) -> Option<String> {
     let option = |key: &str| text.split(',').find_map(|part| part.strip_prefix(key));
     if let (Some(port), Some(target)) = (option("published="), option("target=")) {
         let protocol = option("protocol=").map(|word| format!("/{word}")).unwrap_or_default();
         let mode = option("mode=host").map_or("", |_| ",mode=host");
         return Some(format!("write {port}:{target}{protocol}{mode}"));
     }
+
     let (place, rest) = text.split_at(text.find(['/', ',']).unwrap_or(text.len()));
     let is_address = |text: &str| text.parse::<IpAddr>().is_ok();
     let is_number = |text: &str| text.split('-').all(|end| end.parse::<u16>().is_ok());
@@ -81,22 +84,28 @@ fn as_in_docker(text: &str) -> Option<String> {
 /// A host port has no target, or two host ports have the same target.
 pub fn apply_to(given: &[Publish], spec: &mut ServiceSpec) -> Result {
     let ServiceSpec { template, publish, .. } = spec;
+
+    // Free all the numbers first, so that the given ports don't replace each other.
     for Publish { port: new, .. } in given {
         let transport = new.app_in(template).transport();
         publish.retain(|old| {
             let apart = matches!((old.address, new.address), (Some(a), Some(b)) if a != b);
             apart || old.port != new.port || old.app_in(template).transport() != transport
         });
-        let is_same = |old: &&mut Port| old.host == Some(new.port) && old.protocol == transport;
-        template.ports.iter_mut().filter(is_same).for_each(|old| old.host = None);
+        for old in &mut template.ports {
+            if old.host == Some(new.port) && old.protocol == transport {
+                old.host = None;
+            }
+        }
     }
+
     let mut taken = BTreeSet::new();
-    for Publish { port, is_own } in given {
-        if !is_own {
+    for Publish { port, is_host_port } in given {
+        if !is_host_port {
             publish.push(port.clone());
             continue;
         }
-        let (container, protocol) = open_own(port, template)?;
+        let (container, protocol) = open_host_port(port, template)?;
         if !taken.insert((container, protocol)) {
             let why = format!("--publish: port {container}/{protocol} is named twice: keep one");
             return Err(Error::usage(why));
@@ -106,16 +115,17 @@ pub fn apply_to(given: &[Publish], spec: &mut ServiceSpec) -> Result {
 }
 
 /// Lets the node of each task open a port that forwards to the task. Returns the port of the task.
-fn open_own(port: &PublishedPort, template: &mut Template) -> Result<(u16, Protocol)> {
+fn open_host_port(port: &PublishedPort, template: &mut Template) -> Result<(u16, Protocol)> {
     let protocol = port.app_in(template).transport();
     let Some(container) = port.target_in(template) else {
         let why = format!("--publish {port}: the service has no port of this name");
         return Err(Error::usage(why).hint("add it with --port NAME=PORT"));
     };
+
     let is_target = |other: &&mut Port| (other.container, other.protocol) == (container, protocol);
     let host = Some(port.port);
     match template.ports.iter_mut().find(is_target) {
-        Some(there) => there.host = host,
+        Some(existing) => existing.host = host,
         None => template.ports.push(Port { name: None, container, protocol, host }),
     }
     Ok((container, protocol))
@@ -123,14 +133,14 @@ fn open_own(port: &PublishedPort, template: &mut Template) -> Result<(u16, Proto
 
 /// A note about the first of the ports `given` that carries TCP only because no protocol was specified.
 pub fn note(given: &[Publish], template: &Template) -> Option<String> {
-    let is_unsaid = |port: &&PublishedPort| {
+    let is_implicit_tcp = |port: &&PublishedPort| {
         let TargetPort::Number(number) = port.to else { return false };
         let mut listed = template.ports.iter().filter(|listed| listed.container == number);
         let is_tcp = port.app.is_none() && port.app_in(template) == AppProtocol::Tcp;
         is_tcp && listed.all(|listed| listed.name.is_none())
     };
-    let mut every_node = given.iter().filter(|given| !given.is_own).map(|given| &given.port);
-    let number = every_node.find(is_unsaid)?.port;
+    let mut every_node = given.iter().filter(|given| !given.is_host_port).map(|given| &given.port);
+    let number = every_node.find(is_implicit_tcp)?.port;
     Some(format!(
         "port {number} carries TCP; if its clients speak HTTP, write /http after the target, and Warren splits traffic \
          per request and sees errors"

@@ -3,7 +3,9 @@
 use super::{is_same, parse};
 use crate::error::{Error, Result};
 use clap::Args;
-use warren_core::spec::{IngressRoute, LabelKey, MetricName, Port, RuleSource, ServiceSpec};
+use warren_core::spec::{
+    IngressRoute, LabelKey, MetricName, Placement, Port, RuleSource, ServiceSpec, Template,
+};
 
 /// What an update removes. Removing something that does not exist is an error, so that typos are noticed.
 #[derive(Args, Clone, Debug, Default)]
@@ -59,84 +61,118 @@ impl RemoveFlags {
     /// # Errors
     /// The service does not have a named setting.
     pub fn remove_from(&self, spec: &mut ServiceSpec) -> Result {
-        let template = &mut spec.template;
+        self.remove_variables_and_labels(&mut spec.template)?;
+        self.remove_ports(spec)?;
+        self.remove_routing(spec)?;
+
+        for target in &self.mount_rm {
+            let found = remove_if(&mut spec.template.mounts, |mount| mount.target == *target);
+            ensure_found("--mount-rm", target, found)?;
+        }
+        if self.no_command {
+            spec.template.command.clear();
+        }
+        if self.no_args {
+            spec.template.args.clear();
+        }
+        for key in &self.label_rm {
+            ensure_found("--label-rm", key, spec.labels.remove(key).is_some())?;
+        }
+
+        self.remove_metrics_and_hooks(spec)?;
+        self.remove_placement(&mut spec.placement)
+    }
+
+    fn remove_variables_and_labels(&self, template: &mut Template) -> Result {
         for key in &self.env_rm {
-            there("--env-rm", key, template.env.remove(key).is_some())?;
+            ensure_found("--env-rm", key, template.env.remove(key).is_some())?;
         }
         for key in &self.container_label_rm {
-            there("--container-label-rm", key, template.labels.remove(key).is_some())?;
+            ensure_found("--container-label-rm", key, template.labels.remove(key).is_some())?;
         }
+        Ok(())
+    }
+
+    fn remove_ports(&self, spec: &mut ServiceSpec) -> Result {
+        let template = &mut spec.template;
         for port in &self.port_rm {
             let text = format!("{}/{}", port.container, port.protocol);
-            take(&mut spec.publish, |published| {
+            remove_if(&mut spec.publish, |published| {
                 let protocol = published.app_in(template).transport();
-                let is_one = published.count == 1 && protocol == port.protocol;
-                is_one && published.target_in(template) == Some(port.container)
+                let is_single = published.count == 1 && protocol == port.protocol;
+                is_single && published.target_in(template) == Some(port.container)
             });
-            there("--port-rm", text, take(&mut template.ports, |other| is_same(port, other)))?;
+            ensure_found(
+                "--port-rm",
+                text,
+                remove_if(&mut template.ports, |other| is_same(port, other)),
+            )?;
         }
+
         for number in &self.publish_rm {
-            let mut gone = take(&mut spec.publish, |published| published.port == *number);
+            let mut found = remove_if(&mut spec.publish, |published| published.port == *number);
             for port in template.ports.iter_mut().filter(|port| port.host == Some(*number)) {
-                (port.host, gone) = (None, true);
+                port.host = None;
+                found = true;
             }
-            there("--publish-rm", format!("published port {number}"), gone)?;
+            ensure_found("--publish-rm", format!("published port {number}"), found)?;
         }
+        Ok(())
+    }
+
+    fn remove_routing(&self, spec: &mut ServiceSpec) -> Result {
         for route in &self.route_rm {
-            let gone = take(&mut spec.routes, |other| other.is_at(&route.host, &route.path));
-            there("--route-rm", format!("route {}", route.place()), gone)?;
+            let found = remove_if(&mut spec.routes, |other| other.is_at(&route.host, &route.path));
+            ensure_found("--route-rm", format!("route {}", route.place()), found)?;
         }
         for name in &self.match_rm {
-            let gone = take(&mut spec.update.match_rules, |rule| match &rule.source {
+            let found = remove_if(&mut spec.update.match_rules, |rule| match &rule.source {
                 RuleSource::Header(header) => header.eq_ignore_ascii_case(name),
                 RuleSource::Cookie(cookie) => cookie == name,
             });
-            there("--match-rm", format!("match rule for {name}"), gone)?;
+            ensure_found("--match-rm", format!("match rule for {name}"), found)?;
         }
-        for target in &self.mount_rm {
-            let gone = take(&mut template.mounts, |mount| mount.target == *target);
-            there("--mount-rm", target, gone)?;
-        }
-        if self.no_command {
-            template.command.clear();
-        }
-        if self.no_args {
-            template.args.clear();
-        }
-        for key in &self.label_rm {
-            there("--label-rm", key, spec.labels.remove(key).is_some())?;
-        }
+        Ok(())
+    }
+
+    fn remove_metrics_and_hooks(&self, spec: &mut ServiceSpec) -> Result {
         for name in &self.metric_rm {
-            let gone = take(&mut spec.update.analysis.metrics.checks, |check| check.name == *name);
-            there("--metric-rm", format!("metric {name}"), gone)?;
+            let found =
+                remove_if(&mut spec.update.analysis.metrics.checks, |check| check.name == *name);
+            ensure_found("--metric-rm", format!("metric {name}"), found)?;
         }
         for url in &self.hook_rm {
-            let gone = take(&mut spec.update.hooks, |hook| hook.url.as_str() == url);
-            there("--hook-rm", url, gone)?;
+            let found = remove_if(&mut spec.update.hooks, |hook| hook.url.as_str() == url);
+            ensure_found("--hook-rm", url, found)?;
         }
-        let placement = &mut spec.placement;
+        Ok(())
+    }
+
+    fn remove_placement(&self, placement: &mut Placement) -> Result {
         for text in &self.constraint_rm {
             let bare = |text: &str| text.replace(' ', "");
-            let gone =
-                take(&mut placement.constraints, |other| bare(&other.to_string()) == bare(text));
-            there("--constraint-rm", text, gone)?;
+            let found = remove_if(&mut placement.constraints, |other| {
+                bare(&other.to_string()) == bare(text)
+            });
+            ensure_found("--constraint-rm", text, found)?;
         }
         for label in &self.spread_rm {
-            let gone = take(&mut placement.spread, |other| other == label);
-            there("--spread-rm", label, gone)?;
+            let found = remove_if(&mut placement.spread, |other| other == label);
+            ensure_found("--spread-rm", label, found)?;
         }
         Ok(())
     }
 }
 
-fn take<T>(list: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> bool {
+/// Removes the matching items, and returns whether there were any.
+fn remove_if<T>(list: &mut Vec<T>, predicate: impl Fn(&T) -> bool) -> bool {
     let before = list.len();
-    list.retain(|item| !is_it(item));
+    list.retain(|item| !predicate(item));
     list.len() < before
 }
 
-fn there(flag: &str, what: impl std::fmt::Display, was_there: bool) -> Result {
-    if was_there {
+fn ensure_found(flag: &str, what: impl std::fmt::Display, is_found: bool) -> Result {
+    if is_found {
         return Ok(());
     }
     Err(Error::usage(format!("{flag}: the service has no {what}"))

@@ -100,6 +100,7 @@ impl RolloutFlags {
         if let Some(name) = self.profile {
             *settings = std::mem::take(settings).with_profile(name);
         }
+
         set(&mut settings.strategy, self.strategy);
         let strategy = settings.strategy;
         if self.standby.is_some() && strategy != Strategy::BlueGreen {
@@ -108,6 +109,7 @@ impl RolloutFlags {
             );
             return Err(Error::usage(why).hint("add --strategy blue-green, or leave --standby out"));
         }
+
         set(&mut settings.parallelism, self.parallelism);
         set(&mut settings.delay, self.delay);
         set(&mut settings.order, self.order);
@@ -119,16 +121,19 @@ impl RolloutFlags {
         set(&mut settings.failure_action, self.failure_action);
         set(&mut settings.max_failure_percent, self.max_failure_ratio.map(|ratio| ratio.0));
         set(&mut settings.on_update, self.on_update);
+
         set(&mut settings.analysis.mode, self.analysis);
         for limit in &self.fail_if {
             let added = settings.analysis.metrics.fail_if(limit.clone());
             added.map_err(|problem| Error::usage(format!("--fail-if: {problem}")))?;
         }
+
         settings.monitor = self.monitor.or(settings.monitor);
         set(&mut settings.standby, self.standby);
         set(&mut settings.scale_down_delay, self.scale_down_delay);
         set(&mut settings.drain, self.drain);
         set(&mut settings.rollback_window, self.rollback_window);
+
         self.canary.apply_to(settings)?;
         self.split.apply_to(settings);
         self.gate.apply_to(settings)

@@ -54,13 +54,17 @@ impl SplitFlags {
 
     /// A note about the first of these flags if it has no effect, because no proxy sees the requests to the service.
     pub fn note(&self, spec: &ServiceSpec) -> Option<String> {
+        if spec.is_proxied() {
+            return None;
+        }
+
         let given = [
             ("--match-header", !self.match_header.is_empty()),
             ("--match-cookie", !self.match_cookie.is_empty()),
             ("--sticky", self.sticky.as_ref().is_some_and(|sticky| *sticky != Sticky::Off)),
             ("--mirror", self.mirror.is_some_and(|percent| percent.0 > 0)),
         ];
-        let (flag, _) = given.iter().find(|(_, is_given)| *is_given && !spec.is_proxied())?;
+        let (flag, _) = given.iter().find(|(_, is_given)| *is_given)?;
         Some(format!(
             "{flag} has no effect yet: Warren only sees requests that come through a route, a published port or a \
              virtual address. Add --route, --publish or --address virtual"
