@@ -16,6 +16,7 @@ pub fn write(sheet: &mut Sheet, data: &ClusterData) {
     } else {
         sheet.text("", &format!("{} to look at.", counted(items.len(), "thing")), PLAIN);
     }
+
     for AttentionItem { subject, about, text } in items {
         let (opens, command) = match about {
             About::Rollout(name) => (Some(Page::Rollout(name)), None),
@@ -25,12 +26,13 @@ pub fn write(sheet: &mut Sheet, data: &ClusterData) {
             About::Certificate => (None, Some("warren certificate ls".to_owned())),
         };
         sheet.gap();
-        sheet.stop(&subject, opens);
+        sheet.selectable(&subject, opens);
         sheet.text("  ", &text, PLAIN);
         if let Some(command) = command {
             sheet.text("  ", &format!("More: {command}"), FAINT);
         }
     }
+
     let rollouts: Vec<_> = data.live().collect();
     if !rollouts.is_empty() {
         sheet.heading("Rollouts in progress");

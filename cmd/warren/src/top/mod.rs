@@ -52,22 +52,24 @@ pub async fn run(client: &Client) -> Result {
 async fn show(client: &Client, terminal: &mut Terminal) -> Result {
     let mut model = Model::new(output::wants_colours());
     let mut tick = interval(TICK);
-    while !model.is_over {
+    while !model.should_quit {
         let page = model.page.clone();
-        let mut looks = page.follow(client);
-        while model.page == page && !model.is_over {
+        let mut polls = page.follow(client);
+
+        while model.page == page && !model.should_quit {
             model.now_ms = now_unix_ms();
-            let mut last = 0;
-            terminal.screen.draw(|frame| last = screen::draw(frame, &model))?;
-            model.at = model.at.min(last);
+            let mut cursor_max = 0;
+            terminal.screen.draw(|frame| cursor_max = screen::draw(frame, &model))?;
+            model.cursor = model.cursor.min(cursor_max);
+
             tokio::select! {
                 event = terminal.events.recv() => match event {
                     Some(Event::Key(key)) => model.press(key),
                     // The terminal was resized.
                     Some(_) => {}
-                    None => model.is_over = true,
+                    None => model.should_quit = true,
                 },
-                Some(look) = looks.next() => model.learn(look, now_unix_ms()),
+                Some(result) = polls.next() => model.update(result, now_unix_ms()),
                 _ = tick.tick() => {}
             }
         }

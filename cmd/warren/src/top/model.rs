@@ -23,9 +23,18 @@ const KEYS: [(&str, &str); 6] = [
     ("q, Ctrl-C", "quit"),
 ];
 /// How many rows `PgDn` and `PgUp` move. It is half of a small terminal.
-const ROWS_A_JUMP: usize = 10;
+const PAGE_ROWS: usize = 10;
 /// The time without an update after which a page counts as stale, as in the dashboard.
-const OLD_MS: u64 = 12_000;
+const STALE_AFTER_MS: u64 = 12_000;
+
+/// Why the page's content is out of date.
+#[derive(Clone, Copy)]
+pub struct Staleness<'a> {
+    /// When it was read, in milliseconds since the Unix epoch.
+    pub read_ms: u64,
+    /// Why there is nothing newer.
+    pub reason: &'a str,
+}
 
 /// All that is on the screen.
 pub struct Model {
@@ -34,17 +43,19 @@ pub struct Model {
     /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// The number of the selected row, or of the first line on a page without rows to choose.
-    pub at: usize,
+    pub cursor: usize,
     /// Whether the user wants to quit.
-    pub is_over: bool,
+    pub should_quit: bool,
     /// Whether colours may be used.
     pub has_colours: bool,
-    /// The newest content of the page, and when it was read.
-    seen: Option<(Content, u64)>,
+    /// The newest content of the page.
+    content: Option<Content>,
+    /// When it was read, in milliseconds since the Unix epoch.
+    read_ms: u64,
     /// Why the last poll failed.
     problem: Option<Error>,
     /// Whether the last key was `g`.
-    is_going: bool,
+    has_goto_prefix: bool,
     has_help: bool,
 }
 
@@ -54,42 +65,48 @@ impl Model {
         Self {
             page: Page::Attention,
             now_ms: 0,
-            at: 0,
-            is_over: false,
+            cursor: 0,
+            should_quit: false,
             has_colours,
-            seen: None,
+            content: None,
+            read_ms: 0,
             problem: None,
-            is_going: false,
+            has_goto_prefix: false,
             has_help: false,
         }
     }
 
     /// Reacts to a key.
     pub fn press(&mut self, key: KeyEvent) {
-        let is_going = std::mem::take(&mut self.is_going);
+        let has_goto_prefix = std::mem::take(&mut self.has_goto_prefix);
         if key.modifiers.contains(KeyModifiers::CONTROL) {
             // In raw mode, the terminal doesn't send a signal.
-            self.is_over |= key.code == KeyCode::Char('c');
+            self.should_quit |= key.code == KeyCode::Char('c');
             return;
         }
-        if std::mem::take(&mut self.has_help) {
+
+        // Any key closes the help.
+        if self.has_help {
+            self.has_help = false;
             return;
         }
-        let to = MENU.into_iter().find(|(_, _, letter)| key.code == KeyCode::Char(*letter));
-        if let Some((page, ..)) = to.filter(|_| is_going) {
+
+        let menu_item = MENU.into_iter().find(|(_, _, letter)| key.code == KeyCode::Char(*letter));
+        if has_goto_prefix && let Some((page, ..)) = menu_item {
             return self.open(page);
         }
+
         match key.code {
-            KeyCode::Char('q') => self.is_over = true,
+            KeyCode::Char('q') => self.should_quit = true,
             KeyCode::Char('?') => self.has_help = true,
-            KeyCode::Char('g') => self.is_going = true,
-            KeyCode::Char('j') | KeyCode::Down => self.at += 1,
-            KeyCode::Char('k') | KeyCode::Up => self.at = self.at.saturating_sub(1),
-            KeyCode::PageDown => self.at += ROWS_A_JUMP,
-            KeyCode::PageUp => self.at = self.at.saturating_sub(ROWS_A_JUMP),
+            KeyCode::Char('g') => self.has_goto_prefix = true,
+            KeyCode::Char('j') | KeyCode::Down => self.cursor += 1,
+            KeyCode::Char('k') | KeyCode::Up => self.cursor = self.cursor.saturating_sub(1),
+            KeyCode::PageDown => self.cursor += PAGE_ROWS,
+            KeyCode::PageUp => self.cursor = self.cursor.saturating_sub(PAGE_ROWS),
             KeyCode::Enter => {
                 let sheet = self.sheet(u16::MAX);
-                let chosen = sheet.rows().iter().filter(|row| row.is_stop).nth(self.at);
+                let chosen = sheet.rows().iter().filter(|row| row.is_selectable).nth(self.cursor);
                 if let Some(page) = chosen.and_then(|row| row.opens.clone()) {
                     self.open(page);
                 }
@@ -105,10 +122,11 @@ impl Model {
     }
 
     /// Applies the result of a poll.
-    pub fn learn(&mut self, look: Result<Content>, now_ms: u64) {
-        match look {
+    pub fn update(&mut self, result: Result<Content>, now_ms: u64) {
+        match result {
             Ok(content) => {
-                self.seen = Some((content, now_ms));
+                self.content = Some(content);
+                self.read_ms = now_ms;
                 self.problem = None;
             }
             Err(problem) => self.problem = Some(problem),
@@ -117,17 +135,25 @@ impl Model {
 
     /// Whether the page has its content.
     pub fn is_loaded(&self) -> bool {
-        self.seen.is_some()
+        self.content.is_some()
     }
 
-    /// If the content is stale: when it was read, and why there is nothing newer.
-    pub fn old(&self) -> Option<(u64, &str)> {
-        let (_, read_ms) = self.seen.as_ref()?;
-        let is_late = self.now_ms.saturating_sub(*read_ms) > OLD_MS;
-        match &self.problem {
-            Some(problem) => Some((*read_ms, problem.message.as_str())),
-            None => is_late.then_some((*read_ms, "the cluster does not respond")),
+    /// `None` if the content is current, or if there is none yet.
+    pub fn staleness(&self) -> Option<Staleness<'_>> {
+        if !self.is_loaded() {
+            return None;
         }
+
+        let reason = match &self.problem {
+            Some(problem) => problem.message.as_str(),
+            None if self.age_ms() > STALE_AFTER_MS => "the cluster does not respond",
+            None => return None,
+        };
+        Some(Staleness { read_ms: self.read_ms, reason })
+    }
+
+    fn age_ms(&self) -> u64 {
+        self.now_ms.saturating_sub(self.read_ms)
     }
 
     /// The heading of the page.
@@ -135,11 +161,11 @@ impl Model {
         if self.has_help {
             return "Keyboard".to_owned();
         }
-        match (&self.page, &self.seen) {
+        match (&self.page, &self.content) {
             (Page::Attention, _) => "Needs attention".to_owned(),
             (Page::Usage, _) => "Services and nodes".to_owned(),
             (Page::Rollouts, _) => "Rollouts".to_owned(),
-            (Page::Rollout(name), Some((Content::Rollout { rollout, .. }, _))) => {
+            (Page::Rollout(name), Some(Content::Rollout { rollout, .. })) => {
                 format!("{name} {}", way(rollout))
             }
             (Page::Rollout(name), _) => name.clone(),
@@ -153,14 +179,14 @@ impl Model {
             help(&mut sheet);
             return sheet;
         }
-        match (&self.seen, &self.problem) {
-            (Some((Content::Attention(data), _)), _) => attention::write(&mut sheet, data),
-            (Some((Content::Usage(data), _)), _) => usage::write(&mut sheet, data),
-            (Some((Content::Rollouts(services), _)), _) => rollouts::write(&mut sheet, services),
-            (Some((Content::Rollout { rollout, samples, tasks }, read_ms)), _) => {
-                // Countdowns of an stale page stand still.
-                let is_old = self.old().is_some();
-                let passed = if is_old { 0 } else { self.now_ms.saturating_sub(*read_ms) };
+
+        match (&self.content, &self.problem) {
+            (Some(Content::Attention(data)), _) => attention::write(&mut sheet, data),
+            (Some(Content::Usage(data)), _) => usage::write(&mut sheet, data),
+            (Some(Content::Rollouts(services)), _) => rollouts::write(&mut sheet, services),
+            (Some(Content::Rollout { rollout, samples, tasks }), _) => {
+                // Countdowns of a stale page stand still.
+                let passed = if self.staleness().is_some() { 0 } else { self.age_ms() };
                 rollout::write(&mut sheet, rollout, samples, tasks, passed);
             }
             (None, Some(problem)) => {

@@ -11,9 +11,9 @@ use warren_view::attention;
 use warren_wire::v1;
 
 /// The polling interval. People don't read any faster.
-const PAUSE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a poll. It is enough for an election, and the dashboard waits no longer either.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A page of the dashboard.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,13 +50,15 @@ pub enum Content {
 impl Page {
     /// Polls for the page. Each item is its newest content, or the reason why there is none.
     pub fn follow<'a>(&'a self, client: &'a Client) -> LocalBoxStream<'a, Result<Content>> {
-        let looks = stream::unfold(Duration::ZERO, move |pause| async move {
-            sleep(pause).await;
-            let look = timeout(LOOK_TIMEOUT, self.read(client)).await;
-            let silent = |_| Err(Error::new(Exit::Unreachable, "the cluster does not respond"));
-            Some((look.unwrap_or_else(silent), PAUSE))
+        let polls = stream::unfold(Duration::ZERO, move |delay| async move {
+            sleep(delay).await;
+            let result = timeout(POLL_TIMEOUT, self.read(client)).await;
+            let timed_out = |_| Err(Error::new(Exit::Unreachable, "the cluster does not respond"));
+            Some((result.unwrap_or_else(timed_out), POLL_INTERVAL))
         });
-        looks.take_until(self.count(client)).boxed_local()
+
+        // That future never completes. `take_until` only drives it for as long as the stream is polled.
+        polls.take_until(self.watch_traffic(client)).boxed_local()
     }
 
     async fn read(&self, client: &Client) -> Result<Content> {
@@ -70,39 +72,45 @@ impl Page {
             }
             Self::Rollout(name) => {
                 let rollout = Box::new(rollout::one(client, name).await?);
+
                 let history = v1::GetTrafficHistoryRequest { service_id: name.clone() };
                 let all = v1::ListTasksRequest { service_id: name.clone(), ..Default::default() };
-                let (mut services, mut tasks) = (client.services(), client.tasks());
+                let mut services = client.services();
+                let mut tasks = client.tasks();
                 let (history, tasks) = tokio::try_join!(
                     services.get_traffic_history(request(history)),
                     tasks.list_tasks(request(all)),
                 )?;
-                let (samples, tasks) = (history.into_inner().samples, tasks.into_inner().tasks);
+
+                let samples = history.into_inner().samples;
+                let tasks = tasks.into_inner().tasks;
                 Ok(Content::Rollout { rollout, samples, tasks })
             }
         }
     }
 
     /// Lets the nodes count the requests to a service while its rollout is on screen. Never returns.
-    async fn count(&self, client: &Client) {
+    async fn watch_traffic(&self, client: &Client) {
         let Self::Rollout(service) = self else { return std::future::pending().await };
         let mut traffic = client.watch(v1::WatchTrafficRequest { service_id: service.clone() });
         loop {
             if !matches!(traffic.next().await, Ok(Update::Seen(_))) {
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
 }
 
 async fn cluster(client: &Client) -> Result<attention::ClusterData> {
-    let (mut services, mut nodes, mut certificates) =
-        (client.services(), client.nodes(), client.certificates());
+    let mut services = client.services();
+    let mut nodes = client.nodes();
+    let mut certificates = client.certificates();
     let (services, nodes, certificates) = tokio::try_join!(
         services.list_services(request(v1::ListServicesRequest {})),
         nodes.list_nodes(request(v1::ListNodesRequest {})),
         certificates.list_certificates(request(v1::ListCertificatesRequest {})),
     )?;
+
     Ok(attention::ClusterData {
         services: services.into_inner().services,
         nodes: nodes.into_inner().nodes,

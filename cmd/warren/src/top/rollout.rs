@@ -1,7 +1,7 @@
 //! The third page: how much traffic each version gets, whether the new one is healthy, what happens next, and whether
 //! anybody has to act.
 
-use super::rollouts::look;
+use super::rollouts::state_style;
 use super::sheet::{Entry, FAINT, PLAIN, STRONG, Sheet};
 use crate::rollout::{bar, span, told};
 use ratatui::text::Span;
@@ -26,7 +26,7 @@ pub fn write(
     tasks: &[v1::Task],
     passed_ms: u64,
 ) {
-    now(sheet, rollout, samples, passed_ms);
+    overview(sheet, rollout, samples, passed_ms);
     steps(sheet, rollout);
     slots(sheet, rollout, tasks);
     if !rollout.failures.is_empty() {
@@ -37,16 +37,22 @@ pub fn write(
     }
     compare(sheet, rollout, samples);
     verdicts(sheet, rollout);
-    about(sheet, rollout);
+    timeline(sheet, rollout);
 }
 
-/// The answers to the four questions that everybody has.
-fn now(sheet: &mut Sheet, rollout: &v1::Rollout, samples: &[v1::TrafficSample], passed_ms: u64) {
+/// The rollout's health, its traffic split, what happens next, and whether anybody has to act.
+fn overview(
+    sheet: &mut Sheet,
+    rollout: &v1::Rollout,
+    samples: &[v1::TrafficSample],
+    passed_ms: u64,
+) {
     let Summary { state, health, mut next, next_in_ms, to_do } = Summary::of(rollout);
-    sheet.text(Span::styled(format!("{}  ", state.words()), look(state)), &health, PLAIN);
+    sheet.text(Span::styled(format!("{}  ", state.words()), state_style(state)), &health, PLAIN);
     sheet.gap();
     sheet.text("", &bar(rollout), PLAIN);
     sheet.gap();
+
     sheet.text("Traffic  ", &comparison::traffic(rollout, samples), PLAIN);
     if let Some(left) = next_in_ms {
         next.push_str(&format!(" in {}", span(left.saturating_sub(passed_ms))));
@@ -54,6 +60,7 @@ fn now(sheet: &mut Sheet, rollout: &v1::Rollout, samples: &[v1::TrafficSample], 
     if !next.is_empty() {
         sheet.text("Next     ", &next, PLAIN);
     }
+
     if !rollout.outcome.is_empty() {
         let now = format!("`warren why {}` says how the service is doing.", rollout.service);
         sheet.text("Now      ", &now, PLAIN);
@@ -83,20 +90,21 @@ fn steps(sheet: &mut Sheet, rollout: &v1::Rollout) {
     if rollout.plan.is_empty() {
         return;
     }
+
     sheet.heading("Steps");
-    let at = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    for (index, one) in rollout.plan.iter().enumerate() {
-        let words = step(one);
-        if index + 1 < at {
-            sheet.text("  done  ", &words, FAINT);
-        } else if index + 1 == at && rollout.outcome.is_empty() {
+    let current = usize::try_from(rollout.step).unwrap_or(usize::MAX);
+    for (index, planned) in rollout.plan.iter().enumerate() {
+        let text = step(planned);
+        if index + 1 < current {
+            sheet.text("  done  ", &text, FAINT);
+        } else if index + 1 == current && rollout.outcome.is_empty() {
             let held = match rollout.hold_ms {
                 0 => String::new(),
                 _ => format!(" ({} have passed)", span(rollout.held_ms)),
             };
-            sheet.text("  now   ", &format!("{words}{held}"), STRONG);
+            sheet.text("  now   ", &format!("{text}{held}"), STRONG);
         } else {
-            sheet.text("        ", &words, PLAIN);
+            sheet.text("        ", &text, PLAIN);
         }
     }
 }
@@ -107,18 +115,21 @@ fn slots(sheet: &mut Sheet, rollout: &v1::Rollout, tasks: &[v1::Task]) {
     if slots.is_empty() {
         return;
     }
+
     let (shown, hidden) = slots.split_at(slots.len().min(SLOTS_SHOWN));
     let entries = shown.iter().map(|slot| {
         let (old, new) = slot.pair(rollout);
-        let (old, new) = (states(&old, rollout.from_revision), states(&new, rollout.to_revision));
+        let old = states(&old, rollout.from_revision);
+        let new = states(&new, rollout.to_revision);
         let faulty = slot.tasks.iter().filter(|task| is_faulty(task) && !task.detail.is_empty());
         let notes = faulty.map(|task| format!("v{}: {}", task.revision, task.detail));
         let note = notes.collect::<Vec<_>>().join("; ");
         let cells = columns(rollout, slot.number.to_string(), old, new);
         Entry { cells, note, ..Entry::default() }
     });
+
     sheet.heading("Tasks");
-    table(sheet, &head(rollout, "Slot"), entries.collect());
+    table(sheet, &header(rollout, "Slot"), entries.collect());
     if !hidden.is_empty() {
         sheet.text("", &rest(hidden), PLAIN);
     }
@@ -139,15 +150,21 @@ fn states(tasks: &[&v1::Task], version: u32) -> String {
 fn compare(sheet: &mut Sheet, rollout: &v1::Rollout, samples: &[v1::TrafficSample]) {
     let rows = comparison::rows(rollout, samples);
     let has_limits = rows.iter().any(|row| !row.limit.is_empty());
-    let mut head = head(rollout, "");
-    head.extend(has_limits.then(|| "Limit".to_owned()));
+    let mut header = header(rollout, "");
+    if has_limits {
+        header.push("Limit".to_owned());
+    }
+
     let entries = rows.into_iter().map(|row| {
         let mut cells = columns(rollout, row.name.to_owned(), row.old, row.new);
-        cells.extend(has_limits.then_some(row.limit));
+        if has_limits {
+            cells.push(row.limit);
+        }
         Entry { cells, ..Entry::default() }
     });
+
     sheet.heading("Old and new version");
-    table(sheet, &head, entries.collect());
+    table(sheet, &header, entries.collect());
     if !comparison::has_requests(samples) {
         sheet.text("", NOT_COUNTED, FAINT);
     }
@@ -157,9 +174,10 @@ fn compare(sheet: &mut Sheet, rollout: &v1::Rollout, samples: &[v1::TrafficSampl
 }
 
 /// The header of a table with a column for each version.
-fn head(rollout: &v1::Rollout, first: &str) -> Vec<String> {
-    let (old, new) = (rollout.from_revision, rollout.to_revision);
-    columns(rollout, first.to_owned(), format!("v{old}"), format!("v{new} (new)"))
+fn header(rollout: &v1::Rollout, first: &str) -> Vec<String> {
+    let old = format!("v{}", rollout.from_revision);
+    let new = format!("v{} (new)", rollout.to_revision);
+    columns(rollout, first.to_owned(), old, new)
 }
 
 /// A row of such a table. A first deployment has no old version.
@@ -167,9 +185,9 @@ fn columns(rollout: &v1::Rollout, first: String, old: String, new: String) -> Ve
     if rollout.from_revision == 0 { vec![first, new] } else { vec![first, old, new] }
 }
 
-fn table(sheet: &mut Sheet, head: &[String], entries: Vec<Entry>) {
-    let head: Vec<&str> = head.iter().map(String::as_str).collect();
-    sheet.table(&head, entries);
+fn table(sheet: &mut Sheet, header: &[String], entries: Vec<Entry>) {
+    let header: Vec<&str> = header.iter().map(String::as_str).collect();
+    sheet.table(&header, entries);
 }
 
 /// What the analysis says about the new version.
@@ -189,14 +207,14 @@ fn verdicts(sheet: &mut Sheet, rollout: &v1::Rollout) {
 }
 
 /// Who has started the rollout and why, and what has happened since.
-fn about(sheet: &mut Sheet, rollout: &v1::Rollout) {
+fn timeline(sheet: &mut Sheet, rollout: &v1::Rollout) {
     let v1::Rollout { id, started_by, cause, from_image, to_image, .. } = rollout;
     sheet.heading("Timeline");
-    let mut begun = format!("{started_by} started {id} at {}", utc(rollout.started_unix_ms));
+    let mut opening = format!("{started_by} started {id} at {}", utc(rollout.started_unix_ms));
     if !cause.is_empty() {
-        begun.push_str(&format!(": {cause}"));
+        opening.push_str(&format!(": {cause}"));
     }
-    sheet.text("", &begun, PLAIN);
+    sheet.text("", &opening, PLAIN);
     let is_same = from_image.is_empty() || from_image == to_image;
     let images = if is_same { to_image.clone() } else { format!("{from_image} → {to_image}") };
     sheet.text("", &images, PLAIN);

@@ -9,7 +9,7 @@ use warren_wire::v1;
 
 /// Renders the page.
 pub fn write(sheet: &mut Sheet, services: &[v1::Service]) {
-    let rollouts: Vec<_> = services.iter().filter_map(|one| one.rollout.as_ref()).collect();
+    let rollouts: Vec<_> = services.iter().filter_map(|service| service.rollout.as_ref()).collect();
     if rollouts.is_empty() {
         sheet.text("", "No rollout is in progress.", PLAIN);
     } else {
@@ -31,7 +31,7 @@ pub fn in_progress(sheet: &mut Sheet, rollouts: &[&v1::Rollout]) {
         let state = summary.state.words().to_owned();
         Entry {
             cells: vec![rollout.service.clone(), way(rollout), traffic, state],
-            look: look(summary.state),
+            style: state_style(summary.state),
             opens: Some(Page::Rollout(rollout.service.clone())),
             note: summary.health,
         }
@@ -52,7 +52,7 @@ fn idle(service: &v1::Service) -> Option<Entry> {
 }
 
 /// The style of a state. Its text conveys the same without colours.
-pub const fn look(state: RolloutState) -> Style {
+pub const fn state_style(state: RolloutState) -> Style {
     match state {
         RolloutState::Fine | RolloutState::Returned | RolloutState::Dropped => STRONG,
         RolloutState::Suspicious | RolloutState::Waiting => STRONG.fg(Color::Yellow),

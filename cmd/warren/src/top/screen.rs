@@ -1,6 +1,6 @@
 //! Draws the screen: the menu, the heading, the page, and the most important keys.
 
-use super::model::{MENU, Model};
+use super::model::{MENU, Model, Staleness};
 use super::page::Page;
 use super::sheet::{FAINT, PLAIN, STRONG};
 use ratatui::Frame;
@@ -17,38 +17,43 @@ const LINES_BELOW: u16 = 1;
 /// The keys that a newcomer needs.
 const KEYS: &str = "j k: move   Enter: open   g a, g s, g r: pages   ?: help   q: quit";
 
-/// Draws the model. Returns the largest useful value of [`Model::at`].
+/// Draws the model. Returns the largest useful value of [`Model::cursor`].
 pub fn draw(frame: &mut Frame<'_>, model: &Model) -> usize {
     let area = frame.area();
     let line = |y: u16| Rect { y: area.y + y, height: 1, ..area }.intersection(area);
-    let old = model.old();
+    let staleness = model.staleness();
+
     frame.render_widget(menu(&model.page), line(0));
-    let status = match old {
-        Some((read_ms, _)) => {
+    let status = match staleness {
+        Some(Staleness { read_ms, .. }) => {
             Span::styled(format!("As of {}", time_of_day(read_ms)), STRONG.fg(Color::Red))
         }
         None if model.is_loaded() => Span::styled("Live", FAINT),
         None => Span::default(),
     };
     frame.render_widget(Line::from(status).right_aligned(), line(0));
-    if let Some((_, why)) = old {
-        let why = safe_text::line(why).into_owned();
+
+    if let Some(Staleness { reason, .. }) = staleness {
+        let why = safe_text::line(reason).into_owned();
         frame.render_widget(Line::styled(why, PLAIN.fg(Color::Red)), line(1));
     }
     frame.render_widget(Line::styled(safe_text::line(&model.title()), STRONG), line(2));
+
     let height = area.height.saturating_sub(LINES_ABOVE + LINES_BELOW);
-    let place = Rect { y: area.y + LINES_ABOVE, height, ..area }.intersection(area);
-    let last = page(frame, model, place);
-    if old.is_some() {
-        frame.buffer_mut().set_style(place, FAINT);
+    let body = Rect { y: area.y + LINES_ABOVE, height, ..area }.intersection(area);
+    let cursor_max = page(frame, model, body);
+    if staleness.is_some() {
+        frame.buffer_mut().set_style(body, FAINT);
     }
     frame.render_widget(Line::styled(KEYS, FAINT), line(area.height.saturating_sub(1)));
+
     if !model.has_colours {
         for cell in &mut frame.buffer_mut().content {
-            (cell.fg, cell.bg) = (Color::Reset, Color::Reset);
+            cell.fg = Color::Reset;
+            cell.bg = Color::Reset;
         }
     }
-    last
+    cursor_max
 }
 
 /// The names of the pages, with the current one marked.
@@ -57,33 +62,39 @@ fn menu(current: &Page) -> Line<'static> {
     for (page, name, _) in MENU {
         let is_below = page == Page::Rollouts && matches!(current, Page::Rollout(_));
         let is_here = page == *current || is_below;
-        let look = if is_here { STRONG.add_modifier(Modifier::UNDERLINED) } else { PLAIN };
-        line.push_span(Span::styled(name, look));
+        let style = if is_here { STRONG.add_modifier(Modifier::UNDERLINED) } else { PLAIN };
+        line.push_span(Span::styled(name, style));
         line.push_span("   ");
     }
     line
 }
 
 /// Draws the part of the page around the selected row.
-fn page(frame: &mut Frame<'_>, model: &Model, place: Rect) -> usize {
-    let sheet = model.sheet(place.width);
+fn page(frame: &mut Frame<'_>, model: &Model, area: Rect) -> usize {
+    let sheet = model.sheet(area.width);
     let rows = sheet.rows();
-    let height = usize::from(place.height);
-    let end = rows.len().saturating_sub(height);
-    let stops = rows.iter().enumerate().filter(|(_, row)| row.is_stop).map(|(at, _)| at);
-    let stops: Vec<usize> = stops.collect();
-    let last = if stops.is_empty() { end } else { stops.len() - 1 };
-    let chosen = stops.get(model.at.min(last)).copied();
-    let start = chosen.map_or(model.at, |chosen| chosen.saturating_sub(height / 2)).min(end);
+    let height = usize::from(area.height);
+    let scroll_max = rows.len().saturating_sub(height);
+
+    // The cursor selects a row, which is kept in the middle. Without selectable rows, it scrolls the page.
+    let selectable =
+        rows.iter().enumerate().filter(|(_, row)| row.is_selectable).map(|(index, _)| index);
+    let selectable: Vec<usize> = selectable.collect();
+    let cursor_max = if selectable.is_empty() { scroll_max } else { selectable.len() - 1 };
+    let selected = selectable.get(model.cursor.min(cursor_max)).copied();
+    let start = selected
+        .map_or(model.cursor, |selected| selected.saturating_sub(height / 2))
+        .min(scroll_max);
+
     let shown = rows.iter().enumerate().skip(start).take(height);
-    for ((at, row), y) in shown.zip(place.y..) {
-        let place = Rect { y, height: 1, ..place };
-        frame.render_widget(&row.line, place);
-        if chosen == Some(at) {
-            frame.buffer_mut().set_style(place, Modifier::REVERSED);
+    for ((index, row), y) in shown.zip(area.y..) {
+        let area = Rect { y, height: 1, ..area };
+        frame.render_widget(&row.line, area);
+        if selected == Some(index) {
+            frame.buffer_mut().set_style(area, Modifier::REVERSED);
         }
     }
-    last
+    cursor_max
 }
 
 #[cfg(test)]
@@ -132,7 +143,7 @@ mod tests {
         model.now_ms = READ.0;
         let services = vec![service("web", Some(rollout))];
         let data = attention::ClusterData { services, ..attention::ClusterData::default() };
-        model.learn(Ok(Content::Attention(data)), READ.0);
+        model.update(Ok(Content::Attention(data)), READ.0);
         model
     }
 
@@ -150,7 +161,7 @@ mod tests {
         assert_eq!(model.page, Page::Rollout("web".into()));
         let rollout = Box::new(canary());
         let (samples, tasks) = (Vec::new(), Vec::new());
-        model.learn(Ok(Content::Rollout { rollout, samples, tasks }), READ.0);
+        model.update(Ok(Content::Rollout { rollout, samples, tasks }), READ.0);
         model
     }
 
@@ -215,7 +226,7 @@ mod tests {
         ];
         let mut model = rollout();
         let rollout = Box::new(canary());
-        model.learn(Ok(Content::Rollout { rollout, samples: Vec::new(), tasks }), READ.0);
+        model.update(Ok(Content::Rollout { rollout, samples: Vec::new(), tasks }), READ.0);
         let text = lines(&model, 80, 60).join("\n");
         let rows = [
             "Tasks".to_owned(),
@@ -233,7 +244,7 @@ mod tests {
         silent.now_ms += 13_000;
         let mut lost = rollout();
         lost.now_ms += 5_000;
-        lost.learn(Err(Error::new(Exit::Unreachable, "there is no leader")), lost.now_ms);
+        lost.update(Err(Error::new(Exit::Unreachable, "there is no leader")), lost.now_ms);
         for (model, why) in
             [(&silent, "the cluster does not respond"), (&lost, "there is no leader")]
         {
@@ -242,7 +253,7 @@ mod tests {
             assert_eq!(lines[1], why);
             assert!(lines.iter().any(|line| line.ends_with("in 3m48s")), "{lines:?}");
         }
-        lost.learn(Ok(Content::Rollouts(Vec::new())), lost.now_ms);
+        lost.update(Ok(Content::Rollouts(Vec::new())), lost.now_ms);
         assert!(lines(&lost, 80, 24)[0].ends_with("Live"));
     }
 
@@ -260,7 +271,7 @@ mod tests {
             memory_bytes: 1 << 30,
             ..Default::default()
         }];
-        model.learn(
+        model.update(
             Ok(Content::Usage(attention::ClusterData { services, nodes, ..Default::default() })),
             READ.0,
         );
@@ -276,21 +287,21 @@ mod tests {
         press(&mut model, "gr");
         assert_eq!(model.page, Page::Rollouts);
         let services = vec![service("web", Some(canary())), service("db", None)];
-        model.learn(Ok(Content::Rollouts(services)), READ.0);
+        model.update(Ok(Content::Rollouts(services)), READ.0);
         press(&mut model, "jjj");
-        model.at = model.at.min(drawn(&model, 80, 24).1);
-        assert_eq!(model.at, 1);
+        model.cursor = model.cursor.min(drawn(&model, 80, 24).1);
+        assert_eq!(model.cursor, 1);
         press(&mut model, "k?");
         assert!(lines(&model, 80, 24).contains(&"g r         Rollouts".to_owned()));
         press(&mut model, "xj\n");
         assert_eq!(model.page, Page::Rollout("db".into()));
         press(&mut model, "ga");
-        assert_eq!((&model.page, model.is_over), (&Page::Attention, false));
+        assert_eq!((&model.page, model.should_quit), (&Page::Attention, false));
         press(&mut model, "q");
-        assert!(model.is_over);
+        assert!(model.should_quit);
         let mut model = rollout();
         model.press(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL));
-        assert!(model.is_over);
+        assert!(model.should_quit);
     }
 
     #[test]

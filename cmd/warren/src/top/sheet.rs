@@ -24,7 +24,7 @@ pub struct Row {
     /// What it shows.
     pub line: Line<'static>,
     /// Whether `j` and `k` stop here.
-    pub is_stop: bool,
+    pub is_selectable: bool,
     /// The page that `Enter` opens.
     pub opens: Option<Page>,
 }
@@ -35,7 +35,7 @@ pub struct Entry {
     /// Its columns.
     pub cells: Vec<String>,
     /// The style of the last column.
-    pub look: Style,
+    pub style: Style,
     /// The page that `Enter` opens.
     pub opens: Option<Page>,
     /// A text below the row. Empty if there is none.
@@ -74,46 +74,51 @@ impl Sheet {
 
     /// Adds a text after `start`, which is a label or an indentation. If the text needs more lines, they begin below
     /// its first word.
-    pub fn text(&mut self, start: impl Into<Span<'static>>, text: &str, look: Style) {
+    pub fn text(&mut self, start: impl Into<Span<'static>>, text: &str, style: Style) {
         let mut start: Span<'static> = start.into();
         let indent = start.width();
         for part in wrap(&safe_text::line(text), self.width.saturating_sub(indent)) {
-            self.push(Line::from(vec![start, Span::styled(part, look)]));
+            self.push(Line::from(vec![start, Span::styled(part, style)]));
             start = Span::raw(" ".repeat(indent));
         }
     }
 
     /// Adds a line where `j` and `k` stop. `Enter` opens a page, if there is one.
-    pub fn stop(&mut self, text: &str, opens: Option<Page>) {
+    pub fn selectable(&mut self, text: &str, opens: Option<Page>) {
         let line = Line::styled(safe_text::line(text).into_owned(), STRONG);
-        self.rows.push(Row { line, is_stop: true, opens });
+        self.rows.push(Row { line, is_selectable: true, opens });
     }
 
     /// Adds a table. Rows that link to a page are selectable.
-    pub fn table(&mut self, head: &[&str], entries: Vec<Entry>) {
-        let widths: Vec<usize> = (0..head.len())
-            .map(|column| {
-                let cells = entries.iter().filter_map(|entry| entry.cells.get(column));
-                let cells = cells.map(|cell| columns(&safe_text::line(cell)));
-                cells.chain([columns(head[column])]).max().unwrap_or_default().min(CELL_MAX)
-            })
-            .collect();
-        let line = |cells: &[&str], look: Style| {
+    pub fn table(&mut self, header: &[&str], entries: Vec<Entry>) {
+        let column_width = |column: usize| {
+            let cells = entries.iter().filter_map(|entry| entry.cells.get(column));
+            let widest = cells.map(|cell| columns(&safe_text::line(cell))).max().unwrap_or(0);
+            widest.max(columns(header[column])).min(CELL_MAX)
+        };
+        let widths: Vec<usize> = (0..header.len()).map(column_width).collect();
+
+        let line = |cells: &[&str], style: Style| {
             let last = cells.len().saturating_sub(1);
             let mut line = Line::default();
             for (column, (text, width)) in cells.iter().zip(&widths).enumerate() {
                 if column == last {
-                    line.push_span(Span::styled(safe_text::line(text).into_owned(), look));
+                    line.push_span(Span::styled(safe_text::line(text).into_owned(), style));
                 } else {
                     line.push_span(cell(text, *width) + GAP);
                 }
             }
             line
         };
-        self.push(line(head, PLAIN).style(FAINT));
-        for Entry { cells, look, opens, note } in entries {
+
+        self.push(line(header, PLAIN).style(FAINT));
+        for Entry { cells, style, opens, note } in entries {
             let cells: Vec<&str> = cells.iter().map(String::as_str).collect();
-            self.rows.push(Row { line: line(&cells, look), is_stop: opens.is_some(), opens });
+            self.rows.push(Row {
+                line: line(&cells, style),
+                is_selectable: opens.is_some(),
+                opens,
+            });
             if !note.is_empty() {
                 self.text(GAP, &note, FAINT);
             }
@@ -121,7 +126,7 @@ impl Sheet {
     }
 
     fn push(&mut self, line: Line<'static>) {
-        self.rows.push(Row { line, is_stop: false, opens: None });
+        self.rows.push(Row { line, is_selectable: false, opens: None });
     }
 }
 
@@ -143,7 +148,8 @@ fn cell(text: &str, width: usize) -> String {
 
 /// Word-wraps a text to `width` columns. Returns at least one line.
 fn wrap(text: &str, width: usize) -> Vec<String> {
-    let (mut lines, mut rest) = (Vec::new(), text);
+    let mut lines = Vec::new();
+    let mut rest = text;
     while columns(rest) > width.max(1) {
         let end = fitting_prefix_len(rest, width);
         let is_between = rest[end..].starts_with(' ');

@@ -20,10 +20,12 @@ pub fn write(sheet: &mut Sheet, data: &ClusterData) {
     });
     sheet.table(&["Node", "CPU", "Memory", "Tasks", "State"], nodes.collect());
     sheet.gap();
+
     let mut services: Vec<&v1::Service> = data.services.iter().collect();
     services.sort_by_key(|service| Reverse(service.usage.and_then(|usage| usage.cpu_milli)));
     let services = services.into_iter().filter_map(|service| {
-        let (name, [cpu, memory]) = (service.spec.as_ref()?.name.clone(), usage(service.usage));
+        let name = service.spec.as_ref()?.name.clone();
+        let [cpu, memory] = usage(service.usage);
         let tasks = format!("{}/{}", service.ready().min(service.desired), service.desired);
         let cells = vec![name.clone(), cpu, memory, tasks, service.status.clone()];
         Some(Entry { cells, opens: Some(Page::Rollout(name)), ..Entry::default() })
