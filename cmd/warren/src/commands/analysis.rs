@@ -94,9 +94,9 @@ pub struct Test {
 
 impl Run for Test {
     async fn run(self, client: &ClientArgs) -> Result {
-        let of_file = self.file.as_deref().map(manifest::analysis_templates).transpose()?;
+        let file_templates = self.file.as_deref().map(manifest::analysis_templates).transpose()?;
         let client = client.connect().await?;
-        let template = match of_file {
+        let template = match file_templates {
             None => find(&client, self.name).await?,
             Some(templates) => {
                 let found = templates.iter().find(|template| template.name.as_str() == self.name);
@@ -105,6 +105,7 @@ impl Run for Test {
                 convert::spec::render(found.ok_or_else(missing)?)
             }
         };
+
         let asked = request(v1::TestAnalysisTemplateRequest {
             template: Some(template),
             service_id: self.service,
@@ -112,6 +113,7 @@ impl Run for Test {
         });
         let response = client.analysis_templates().test_analysis_template(asked).await;
         let metrics = response.map_err(of_service)?.into_inner().metrics;
+
         output::or_unread(output::print(self.output.output, &metrics, |metrics| {
             let rows = metrics.iter().map(|metric| {
                 vec![metric.name.clone(), metric.result.clone(), metric.text.clone()]

@@ -61,83 +61,122 @@ struct Change {
     lines: Vec<DiffLine>,
 }
 
+/// A service that was sent to the cluster.
+struct Applied {
+    name: String,
+    /// `created`, `updated`, `queued` or `unchanged`.
+    action: &'static str,
+    response: v1::UpdateServiceResponse,
+}
+
+impl Applied {
+    /// Even an unchanged one-off service is awaited. Otherwise, repeating a pipeline would pass although its migration
+    /// has failed.
+    fn needs_wait(&self) -> bool {
+        let is_incomplete =
+            |service: &v1::Service| is_one_off(service) && service.status != "completed";
+        self.response.changed || self.response.service.as_ref().is_some_and(is_incomplete)
+    }
+}
+
 impl Run for Apply {
     async fn run(self, client: &ClientArgs) -> Result {
         let file = &manifest::services(&self.file)?;
         let client = client.connect().await?;
-        let there = existing(&client).await?;
+        let existing = services_by_name(&client).await?;
         let specs: Vec<v1::ServiceSpec> =
             file.services.iter().map(|(document, _)| convert::spec::render(document)).collect();
+
         if specs.len() > 1 || self.dry_run {
-            let asked = v1::ValidateServicesRequest {
-                specs: specs.clone(),
-                skip_resolve: self.skip_resolve || self.dry_run,
-            };
-            client.services().validate_services(change(asked)?).await.map_err(|status| {
-                let name = status.metadata().get(SERVICE).and_then(|name| name.to_str().ok());
-                match name.map(str::to_owned) {
-                    Some(name) => Error::in_manifest(status, file, &name),
-                    None => status.into(),
-                }
-            })?;
+            self.validate(&client, file, &specs).await?;
         }
         if self.dry_run {
-            let mut changes = Vec::with_capacity(specs.len());
-            for (spec, (_, parsed)) in specs.into_iter().zip(&file.services) {
-                let change = match there.get(&spec.name) {
-                    Some(there) => Box::pin(self.plan(&client, file, there, spec)).await?,
-                    None => {
-                        let redacted = read_spec(Some(convert::spec::redacted(parsed, true)))?;
-                        let lines = diff::changes(None, &redacted)?;
-                        Change { service: spec.name, action: "create", lines }
-                    }
-                };
-                changes.push(change);
-            }
-            return self.show(&changes);
+            return Box::pin(self.preview(&client, file, &existing, specs)).await;
         }
-        let (mut changed, mut exit) = (Vec::new(), 0);
+
+        let mut pending = Vec::new();
+        let mut exit = 0;
         for spec in specs {
-            let name = spec.name.clone();
-            let old = there.get(&name);
-            let written = match old {
+            let old = existing.get(&spec.name);
+            let result = match old {
                 None => self.create(&client, file, spec).await,
                 Some(service) => Box::pin(self.update(&client, file, service, spec)).await,
             };
-            match written {
-                Ok((word, response)) => {
-                    output::or_unread(output::line(format_args!("{name} {word}")))?;
-                    shared_volumes::warning(old, response.service.as_ref())
-                        .iter()
-                        .for_each(output::say);
-                    // Otherwise, repeating a pipeline would pass although its migration has failed.
-                    let is_open = |one: &v1::Service| is_one_off(one) && one.status != "completed";
-                    let waits = response.changed || response.service.as_ref().is_some_and(is_open);
-                    changed.extend(waits.then_some((name, response)));
-                }
+            let applied = match result {
+                Ok(applied) => applied,
                 // The other services would fail in the same way.
                 Err(failure) if failure.exit == Exit::Unreachable as u8 => return Err(failure),
-                Err(failure) => note(&failure, &mut exit),
+                Err(failure) => {
+                    report_failure(&failure, &mut exit);
+                    continue;
+                }
+            };
+
+            output::or_unread(output::line(format_args!("{} {}", applied.name, applied.action)))?;
+            if let Some(warning) = shared_volumes::warning(old, applied.response.service.as_ref()) {
+                output::say(warning);
+            }
+            if applied.needs_wait() {
+                pending.push(applied);
             }
         }
-        self.wait(&client, changed, &mut exit).await;
+
+        self.wait(&client, pending, &mut exit).await;
         if exit == 0 { Ok(()) } else { Err(Error::code(exit)) }
     }
 }
 
 impl Apply {
-    /// Waits for the changed services, even if some fail.
-    async fn wait(
+    /// Checks that the cluster would accept all services, so that none changes if one is refused.
+    async fn validate(
         &self,
         client: &Client,
-        changed: Vec<(String, v1::UpdateServiceResponse)>,
-        exit: &mut u8,
-    ) {
+        file: &ManifestFile,
+        specs: &[v1::ServiceSpec],
+    ) -> Result {
+        let skip_resolve = self.skip_resolve || self.dry_run;
+        let request = change(v1::ValidateServicesRequest { specs: specs.to_vec(), skip_resolve })?;
+        let Err(status) = client.services().validate_services(request).await else { return Ok(()) };
+
+        let name = status.metadata().get(SERVICE).and_then(|name| name.to_str().ok());
+        Err(match name.map(str::to_owned) {
+            Some(name) => Error::in_manifest(status, file, &name),
+            None => status.into(),
+        })
+    }
+
+    /// Carries out `--dry-run`.
+    async fn preview(
+        &self,
+        client: &Client,
+        file: &ManifestFile,
+        existing: &BTreeMap<String, v1::Service>,
+        specs: Vec<v1::ServiceSpec>,
+    ) -> Result {
+        let mut changes = Vec::with_capacity(specs.len());
+        for (spec, (_, parsed)) in specs.into_iter().zip(&file.services) {
+            let change = match existing.get(&spec.name) {
+                Some(current) => Box::pin(self.plan(client, file, current, spec)).await?,
+                None => {
+                    let redacted = read_spec(Some(convert::spec::redacted(parsed, true)))?;
+                    let lines = diff::changes(None, &redacted)?;
+                    Change { service: spec.name, action: "create", lines }
+                }
+            };
+            changes.push(change);
+        }
+
+        self.show(&changes)
+    }
+
+    /// Waits for the changed services, even if some fail.
+    async fn wait(&self, client: &Client, pending: Vec<Applied>, exit: &mut u8) {
         let wait = self.wait.together();
-        for (name, response) in changed {
-            let ended = AcceptedUpdate { name: &name, response }.wait(client, &wait).await;
-            let Err(failure) = ended else { continue };
-            note(&failure, exit);
+        for Applied { name, response, .. } in pending {
+            let result = AcceptedUpdate { name: &name, response }.wait(client, &wait).await;
+            let Err(failure) = result else { continue };
+            report_failure(&failure, exit);
+
             // If the user stopped waiting for one service, don't wait for the others.
             if [Exit::Unfinished as u8, Exit::Unreachable as u8].contains(&failure.exit) {
                 break;
@@ -145,19 +184,21 @@ impl Apply {
         }
     }
 
-    /// Finds out what the manifest would change in the service `there`.
+    /// Finds out what the manifest would change in the service `current`.
     async fn plan(
         &self,
         client: &Client,
         file: &ManifestFile,
-        there: &v1::Service,
+        current: &v1::Service,
         spec: v1::ServiceSpec,
     ) -> Result<Change> {
         let service = spec.name.clone();
-        let asked = v1::PlanUpdateRequest { update: Some(self.update_request(there, spec)) };
+        let asked = v1::PlanUpdateRequest { update: Some(self.update_request(current, spec)) };
         let plan = client.services().plan_update(request(asked)).await;
         let plan = plan.map_err(|status| Error::in_manifest(status, file, &service))?.into_inner();
-        let (old, new) = (read_spec(there.spec.clone())?, read_spec(plan.spec)?);
+
+        let old = read_spec(current.spec.clone())?;
+        let new = read_spec(plan.spec)?;
         let action = if plan.differs { "update" } else { "none" };
         Ok(Change { service, action, lines: diff::changes(Some(&old), &new)? })
     }
@@ -178,60 +219,68 @@ impl Apply {
     ) -> Result<Applied> {
         let name = spec.name.clone();
         let asked = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
-        let made = client.services().create_service(change(asked)?).await;
-        let made = made.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
-        let service = made.service;
+        let created = client.services().create_service(change(asked)?).await;
+        let created =
+            created.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
+
+        let service = created.service;
         let response = v1::UpdateServiceResponse { service, changed: true, ..Default::default() };
-        Ok(("created", response))
+        Ok(Applied { name, action: "created", response })
     }
 
     async fn update(
         &self,
         client: &Client,
         file: &ManifestFile,
-        there: &v1::Service,
+        current: &v1::Service,
         spec: v1::ServiceSpec,
     ) -> Result<Applied> {
-        let asked = self.update_request(there, spec);
-        let name = there.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
+        let asked = self.update_request(current, spec);
+        let name = current.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let response = client.services().update_service(change(asked)?).await;
         let response =
             response.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
-        if !response.changed && progress::is_unprepared(there) {
-            let message =
+
+        if !response.changed && progress::is_unprepared(current) {
+            let why =
                 format!("{name} is unchanged, and has no tasks because a pre_start step failed");
-            return Err(Error::new(Exit::Failed, message).hint(progress::retry_steps(&name)));
+            return Err(Error::new(Exit::Failed, why).hint(progress::retry_steps(&name)));
         }
+
         if response.changed {
-            update::notes(&name, &response).iter().for_each(output::say);
+            for note in update::notes(&name, &response) {
+                output::say(note);
+            }
         } else if !response.rollout_id.is_empty() {
             output::say(format_args!(
                 "{name}: a rollout is in progress; follow it with `warren rollout watch {name}`"
             ));
         }
+
         // The command waits for a one-off service anyway, and then shows its output too.
-        if !response.changed && !is_one_off(there) {
-            progress::check_unchanged(client, &name, there, &self.wait).await?;
+        if !response.changed && !is_one_off(current) {
+            progress::check_unchanged(client, &name, current, &self.wait).await?;
         }
-        let word = match (response.changed, response.queued) {
+
+        let action = match (response.changed, response.queued) {
             (false, _) => "unchanged",
             (true, false) => "updated",
             (true, true) => "queued",
         };
-        Ok((word, response))
+        Ok(Applied { name, action, response })
     }
 
     fn update_request(
         &self,
-        there: &v1::Service,
+        current: &v1::Service,
         spec: v1::ServiceSpec,
     ) -> v1::UpdateServiceRequest {
         v1::UpdateServiceRequest {
-            service_id: there.id.clone(),
+            service_id: current.id.clone(),
             spec: Some(spec),
             update_mask: vec![warren_manifest::REPLACE.to_owned()],
-            seen: there.spec.clone().map(Box::new),
-            expect_generation: there.generation,
+            seen: current.spec.clone().map(Box::new),
+            expect_generation: current.generation,
             reason: self.reason.clone().unwrap_or_default(),
             skip_resolve: self.skip_resolve,
             ..Default::default()
@@ -240,7 +289,7 @@ impl Apply {
 }
 
 /// Prints a failure that does not abort the command. The exit code is that of the first one.
-fn note(failure: &Error, exit: &mut u8) {
+fn report_failure(failure: &Error, exit: &mut u8) {
     output::say(format_args!("error: {failure}"));
     if *exit == 0 {
         *exit = failure.exit;
@@ -257,11 +306,13 @@ fn page(change: &Change) -> String {
     format!("{service}: {action}\n{lines}")
 }
 
-/// The action in one word, and the cluster's response.
-type Applied = (&'static str, v1::UpdateServiceResponse);
-
-async fn existing(client: &Client) -> Result<BTreeMap<String, v1::Service>> {
+async fn services_by_name(client: &Client) -> Result<BTreeMap<String, v1::Service>> {
     let list = client.services().list_services(request(v1::ListServicesRequest {})).await?;
-    let services = list.into_inner().services.into_iter();
-    Ok(services.map(|s| (s.spec.as_ref().map(|s| s.name.clone()).unwrap_or_default(), s)).collect())
+
+    let mut services = BTreeMap::new();
+    for service in list.into_inner().services {
+        let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
+        services.insert(name, service);
+    }
+    Ok(services)
 }

@@ -62,42 +62,32 @@ struct Verified {
 impl Run for Audit {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let kept = read(&client, self.from.unwrap_or_default()).await?;
+        let log = read(&client, self.from.unwrap_or_default()).await?;
         if self.verify {
-            return self.verified(kept);
+            return self.verify_chains(log);
         }
-        let mut entries: Vec<_> = kept.into_iter().filter(|entry| self.wants(entry)).collect();
+
+        let mut entries: Vec<_> = log.into_iter().filter(|entry| self.is_selected(entry)).collect();
         let entries = entries.split_off(entries.len().saturating_sub(self.last));
         output::print(self.output.output, &entries, |entries| {
-            let rows = entries.iter().map(|entry| {
-                let detail = match entry.refused.as_str() {
-                    "" => entry.detail.clone(),
-                    why => format!("REFUSED: {why}"),
-                };
-                let who = match entry.from.as_str() {
-                    "" => entry.by.clone(),
-                    from => format!("{} ({from})", entry.by),
-                };
-                let at = output::moment(entry.at_unix_ms);
-                let number = entry.number.to_string();
-                vec![number, at, who, entry.action.clone(), entry.target.clone(), detail]
-            });
-            output::table(&["NUMBER", "AT", "BY", "ACTION", "TARGET", "DETAIL"], rows)
+            let header = ["NUMBER", "AT", "BY", "ACTION", "TARGET", "DETAIL"];
+            output::table(&header, entries.iter().map(row))
         })
     }
 }
 
 impl Audit {
-    fn wants(&self, entry: &v1::AuditEntry) -> bool {
+    fn is_selected(&self, entry: &v1::AuditEntry) -> bool {
         self.target.as_ref().is_none_or(|target| *target == entry.target)
             && self.by.as_ref().is_none_or(|by| *by == entry.by)
             && !(self.people && entry.by == "warren")
     }
 
-    fn verified(&self, kept: Vec<v1::AuditEntry>) -> Result {
-        let wrong = |error: warren_core::spec::FieldError| Error::new(Exit::Failed, error);
-        let entries = kept.into_iter().map(parse).collect::<Result<Vec<AuditEntry>, _>>();
-        let entries = entries.map_err(wrong)?;
+    fn verify_chains(&self, log: Vec<v1::AuditEntry>) -> Result {
+        let invalid = |error: warren_core::spec::FieldError| Error::new(Exit::Failed, error);
+        let entries = log.into_iter().map(parse).collect::<Result<Vec<AuditEntry>, _>>();
+        let entries = entries.map_err(invalid)?;
+
         if let Some(number) = audit::broken(&entries) {
             let why = format!(
                 "entry {number} was changed, or an entry of the same user before it was added or removed"
@@ -106,6 +96,7 @@ impl Audit {
                 "somebody has tampered with the log of this manager: compare it with another manager, or with a backup",
             ));
         }
+
         if let Some(noted) = &self.noted {
             let noted = hash("--noted", noted).map_err(Error::usage)?;
             if !entries.iter().any(|entry| entry.hash == noted || entry.before == noted) {
@@ -114,29 +105,44 @@ impl Audit {
                 ));
             }
         }
+
         output::print(self.output.output, &by_author(&entries), |authors| {
-            let rows = authors.iter().map(|of| {
-                let span = format!("{} to {}", of.first, of.last);
-                vec![of.by.clone(), of.entries.to_string(), span, of.hash.clone()]
+            let rows = authors.iter().map(|chain| {
+                let span = format!("{} to {}", chain.first, chain.last);
+                vec![chain.by.clone(), chain.entries.to_string(), span, chain.hash.clone()]
             });
             output::table(&["BY", "ENTRIES", "NUMBERS", "LAST HASH"], rows)
         })
     }
 }
 
+fn row(entry: &v1::AuditEntry) -> Vec<String> {
+    let detail = match entry.refused.as_str() {
+        "" => entry.detail.clone(),
+        why => format!("REFUSED: {why}"),
+    };
+    let author = match entry.from.as_str() {
+        "" => entry.by.clone(),
+        from => format!("{} ({from})", entry.by),
+    };
+
+    let at = output::moment(entry.at_unix_ms);
+    vec![entry.number.to_string(), at, author, entry.action.clone(), entry.target.clone(), detail]
+}
+
 fn by_author(entries: &[AuditEntry]) -> Vec<Verified> {
     let mut authors = BTreeMap::new();
     for entry in entries {
-        let of = authors.entry(entry.author()).or_insert_with(|| Verified {
+        let chain = authors.entry(entry.author()).or_insert_with(|| Verified {
             by: entry.author().to_owned(),
             entries: 0,
             first: entry.number,
             last: 0,
             hash: String::new(),
         });
-        of.entries += 1;
-        of.last = entry.number;
-        of.hash = warren_wire::pki::hex(&entry.hash);
+        chain.entries += 1;
+        chain.last = entry.number;
+        chain.hash = warren_wire::pki::hex(&entry.hash);
     }
     authors.into_values().collect()
 }

@@ -42,20 +42,26 @@ fn table(all: &[v1::HostCertificate]) -> String {
         let how = "`warren service update NAME --route HOST,tls=auto`";
         return format!("no route uses HTTPS: add tls=auto to one, as in {how}\n");
     }
-    let rows = all.iter().map(|one| {
-        let source = if one.secret.is_empty() { "auto" } else { &one.secret };
-        let expires = match (one.expires_unix_ms, one.ordering) {
+
+    let rows = all.iter().map(|certificate| {
+        let source = if certificate.secret.is_empty() { "auto" } else { &certificate.secret };
+        let expires = match (certificate.expires_unix_ms, certificate.ordering) {
             (0, true) => "being ordered".to_owned(),
             (0, false) => "no certificate".to_owned(),
             (moment, _) => output::moment(moment),
         };
-        let renews = output::moment(one.renews_unix_ms);
-        let (services, issuer) = (one.services.join(", "), one.issuer.clone().unwrap_or_default());
-        vec![one.host.clone(), services, source.to_owned(), issuer, expires, renews]
+        let renews = output::moment(certificate.renews_unix_ms);
+        let services = certificate.services.join(", ");
+        let issuer = certificate.issuer.clone().unwrap_or_default();
+        vec![certificate.host.clone(), services, source.to_owned(), issuer, expires, renews]
     });
-    let table = output::table(&["HOST", "SERVICES", "TLS", "ISSUER", "EXPIRES", "RENEWS"], rows);
-    let problems = all.iter().filter(|one| !one.problem.is_empty());
-    table + &problems.map(|one| format!("\n{}: {}\n", one.host, one.problem)).collect::<String>()
+
+    let mut table =
+        output::table(&["HOST", "SERVICES", "TLS", "ISSUER", "EXPIRES", "RENEWS"], rows);
+    for certificate in all.iter().filter(|certificate| !certificate.problem.is_empty()) {
+        table += &format!("\n{}: {}\n", certificate.host, certificate.problem);
+    }
+    table
 }
 
 /// How often to poll for the new certificate. An order takes a few seconds.
@@ -85,25 +91,28 @@ impl Run for Renew {
         let client = client.connect().await?;
         let host = self.host.as_str();
         let before = find(&client, host).await?.expires_unix_ms;
+
         let asked = v1::RenewCertificateRequest { host: host.to_owned() };
         client.certificates().renew_certificate(change(asked)?).await?;
         if self.detach {
-            output::say(format_args!("{host}: a certificate is being ordered; {SEE}"));
+            output::say(format_args!("{host}: a certificate is being ordered; {RESULT_HINT}"));
             return Ok(());
         }
-        let mut shown = ProgressLines::new();
-        shown.show(vec![format!("{host}: ordering a certificate")]);
+
+        let mut display = ProgressLines::new();
+        display.show(vec![format!("{host}: ordering a certificate")]);
         let unfinished =
-            |why: &str| Error::new(Exit::Unfinished, format!("{host}: {why}")).hint(SEE);
+            |why: &str| Error::new(Exit::Unfinished, format!("{host}: {why}")).hint(RESULT_HINT);
         let end = tokio::select! {
-            end = renewed(&client, host, before) => end,
+            end = await_renewal(&client, host, before) => end,
             () = tokio::time::sleep(self.wait_timeout) => {
                 let time = output::duration(self.wait_timeout);
                 Err(unfinished(&format!("no new certificate after {time}; the order continues")))
             }
             _ = tokio::signal::ctrl_c() => Err(unfinished("stopped watching; the order continues")),
         };
-        shown.end();
+        display.end();
+
         let new = end?;
         let expires = output::moment(new.expires_unix_ms);
         output::say(format_args!("{host}: the new certificate is valid until {expires}"));
@@ -115,30 +124,31 @@ impl Run for Renew {
 }
 
 /// Where to see what becomes of an order.
-const SEE: &str = "`warren certificate ls` shows the result";
+const RESULT_HINT: &str = "`warren certificate ls` shows the result";
 
 /// Waits for a certificate whose expiry differs from `before`, and returns it.
-async fn renewed(client: &Client, host: &str, before: u64) -> Result<v1::HostCertificate> {
+async fn await_renewal(client: &Client, host: &str, before: u64) -> Result<v1::HostCertificate> {
     loop {
-        let now = find(client, host).await?;
-        if let Some(end) = outcome(&now, before) {
-            return end.map(|()| now);
+        let current = find(client, host).await?;
+        if let Some(end) = outcome(&current, before) {
+            return end.map(|()| current);
         }
         tokio::time::sleep(LOOK).await;
     }
 }
 
 /// The result of an order. `None` while there is none.
-fn outcome(now: &v1::HostCertificate, before: u64) -> Option<Result> {
-    if now.expires_unix_ms != before {
+fn outcome(current: &v1::HostCertificate, before: u64) -> Option<Result> {
+    if current.expires_unix_ms != before {
         return Some(Ok(()));
     }
-    let has_failed = !now.ordering && !now.problem.is_empty();
-    has_failed.then(|| Err(Error::new(Exit::Failed, format!("{}: {}", now.host, now.problem))))
+    let has_failed = !current.ordering && !current.problem.is_empty();
+    has_failed
+        .then(|| Err(Error::new(Exit::Failed, format!("{}: {}", current.host, current.problem))))
 }
 
 async fn find(client: &Client, host: &str) -> Result<v1::HostCertificate> {
-    all(client).await?.into_iter().find(|one| one.host == host).ok_or_else(|| {
+    all(client).await?.into_iter().find(|certificate| certificate.host == host).ok_or_else(|| {
         Error::new(Exit::NotFound, format!("no service has a route over HTTPS for {host}"))
             .hint("`warren certificate ls` shows the hostnames")
     })

@@ -152,21 +152,19 @@ impl Run for Show {
     async fn run(self, client: &ClientArgs) -> Result {
         let settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
         node_config(&settings)?;
-        let known = KEYS.iter().filter_map(|key| settings.get(key.name).map(|set| (key, set)));
-        let shown: Vec<ShownSetting> = known
-            .map(|(key, setting)| ShownSetting {
-                key: key.name,
-                value: match key.name {
-                    "token" if !setting.value.is_empty() => "(not shown)".to_owned(),
-                    _ => setting.value.clone(),
-                },
-                from: setting.source.to_string(),
-            })
-            .collect();
+
+        let mut shown = Vec::new();
+        for key in KEYS {
+            let Some(setting) = settings.get(key.name) else { continue };
+            let is_secret = key.name == "token" && !setting.value.is_empty();
+            let value = if is_secret { "(not shown)".to_owned() } else { setting.value.clone() };
+            shown.push(ShownSetting { key: key.name, value, from: setting.source.to_string() });
+        }
+
         output::print(self.output.output, &shown, |shown| {
             let rows = shown
                 .iter()
-                .map(|one| vec![one.key.to_owned(), format!("{:?}", one.value), one.from.clone()]);
+                .map(|row| vec![row.key.to_owned(), format!("{:?}", row.value), row.from.clone()]);
             output::table(&["KEY", "VALUE", "FROM"], rows)
         })
     }

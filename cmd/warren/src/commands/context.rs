@@ -50,10 +50,11 @@ impl Run for Ls {
                 managers: context.managers.into_iter().map(|manager| manager.address).collect(),
             })
             .collect();
+
         output::print(self.output.output, &shown, |shown| {
-            let rows = shown.iter().map(|one| {
-                let mark = if one.current { "*" } else { "" };
-                vec![mark.to_owned(), one.name.clone(), one.managers.join(", ")]
+            let rows = shown.iter().map(|context| {
+                let mark = if context.current { "*" } else { "" };
+                vec![mark.to_owned(), context.name.clone(), context.managers.join(", ")]
             });
             output::table(&["", "NAME", "MANAGERS"], rows)
         })
@@ -139,6 +140,7 @@ impl Run for Export {
             .hint("run `warren token create NAME --role ROLE` on a manager, then `warren login`")
         })?;
         let context = contexts.named(name)?;
+
         let managers = context.managers.iter().map(|manager| &manager.address);
         let address = context.reached_at.iter().chain(managers).next().map_or("", String::as_str);
         let files = [
@@ -153,6 +155,7 @@ impl Run for Export {
                 format!("cannot write to {}: {error}", self.directory.display()),
             )
         })?;
+
         output::say(format_args!(
             "exported {name} to {}; keep the token in it private",
             self.directory.display()
@@ -164,16 +167,13 @@ impl Run for Export {
 impl Export {
     fn write(&self, files: &[(&str, &str)]) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-        files.iter().try_for_each(|(name, content)| {
+        for (name, content) in files {
             let path = self.directory.join(name);
             // A file that's there already might be readable by others, or a link.
             let _ = std::fs::remove_file(&path);
-            File::options()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(path)?
-                .write_all(content.as_bytes())
-        })
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+            file.write_all(content.as_bytes())?;
+        }
+        Ok(())
     }
 }

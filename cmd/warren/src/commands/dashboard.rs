@@ -35,14 +35,16 @@ impl Run for Dashboard {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let dashboard = warren_web::Dashboard::personal();
+
         let link = dashboard.link(api.clone()).await.map_err(failed)?;
         let link = format!("http://{address}{link}");
         output::line(&link)?;
-        if let Some(life) = self.share {
-            let shared = dashboard.link_to_look(api, life).await.map_err(failed)?;
-            output::say(format_args!("for others, for {}:", output::duration(life)));
+        if let Some(lifetime) = self.share {
+            let shared = dashboard.link_to_look(api, lifetime).await.map_err(failed)?;
+            output::say(format_args!("for others, for {}:", output::duration(lifetime)));
             output::line(format_args!("http://{address}{shared}"))?;
         }
+
         let is_open = !self.no_browser && open(&link);
         output::say(if is_open { "Ctrl-C closes it" } else { "open the link; Ctrl-C closes it" });
         tokio::select! {

@@ -51,9 +51,11 @@ impl Run for Down {
             return Err(Error::new(Exit::Unreachable, format!("Warren is not running on {shown}"))
                 .hint("if it crashed and left tasks behind, run `warren up`, then `warren down` again"));
         };
+
         if !self.keep_tasks {
             confirm(self.yes, &format!("Stop all tasks of the node on {shown}?"))?;
         }
+
         let signal = match (self.keep_tasks, self.images) {
             (true, _) => Signal::SIGTERM,
             (false, false) => Signal::SIGUSR1,
@@ -65,6 +67,7 @@ impl Run for Down {
                 .hint("run this as the user that runs Warren, usually root: sudo warren down")
         })?;
         wait_gone(&dir, pid).await?;
+
         let tasks = if self.keep_tasks { "its tasks still run" } else { "its tasks are stopped" };
         output::say(format_args!("the node on {shown} is down; {tasks}"));
         Ok(())

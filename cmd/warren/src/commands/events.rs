@@ -31,10 +31,12 @@ impl Run for Events {
             follow: self.follow,
             service_id: self.service.unwrap_or_default(),
         };
+
         let format = self.output.output;
         if self.follow {
             return follow(&client, asked, format).await;
         }
+
         let stream = client.events().watch_events(asked).await.map_err(of_service)?;
         let mut stream = stream.into_inner();
         while let Some(batch) = stream.message().await? {

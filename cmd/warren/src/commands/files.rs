@@ -67,9 +67,9 @@ impl Create {
             content: content.to_vec(),
             labels: self.label.into_iter().collect(),
         };
-        let made = client.files().create_file(change(asked)?).await?.into_inner();
-        output::print(self.output.output, &made.file.unwrap_or_default(), |made| {
-            format!("{kind} {} created, version {}\n", made.name, made.newest)
+        let created = client.files().create_file(change(asked)?).await?.into_inner();
+        output::print(self.output.output, &created.file.unwrap_or_default(), |created| {
+            format!("{kind} {} created, version {}\n", created.name, created.newest)
         })
     }
 }
@@ -87,17 +87,20 @@ impl Update {
             name: self.name,
             content: content.to_vec(),
         };
-        let made = client.files().update_file(change(asked)?).await?.into_inner();
-        let made = made.file.unwrap_or_default();
+        let updated = client.files().update_file(change(asked)?).await?.into_inner();
+        let updated = updated.file.unwrap_or_default();
+
         // Routes and metrics always use the newest version.
-        for one in made.uses.iter().filter(|one| one.current && one.version != made.newest) {
+        for usage in
+            updated.uses.iter().filter(|usage| usage.current && usage.version != updated.newest)
+        {
             output::say(format_args!(
                 "{} still uses version {}; to roll out the newest: warren service update {} --{kind}-rotate",
-                one.service, one.version, one.service
+                usage.service, usage.version, usage.service
             ));
         }
-        output::print(self.output.output, &made, |made| {
-            format!("{kind} {} updated, version {}\n", made.name, made.newest)
+        output::print(self.output.output, &updated, |updated| {
+            format!("{kind} {} updated, version {}\n", updated.name, updated.newest)
         })
     }
 }
@@ -115,7 +118,8 @@ impl Ls {
             let rows = files.iter().map(|file| {
                 let newest = file.versions.last().cloned().unwrap_or_default();
                 let moment = output::moment(newest.created_unix_ms);
-                let (name, version) = (file.name.clone(), file.newest.to_string());
+                let name = file.name.clone();
+                let version = file.newest.to_string();
                 vec![name, version, output::size(newest.bytes.into()), moment, services(file)]
             });
             output::table(&["NAME", "VERSION", "BYTES", "SINCE", "USED BY"], rows)
@@ -167,8 +171,9 @@ pub fn page(kind: FileKind, file: &v1::FileInfo) -> String {
         ("newest", file.newest.to_string()),
         ("labels", labels.collect::<Vec<_>>().join(", ")),
     ]);
+
     let versions = file.versions.iter().map(|version| {
-        let uses = file.uses.iter().filter(|one| one.version == version.number);
+        let uses = file.uses.iter().filter(|usage| usage.version == version.number);
         let uses: Vec<_> = uses.map(used).collect();
         vec![
             version.number.to_string(),
@@ -183,24 +188,24 @@ pub fn page(kind: FileKind, file: &v1::FileInfo) -> String {
     text
 }
 
-fn used(one: &v1::FileUse) -> String {
-    match (one.revision, one.current) {
-        (0, _) => format!("{} (queued)", one.service),
-        (revision, true) => format!("{} v{revision}", one.service),
-        (revision, false) => format!("{} v{revision} (kept)", one.service),
+fn used(usage: &v1::FileUse) -> String {
+    match (usage.revision, usage.current) {
+        (0, _) => format!("{} (queued)", usage.service),
+        (revision, true) => format!("{} v{revision}", usage.service),
+        (revision, false) => format!("{} v{revision} (kept)", usage.service),
     }
 }
 
 /// The services that use it.
 fn services(file: &v1::FileInfo) -> String {
-    let mut names: Vec<&str> = file.uses.iter().map(|one| one.service.as_str()).collect();
+    let mut names: Vec<&str> = file.uses.iter().map(|usage| usage.service.as_str()).collect();
     names.dedup();
     names.join(", ")
 }
 
 /// Reads the content, up to the size limit.
 fn read(kind: FileKind, path: &Path) -> Result<Zeroizing<Vec<u8>>> {
-    let most = match kind {
+    let bytes_max = match kind {
         FileKind::Secret => SECRET_BYTES_MAX,
         FileKind::Config => CONFIG_BYTES_MAX,
     };
@@ -208,20 +213,22 @@ fn read(kind: FileKind, path: &Path) -> Result<Zeroizing<Vec<u8>>> {
         let hint = format!("name a file, or pipe it in: `warren {kind} create NAME < FILE`");
         return Err(Error::usage(format!("the {kind} has no content")).hint(hint));
     }
+
     let shown = path.display();
     let failed = |error: std::io::Error| Error::usage(format!("{shown}: {error}"));
     // Reserve all memory at once, because a growing vector leaves copies of the content behind.
-    let mut content = Zeroizing::new(Vec::with_capacity(most + 1));
-    let limit = most as u64 + 1;
+    let mut content = Zeroizing::new(Vec::with_capacity(bytes_max + 1));
+    let limit = bytes_max as u64 + 1;
     if path == Path::new("-") {
         std::io::stdin().lock().take(limit).read_to_end(&mut content).map_err(failed)?;
     } else {
         let file = std::fs::File::open(path).map_err(failed)?;
         file.take(limit).read_to_end(&mut content).map_err(failed)?;
     }
-    if content.len() > most {
+
+    if content.len() > bytes_max {
         return Err(Error::usage(format!(
-            "{shown}: it is larger than {most} bytes, the limit for a {kind}"
+            "{shown}: it is larger than {bytes_max} bytes, the limit for a {kind}"
         )));
     }
 

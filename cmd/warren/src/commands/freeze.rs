@@ -42,12 +42,11 @@ impl Run for On {
         let client = client.connect().await?;
         let name = self.name.unwrap_or_default();
         let what = if name.is_empty() { "all services".into() } else { name.clone() };
-        let (frozen, reason) = (true, self.reason);
         let off = off(&name);
-        let asked = v1::SetFreezeRequest { service_id: name, frozen, reason };
+
+        let asked = v1::SetFreezeRequest { service_id: name, frozen: true, reason: self.reason };
         if let Some(replaced) = set(&client, asked).await?.replaced {
-            let words = words(&replaced);
-            output::say(format_args!("this replaces the freeze {words}"));
+            output::say(format_args!("this replaces the freeze {}", describe(&replaced)));
         }
         output::say(format_args!("rollouts of {what} are frozen; `{off}` ends the freeze"));
         Ok(())
@@ -74,14 +73,16 @@ impl Run for Off {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let service_id = self.name.unwrap_or_default();
-        let (frozen, reason) = (false, String::new());
-        set(&client, v1::SetFreezeRequest { service_id, frozen, reason }).await?;
-        match freezes(&client).await?.as_slice() {
-            [] => output::say("nothing is frozen"),
-            left => left.iter().for_each(|freeze| {
-                let what = if freeze.service.is_empty() { "all services" } else { &freeze.service };
-                output::say(format_args!("still frozen: {what}, {}", words(freeze)));
-            }),
+        set(&client, v1::SetFreezeRequest { service_id, frozen: false, reason: String::new() })
+            .await?;
+
+        let remaining = freezes(&client).await?;
+        if remaining.is_empty() {
+            output::say("nothing is frozen");
+        }
+        for freeze in &remaining {
+            let what = if freeze.service.is_empty() { "all services" } else { &freeze.service };
+            output::say(format_args!("still frozen: {what}, {}", describe(freeze)));
         }
         Ok(())
     }
@@ -131,7 +132,7 @@ async fn freezes(client: &Client) -> Result<Vec<v1::Freeze>> {
 }
 
 /// A freeze as a short text: `by ann since 2026-…: end of the year`.
-pub fn words(freeze: &v1::Freeze) -> String {
+pub fn describe(freeze: &v1::Freeze) -> String {
     let at = output::moment(freeze.since_unix_ms);
     format!("by {} since {at}: {}", freeze.by, freeze.reason)
 }

@@ -37,29 +37,23 @@ impl Run for Ls {
         let list =
             client.connect().await?.jobs().list_jobs(request(v1::ListJobsRequest {})).await?;
         output::print(self.output.output, &list.into_inner().jobs, |jobs| {
-            let rows = jobs.iter().cloned().map(|job| {
-                let schedule = job.schedule.map(|it| format!("{} ({})", it.cron, it.time_zone));
-                let next = match job.next_unix_ms.first() {
-                    None if !job.paused_by.is_empty() => format!("paused by {}", job.paused_by),
-                    next => output::moment(next.copied().unwrap_or_default()),
-                };
-                let last = job.last.map(|run| format!("{} (run {})", run.status, run.number));
-                let success = output::moment(job.last_success_unix_ms);
-                vec![
-                    job.name,
-                    job.image,
-                    schedule.unwrap_or_default(),
-                    next,
-                    last.unwrap_or_default(),
-                    success,
-                ]
-            });
-            output::table(
-                &["NAME", "IMAGE", "SCHEDULE", "NEXT RUN", "LAST RUN", "LAST SUCCESS"],
-                rows,
-            )
+            let header = ["NAME", "IMAGE", "SCHEDULE", "NEXT RUN", "LAST RUN", "LAST SUCCESS"];
+            output::table(&header, jobs.iter().cloned().map(job_row))
         })
     }
+}
+
+fn job_row(job: v1::Job) -> Vec<String> {
+    let schedule =
+        job.schedule.map(|schedule| format!("{} ({})", schedule.cron, schedule.time_zone));
+    let next = match job.next_unix_ms.first() {
+        None if !job.paused_by.is_empty() => format!("paused by {}", job.paused_by),
+        next => output::moment(next.copied().unwrap_or_default()),
+    };
+    let last = job.last.map(|run| format!("{} (run {})", run.status, run.number));
+    let success = output::moment(job.last_success_unix_ms);
+
+    vec![job.name, job.image, schedule.unwrap_or_default(), next, last.unwrap_or_default(), success]
 }
 
 /// Run a job now, and show its output
@@ -77,15 +71,14 @@ pub struct Start {
 
 impl Run for Start {
     async fn run(self, client: &ClientArgs) -> Result {
-        let (client, name) = (client.connect().await?, self.name);
-        let run = runs::start(
-            &client,
-            v1::StartRunRequest { service_id: name.clone(), ..Default::default() },
-        )
-        .await?;
+        let client = client.connect().await?;
+        let name = self.name;
+        let message = v1::StartRunRequest { service_id: name.clone(), ..Default::default() };
+        let run = runs::start(&client, message).await?;
         if self.detach {
             return runs::detach(&run);
         }
+
         let watch = async {
             let mut run = runs::follow(&client, run, runs::print_raw).await?;
             while run.retried_as != 0 {
@@ -119,40 +112,38 @@ impl Run for Runs {
     async fn run(self, client: &ClientArgs) -> Result {
         let list = runs::list(&client.connect().await?, &self.name).await?;
         output::print(self.output.output, &list, |list| {
-            let rows = list.iter().cloned().map(|run| {
-                let took = run.ended_unix_ms.checked_sub(run.created_unix_ms).unwrap_or(run.age_ms);
-                let took = output::duration(Duration::from_millis(took));
-                let (number, created) =
-                    (run.number.to_string(), output::moment(run.created_unix_ms));
-                vec![
-                    number,
-                    format!("v{}", run.revision),
-                    run.cause,
-                    created,
-                    took,
-                    run.node,
-                    run.status,
-                    run.detail,
-                ]
-            });
-            output::table(
-                &["RUN", "VERSION", "CAUSE", "CREATED", "TOOK", "NODE", "STATUS", "DETAIL"],
-                rows,
-            )
+            let header = ["RUN", "VERSION", "CAUSE", "CREATED", "TOOK", "NODE", "STATUS", "DETAIL"];
+            output::table(&header, list.iter().cloned().map(run_row))
         })
     }
 }
 
+fn run_row(run: v1::Run) -> Vec<String> {
+    // A run in progress has no end time yet.
+    let duration_ms = run.ended_unix_ms.checked_sub(run.created_unix_ms).unwrap_or(run.age_ms);
+
+    vec![
+        run.number.to_string(),
+        format!("v{}", run.revision),
+        run.cause,
+        output::moment(run.created_unix_ms),
+        output::duration(Duration::from_millis(duration_ms)),
+        run.node,
+        run.status,
+        run.detail,
+    ]
+}
+
 /// One run of a service.
 #[derive(Args, Debug)]
-struct Which {
+struct RunSelector {
     /// Job or service
     name: String,
     /// Number of the run [default: the newest that applies]
     run: Option<u32>,
 }
 
-impl Which {
+impl RunSelector {
     /// The named run, or else the newest one that `fits`. `what` describes those.
     async fn find(
         &self,
@@ -175,7 +166,7 @@ impl Which {
 #[command(after_help = examples!("warren job logs backup", "warren job logs backup 12 --follow"))]
 pub struct Logs {
     #[command(flatten)]
-    which: Which,
+    selector: RunSelector,
     /// Keep showing new lines until the run ends
     #[arg(long, short)]
     follow: bool,
@@ -187,14 +178,14 @@ pub struct Logs {
 impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let run = self
-            .which
-            .find(&client, "has started", |run| !run.task_id.is_empty() || !runs::has_ended(run))
-            .await?;
+        let may_have_output = |run: &v1::Run| !run.task_id.is_empty() || !runs::has_ended(run);
+        let run = self.selector.find(&client, "has started", may_have_output).await?;
+
         if self.follow && !runs::has_ended(&run) {
             let follow = Box::pin(runs::follow(&client, run, runs::print_raw));
             return output::while_read(follow).await?.map(drop);
         }
+
         if run.task_id.is_empty() {
             return Err(Error::new(
                 Exit::Failed,
@@ -211,13 +202,14 @@ impl Run for Logs {
 #[command(after_help = examples!("warren job stop backup", "warren job stop web 12"))]
 pub struct Stop {
     #[command(flatten)]
-    which: Which,
+    selector: RunSelector,
 }
 
 impl Run for Stop {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let run = self.which.find(&client, "is in progress", |run| !runs::has_ended(run)).await?;
+        let run =
+            self.selector.find(&client, "is in progress", |run| !runs::has_ended(run)).await?;
         runs::stop(&client, &run).await?;
         output::say(format_args!("stopping run {} of {}", run.number, run.service));
         Ok(())

@@ -46,6 +46,7 @@ impl Run for Login {
             None => read_token()?,
         };
         let token: AccessToken = token.parse().map_err(Error::usage)?;
+
         for manager in &self.managers {
             if !matches!(manager.parse(), Ok(Target::Tcp(_))) {
                 let why =
@@ -53,7 +54,8 @@ impl Run for Login {
                 return Err(Error::usage(why));
             }
         }
-        let mut last = Error::new(Exit::Unreachable, "no manager was named");
+
+        let mut last_error = Error::new(Exit::Unreachable, "no manager was named");
         for manager in &self.managers {
             match pin_authority(manager, token.authority).await {
                 Ok(authority) => {
@@ -61,12 +63,12 @@ impl Run for Login {
                     let managers = managers_at(manager, &authority).await?;
                     let reached_at = self.managers.clone();
                     let context = Context { secret, authority, reached_at, managers };
-                    return keep(client, &self.name, context).await;
+                    return verify_and_save(client, &self.name, context).await;
                 }
-                Err(error) => last = Error::new(Exit::Unreachable, error),
+                Err(error) => last_error = Error::new(Exit::Unreachable, error),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 }
 
@@ -81,10 +83,11 @@ async fn managers_at(address: &str, ca: &str) -> Result<Vec<KnownManager>> {
 }
 
 /// Tests the context, and saves it if it works.
-async fn keep(client: &ClientArgs, name: &str, context: Context) -> Result {
+async fn verify_and_save(client: &ClientArgs, name: &str, context: Context) -> Result {
     let connected = client.connect_to(&context).await?;
     let asked = crate::client::request(GetClusterRequest {});
     let cluster = connected.clusters().get_cluster(asked).await?.into_inner();
+
     let mut contexts = Contexts::load()?;
     contexts.contexts.insert(name.to_owned(), context);
     contexts.current = Some(name.to_owned());

@@ -98,6 +98,7 @@ pub fn confirm(yes: bool, question: &str) -> Result {
         )
         .hint("to confirm it, add --yes"));
     }
+
     write!(std::io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;

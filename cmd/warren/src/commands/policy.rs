@@ -6,7 +6,7 @@ use crate::error::{Error, Exit, Result};
 use crate::manifest;
 use crate::output::{self, OutputArgs};
 use clap::{Args, Subcommand};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use warren_wire::{convert, v1};
 
 /// Decide which images may run, by their names and cosign signatures
@@ -39,29 +39,45 @@ pub struct Apply {
 impl Run for Apply {
     async fn run(self, client: &ClientArgs) -> Result {
         let mut policy = manifest::load(&self.file, warren_manifest::image_policy)?;
-        let files =
-            policy.rules.iter_mut().flat_map(|rule| rule.keys.iter_mut().chain([&mut rule.ca]));
-        for file in files.filter(|it| !it.is_empty() && !it.starts_with("-----BEGIN")) {
-            let path = self.file.with_file_name("").join(&*file);
-            *file = std::fs::read_to_string(&path)
-                .map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
-            if file.contains("PRIVATE KEY") {
-                return Err(Error::usage(format!(
-                    "{} is a private key: name the public one",
-                    path.display()
-                )));
+        for rule in &mut policy.rules {
+            for key in &mut rule.keys {
+                inline_pem(key, &self.file)?;
             }
+            inline_pem(&mut rule.ca, &self.file)?;
         }
+
         let asked = v1::SetImagePolicyRequest {
             policy: Some(convert::spec::render(&policy)),
             dry_run: self.dry_run,
         };
-        let found = client.connect().await?.policies().set_image_policy(change(asked)?).await?;
-        if !self.dry_run {
-            output::say("applied the image policy");
+        let response = client.connect().await?.policies().set_image_policy(change(asked)?).await?;
+        let verdicts = response.into_inner().verdicts;
+
+        if self.dry_run {
+            show(&self.output, &verdicts)?;
+            return check_all_pass(&verdicts);
         }
-        show(&self.output, &found.into_inner().verdicts, self.dry_run)
+        output::say("applied the image policy");
+        show(&self.output, &verdicts)
     }
+}
+
+/// If `value` is the path of a key or certificate, relative to the policy, replaces it with that file's content.
+fn inline_pem(value: &mut String, policy_file: &Path) -> Result {
+    if value.is_empty() || value.starts_with("-----BEGIN") {
+        return Ok(());
+    }
+
+    let path = policy_file.with_file_name("").join(value.as_str());
+    let pem = std::fs::read_to_string(&path)
+        .map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
+    if pem.contains("PRIVATE KEY") {
+        let why = format!("{} is a private key: name the public one", path.display());
+        return Err(Error::usage(why));
+    }
+
+    *value = pem;
+    Ok(())
 }
 
 /// Print the image policy as JSON, which `apply` reads too
@@ -70,17 +86,13 @@ pub struct Show {}
 
 impl Run for Show {
     async fn run(self, client: &ClientArgs) -> Result {
-        let found = client
-            .connect()
-            .await?
-            .policies()
-            .get_image_policy(request(v1::GetImagePolicyRequest {}))
-            .await?;
-        let policy = found
-            .into_inner()
-            .policy
-            .ok_or_else(|| Error::new(Exit::NotFound, "there is no image policy"))?;
-        output::print(output::Format::Json, &policy, |_| String::new())
+        let mut policies = client.connect().await?.policies();
+        let response = policies.get_image_policy(request(v1::GetImagePolicyRequest {})).await?;
+
+        let Some(policy) = response.into_inner().policy else {
+            return Err(Error::new(Exit::NotFound, "there is no image policy"));
+        };
+        output::line(output::json(&policy)?)
     }
 }
 
@@ -93,13 +105,12 @@ pub struct Check {
 
 impl Run for Check {
     async fn run(self, client: &ClientArgs) -> Result {
-        let found = client
-            .connect()
-            .await?
-            .policies()
-            .verify_images(change(v1::VerifyImagesRequest::default())?)
-            .await?;
-        show(&self.output, &found.into_inner().verdicts, true)
+        let mut policies = client.connect().await?.policies();
+        let response = policies.verify_images(change(v1::VerifyImagesRequest::default())?).await?;
+        let verdicts = response.into_inner().verdicts;
+
+        show(&self.output, &verdicts)?;
+        check_all_pass(&verdicts)
     }
 }
 
@@ -114,12 +125,9 @@ pub struct Rm {
 impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         confirm(self.yes, "Let every image run?")?;
-        client
-            .connect()
-            .await?
-            .policies()
-            .set_image_policy(change(v1::SetImagePolicyRequest::default())?)
-            .await?;
+
+        let mut policies = client.connect().await?.policies();
+        policies.set_image_policy(change(v1::SetImagePolicyRequest::default())?).await?;
         output::say("deleted the image policy");
         Ok(())
     }
@@ -147,25 +155,30 @@ impl Run for Verify {
             image: self.image,
             exempt_reason: self.exempt.unwrap_or_default(),
         };
-        let mut found =
+        let mut response =
             client.connect().await?.policies().verify_images(change(asked)?).await?.into_inner();
-        let verdict = found.verdicts.pop().unwrap_or_default();
-        output::print(self.output.output, &verdict, |it| {
-            let details: String = it.details.iter().map(|line| format!("  {line}\n")).collect();
-            format!("{}\n{details}{}: {}\n", it.image, it.result, it.summary)
+        let verdict = response.verdicts.pop().unwrap_or_default();
+
+        output::print(self.output.output, &verdict, |verdict| {
+            let details: String =
+                verdict.details.iter().map(|line| format!("  {line}\n")).collect();
+            format!("{}\n{details}{}: {}\n", verdict.image, verdict.result, verdict.summary)
         })?;
         if verdict.result == "passes" { Ok(()) } else { Err(Error::code(Exit::Failed as u8)) }
     }
 }
 
-fn show(output: &OutputArgs, verdicts: &[v1::ImageVerdict], is_strict: bool) -> Result {
+fn show(output: &OutputArgs, verdicts: &[v1::ImageVerdict]) -> Result {
     output::print(output.output, &verdicts, |verdicts| {
-        let rows = verdicts.iter().cloned().map(|it| {
-            let name = it.image.split('@').next().unwrap_or_default().to_owned();
-            vec![it.services.join(", "), name, it.result, it.summary]
+        let rows = verdicts.iter().cloned().map(|verdict| {
+            let name = verdict.image.split('@').next().unwrap_or_default().to_owned();
+            vec![verdict.services.join(", "), name, verdict.result, verdict.summary]
         });
         output::table(&["SERVICES", "IMAGE", "RESULT", "DETAIL"], rows)
-    })?;
-    let is_failed = is_strict && verdicts.iter().any(|verdict| verdict.result != "passes");
+    })
+}
+
+fn check_all_pass(verdicts: &[v1::ImageVerdict]) -> Result {
+    let is_failed = verdicts.iter().any(|verdict| verdict.result != "passes");
     if is_failed { Err(Error::code(Exit::Failed as u8)) } else { Ok(()) }
 }

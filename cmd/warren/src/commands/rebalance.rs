@@ -35,9 +35,10 @@ impl Run for Rebalance {
             services.rebalance(request(v1::RebalanceRequest { service_id })).await
         };
         let plan = plan.map_err(of_service)?.into_inner();
+
         output::print(self.output.output, &plan, table)?;
-        for left in &plan.left {
-            output::say(format_args!("{} is not rebalanced: {}", left.service, left.why));
+        for skipped in &plan.left {
+            output::say(format_args!("{} is not rebalanced: {}", skipped.service, skipped.why));
         }
         output::say(summary(&plan, self.plan));
         Ok(())
@@ -48,16 +49,22 @@ fn table(plan: &v1::RebalancePlan) -> String {
     if plan.moves.is_empty() {
         return String::new();
     }
-    let rows = plan.moves.iter().map(|one| {
-        let why = one.why.clone();
-        vec![one.task.clone(), one.task_id.clone(), one.from_node.clone(), one.to_node.clone(), why]
+    let rows = plan.moves.iter().map(|task_move| {
+        let why = task_move.why.clone();
+        vec![
+            task_move.task.clone(),
+            task_move.task_id.clone(),
+            task_move.from_node.clone(),
+            task_move.to_node.clone(),
+            why,
+        ]
     });
     output::table(&["TASK", "ID", "FROM", "TO", "WHY"], rows)
 }
 
-fn summary(plan: &v1::RebalancePlan, only_said: bool) -> String {
+fn summary(plan: &v1::RebalancePlan, is_dry_run: bool) -> String {
     let count = u32::try_from(plan.moves.len()).unwrap_or(u32::MAX);
-    match (count, only_said) {
+    match (count, is_dry_run) {
         (0, _) => "there is nothing to move".to_owned(),
         (_, true) => {
             format!("{} would move; to move them, leave out --plan", counted(count, "task"))

@@ -57,10 +57,12 @@ impl Run for Login {
             return Err(Error::usage("there is no terminal to ask for the password")
                 .hint("pipe it in, and add --password-stdin"));
         }
+
         let Self { registry, username, skip_check, .. } = self;
         let prefix = registry.to_string();
         let login = v1::SetRegistryLoginRequest { prefix, username, password, skip_check };
         client.connect().await?.registries().set_registry_login(change(login)?).await?;
+
         let note = if skip_check { ", without trying it" } else { "" };
         output::say(format_args!("stored the login for {registry}{note}"));
         Ok(())
@@ -82,14 +84,9 @@ impl Run for Ls {
         output::print(self.output.output, &list.into_inner().logins, |logins| {
             let ago = |ms| format!("{} ago", output::duration(Duration::from_millis(ms)));
             let rows = logins.iter().cloned().map(|login| {
-                let (set, rejected) = (output::moment(login.set_unix_ms), login.rejected_ago_ms);
-                vec![
-                    login.prefix,
-                    login.username,
-                    login.by,
-                    set,
-                    rejected.map(ago).unwrap_or_default(),
-                ]
+                let set_at = output::moment(login.set_unix_ms);
+                let rejected = login.rejected_ago_ms.map(ago).unwrap_or_default();
+                vec![login.prefix, login.username, login.by, set_at, rejected]
             });
             output::table(&["REGISTRY", "USERNAME", "SET BY", "SET AT", "LAST REJECTED"], rows)
         })

@@ -62,25 +62,30 @@ fn rows(services: Vec<v1::Service>) -> Result<Vec<Row>> {
     for service in services {
         let ready = ready(&service);
         let spec = read_spec(service.spec)?;
-        rows.extend(spec.routes.into_iter().map(|route| {
-            let IngressRoute { host, path, port, tls, rules } = route;
-            Row {
+        for IngressRoute { host, path, port, tls, rules } in spec.routes {
+            let to = match rules.redirect {
+                Some(target) => format!("redirect to {target}"),
+                None => port.to.to_string(),
+            };
+            rows.push(Row {
                 host: host.to_string(),
                 path,
                 service: spec.name.to_string(),
-                to: rules
-                    .redirect
-                    .map_or_else(|| port.to.to_string(), |to| format!("redirect to {to}")),
+                to,
                 tls: tls.to_string(),
                 ready: ready.clone(),
-            }
-        }));
+            });
+        }
     }
-    let set = rows.iter().filter(|row| row.tls != "inherit");
-    let set: BTreeMap<_, _> = set.map(|row| (row.host.clone(), row.tls.clone())).collect();
+
+    // A route without a TLS setting inherits that of its hostname.
+    let explicit = rows.iter().filter(|row| row.tls != "inherit");
+    let explicit: BTreeMap<_, _> =
+        explicit.map(|row| (row.host.clone(), row.tls.clone())).collect();
     for row in &mut rows {
-        row.tls = set.get(&row.host).map_or("off", String::as_str).to_owned();
+        row.tls = explicit.get(&row.host).map_or("off", String::as_str).to_owned();
     }
+
     rows.sort_by(|a, b| (&a.host, &a.path).cmp(&(&b.host, &b.path)));
     Ok(rows)
 }
@@ -133,9 +138,9 @@ impl Run for Test {
 }
 
 fn page(response: &v1::ExplainRouteResponse, address: &WebAddress) -> String {
-    let revisions = response.revisions.iter().map(|one| match one.per_mille {
-        1000 => format!("v{}", one.revision),
-        per_mille => format!("v{} ({})", one.revision, share(per_mille)),
+    let revisions = response.revisions.iter().map(|weight| match weight.per_mille {
+        1000 => format!("v{}", weight.revision),
+        per_mille => format!("v{} ({})", weight.revision, share(per_mille)),
     });
     output::pairs(&[
         ("service", response.service.clone()),

@@ -65,6 +65,7 @@ impl Run for RunCommand {
     async fn run(self, client: &ClientArgs) -> Result {
         exec::check_terminal(self.tty)?;
         let client = client.connect().await?;
+
         let spec = RunSpec {
             image: None,
             pinned: None,
@@ -76,17 +77,27 @@ impl Run for RunCommand {
             timeout: self.timeout,
         };
         let streams = v1::Attach { tty: self.tty, stdin: self.interactive };
-        let (spec, attach) = (Some(render(&spec)), (!self.detach).then_some(streams));
+        let message = v1::StartRunRequest {
+            service_id: self.name,
+            spec: Some(render(&spec)),
+            attach: (!self.detach).then_some(streams),
+        };
+
         // Under `nohup`, standard error isn't a terminal, and the signal has to stay ignored.
-        let mut hung_up =
-            std::io::stderr().is_terminal().then(|| signal(SignalKind::hangup())).transpose()?;
+        let mut hung_up = if std::io::stderr().is_terminal() {
+            Some(signal(SignalKind::hangup())?)
+        } else {
+            None
+        };
         let mut terminated = signal(SignalKind::terminate())?;
-        let run = runs::start(&client, v1::StartRunRequest { service_id: self.name, spec, attach })
-            .await?;
+
+        let run = runs::start(&client, message).await?;
         if self.detach {
             return runs::detach(&run);
         }
-        let interrupted = tokio::select! {
+
+        // As in a shell, the exit code is 128 plus the signal's number.
+        let exit_code = tokio::select! {
             result = attached(&client, run.clone(), streams) => return result,
             _ = tokio::signal::ctrl_c() => 130,
             _ = terminated.recv() => 143,
@@ -94,7 +105,7 @@ impl Run for RunCommand {
         };
         runs::stop(&client, &run).await?;
         output::say(format_args!("stopping run {} of {}", run.number, run.service));
-        Err(Error::code(interrupted))
+        Err(Error::code(exit_code))
     }
 }
 
@@ -104,24 +115,19 @@ async fn attached(client: &Client, run: v1::Run, streams: v1::Attach) -> Result 
     if runs::has_ended(&run) {
         return runs::result(&run);
     }
-    let (task_id, tty, interactive) = (run.task_id.clone(), streams.tty, streams.stdin);
-    let start = v1::ExecStart { task_id, attach: true, tty, interactive, ..Default::default() };
-    // A run that has started ends with its stream, which may still have output.
-    let never_started = async {
-        loop {
-            tokio::time::sleep(KEEP_ALIVE).await;
-            match runs::get(client, &run.service, run.number).await {
-                Ok(run) if runs::has_ended(&run) && run.exit_code.is_none() => {
-                    return runs::result(&run);
-                }
-                Ok(_) | Err(_) => {}
-            }
-        }
+
+    let start = v1::ExecStart {
+        task_id: run.task_id.clone(),
+        attach: true,
+        tty: streams.tty,
+        interactive: streams.stdin,
+        ..Default::default()
     };
     let relayed = tokio::select! {
         relayed = exec::relay(client, start) => relayed,
-        result = never_started => return result,
+        result = keep_alive(client, &run) => return result,
     };
+
     match relayed {
         // SIGKILL or SIGTERM, which may have come from Warren.
         Ok(code @ (137 | 143)) => {
@@ -136,15 +142,30 @@ async fn attached(client: &Client, run: v1::Run, streams: v1::Attach) -> Result 
         Err(error) => {
             // Nobody can attach again. If this call fails too, the leader stops the run on its own.
             let _ = runs::stop(client, &run).await;
-            // As in a shell.
-            let is_missing = ["executable file not found", "no such file or directory"]
-                .iter()
-                .any(|it| error.message.contains(it));
-            let error = if is_missing { Error { exit: 127, ..error } } else { error };
-            Err(error.hint(format!(
-                "`warren job runs {}` shows how run {} ended",
-                run.service, run.number
-            )))
+            Err(attach_error(error, &run))
         }
     }
+}
+
+/// Keeps a run alive by polling it. Only returns if the run ends without having started: otherwise it ends with its
+/// stream, which may still have output.
+async fn keep_alive(client: &Client, run: &v1::Run) -> Result {
+    loop {
+        tokio::time::sleep(KEEP_ALIVE).await;
+        if let Ok(run) = runs::get(client, &run.service, run.number).await
+            && runs::has_ended(&run)
+            && run.exit_code.is_none()
+        {
+            return runs::result(&run);
+        }
+    }
+}
+
+fn attach_error(mut error: Error, run: &v1::Run) -> Error {
+    // A missing command has the same exit code as in a shell.
+    let not_found = ["executable file not found", "no such file or directory"];
+    if not_found.iter().any(|phrase| error.message.contains(phrase)) {
+        error.exit = 127;
+    }
+    error.hint(format!("`warren job runs {}` shows how run {} ended", run.service, run.number))
 }

@@ -13,7 +13,7 @@ use warren_core::units::counted;
 use warren_wire::v1;
 
 /// How many different problems of running tasks are shown, so that they fit a page. `service ps` shows all.
-const TROUBLES_MAX: usize = 10;
+const PROBLEMS_MAX: usize = 10;
 
 /// Show the state of the cluster
 #[derive(Args, Debug)]
@@ -25,7 +25,7 @@ pub struct Status {
 }
 
 #[derive(Serialize)]
-struct Whole {
+struct Overview {
     cluster: v1::GetClusterResponse,
     nodes: Vec<v1::Node>,
     services: Vec<v1::Service>,
@@ -37,19 +37,25 @@ struct Whole {
 impl Run for Status {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let (mut clusters, mut nodes) = (client.clusters(), client.nodes());
-        let (mut services, mut why) = (client.services(), client.services());
-        let (mut tasks, mut rollouts) = (client.tasks(), client.rollouts());
+
+        // Each concurrent call borrows a client of its own.
+        let mut clusters = client.clusters();
+        let mut nodes = client.nodes();
+        let mut services = client.services();
+        let mut tasks = client.tasks();
+        let mut waits = client.services();
+        let mut rollouts = client.rollouts();
         let everything = v1::ExplainServiceRequest { service_id: String::new() };
         let (cluster, nodes, services, tasks, waits, freezes) = tokio::try_join!(
             clusters.get_cluster(request(v1::GetClusterRequest {})),
             nodes.list_nodes(request(v1::ListNodesRequest {})),
             services.list_services(request(v1::ListServicesRequest {})),
             tasks.list_tasks(request(v1::ListTasksRequest::default())),
-            why.explain_service(request(everything)),
+            waits.explain_service(request(everything)),
             rollouts.list_freezes(request(v1::ListFreezesRequest {})),
         )?;
-        let whole = Whole {
+
+        let overview = Overview {
             cluster: cluster.into_inner(),
             nodes: nodes.into_inner().nodes,
             services: services.into_inner().services,
@@ -57,59 +63,53 @@ impl Run for Status {
             waits: waits.into_inner().waits,
             freezes: freezes.into_inner().freezes,
         };
-        output::print(self.output.output, &whole, table)
+        output::print(self.output.output, &overview, table)
     }
 }
 
-fn table(whole: &Whole) -> String {
-    let cluster = &whole.cluster;
-    let leader = match whole.nodes.iter().find(|node| node.leader) {
+fn table(overview: &Overview) -> String {
+    let cluster = &overview.cluster;
+    let leader = match overview.nodes.iter().find(|node| node.leader) {
         Some(node) => node.hostname.clone(),
         None if cluster.leader_id.is_empty() => "none: you cannot change anything now".into(),
         None => cluster.leader_id.clone(),
     };
     let name = if cluster.name.is_empty() { &cluster.id } else { &cluster.name };
-    let nodes_up = whole.nodes.iter().filter(|node| node.status != "down");
+    let nodes_up = overview.nodes.iter().filter(|node| node.status != "down");
+
     let mut text = output::pairs(&[
-        ("cluster", format!("{name}, up {}", up(cluster))),
+        ("cluster", format!("{name}, up {}", uptime(cluster))),
         ("leader", leader),
-        ("nodes", format!("{} of {} up", nodes_up.count(), whole.nodes.len())),
-        ("services", whole.services.len().to_string()),
-        ("tasks", tasks(&whole.tasks)),
+        ("nodes", format!("{} of {} up", nodes_up.count(), overview.nodes.len())),
+        ("services", overview.services.len().to_string()),
+        ("tasks", tasks(&overview.tasks)),
         ("dns", dns(cluster)),
-        ("frozen", frozen(&whole.freezes)),
+        ("frozen", frozen(&overview.freezes)),
         ("state", output::detail(format!("entry {} in {}", cluster.applied_index, cluster.store))),
         ("version", cluster.version.clone()),
     ]);
-    if !whole.services.is_empty() {
+    if !overview.services.is_empty() {
         text.push('\n');
-        text.push_str(&super::service::ls::table(&whole.services));
+        text.push_str(&super::service::ls::table(&overview.services));
     }
-    let mut waits = whole.waits.clone();
-    let problems = problems(&whole.nodes);
+
+    // A node's problem can also be the reason for a wait. Show it only once.
+    let mut waits = overview.waits.clone();
+    let problems = problems(&overview.nodes);
     waits.retain(|wait| !problems.contains(&problem_line(&wait.subject, &wait.reason)));
-    if !waits.is_empty() {
-        text.push_str("\nwaiting:\n");
-        text.push_str(&super::why::lines(&waits));
-    }
-    let alerts: String = whole.services.iter().map(super::why::alert).collect();
-    if !alerts.is_empty() {
-        text.push_str("\nreleases that got worse:\n");
-        text.push_str(&alerts);
-    }
-    let drains = drains(&whole.nodes);
-    if !drains.is_empty() {
-        text.push_str("\ndraining nodes:\n");
-        text.push_str(&drains);
-    }
-    if !problems.is_empty() {
-        text.push_str("\nnodes with problems:\n");
-        text.push_str(&problems);
-    }
-    let troubles = task_problems(&whole.tasks);
-    if !troubles.is_empty() {
-        text.push_str("\nrunning tasks with problems:\n");
-        text.push_str(&troubles);
+
+    let alerts: String = overview.services.iter().map(super::why::alert).collect();
+    let sections = [
+        ("waiting", super::why::lines(&waits)),
+        ("releases that got worse", alerts),
+        ("draining nodes", drains(&overview.nodes)),
+        ("nodes with problems", problems),
+        ("running tasks with problems", task_problems(&overview.tasks)),
+    ];
+    for (heading, lines) in sections {
+        if !lines.is_empty() {
+            text += &format!("\n{heading}:\n{lines}");
+        }
     }
     text
 }
@@ -127,7 +127,7 @@ fn tasks(tasks: &[v1::Task]) -> String {
 /// One line for each draining node that still has tasks. `node ls` shows all.
 fn drains(nodes: &[v1::Node]) -> String {
     let drained = nodes.iter().filter(|node| node.availability == "drain" && node.tasks > 0);
-    let lines = drained.take(TROUBLES_MAX).map(|node| {
+    let lines = drained.take(PROBLEMS_MAX).map(|node| {
         let tasks = counted(node.tasks, "task");
         let left = super::node::drain_left(node).map(|left| format!(", {left}"));
         format!("  {}: {tasks} to go{}\n", node.hostname, left.unwrap_or_default())
@@ -140,7 +140,7 @@ fn problems(nodes: &[v1::Node]) -> String {
     let all = nodes
         .iter()
         .flat_map(|node| node.problems.iter().map(|problem| problem_line(&node.hostname, problem)));
-    all.take(TROUBLES_MAX).collect()
+    all.take(PROBLEMS_MAX).collect()
 }
 
 fn problem_line(node: &str, problem: &str) -> String {
@@ -154,20 +154,21 @@ fn task_problems(tasks: &[v1::Task]) -> String {
     for task in running.filter(|task| !task.detail.is_empty()) {
         *counts.entry((&task.node, &task.detail)).or_default() += 1;
     }
-    let lines = counts.iter().take(TROUBLES_MAX).map(|((node, detail), count)| {
+    let lines = counts.iter().take(PROBLEMS_MAX).map(|((node, detail), count)| {
         format!("  {} on {node}: {detail}\n", counted(*count, "task"))
     });
     lines.collect()
 }
 
-fn up(cluster: &v1::GetClusterResponse) -> String {
+fn uptime(cluster: &v1::GetClusterResponse) -> String {
     output::duration(Duration::from_millis(cluster.cluster_time_ms))
 }
 
 /// The freeze of all services. A freeze of a single service is in the list of services.
 fn frozen(freezes: &[v1::Freeze]) -> String {
     let all = freezes.iter().find(|freeze| freeze.service.is_empty());
-    all.map(|freeze| format!("all rollouts, {}", super::freeze::words(freeze))).unwrap_or_default()
+    all.map(|freeze| format!("all rollouts, {}", super::freeze::describe(freeze)))
+        .unwrap_or_default()
 }
 
 fn dns(cluster: &v1::GetClusterResponse) -> String {

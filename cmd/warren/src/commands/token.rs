@@ -65,6 +65,7 @@ impl Run for Create {
             lifetime_ms: millis(self.lifetime),
         };
         let response = client.clusters().create_access_token(change(asked)?).await?.into_inner();
+
         if self.quiet && self.output.output == Format::Table {
             return output::line(&response.token);
         }

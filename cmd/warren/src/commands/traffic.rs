@@ -47,8 +47,10 @@ impl Run for Set {
     async fn run(self, client: &ClientArgs) -> Result {
         let weights = weights(&self.shares)?;
         change(client, &self.service, weights).await?;
+
         let shares = self.shares.iter().map(|(version, weight)| format!("{weight} to v{version}"));
-        let (name, shares) = (&self.service, shares.collect::<Vec<_>>().join(", "));
+        let shares = shares.collect::<Vec<_>>().join(", ");
+        let name = &self.service;
         output::say(format_args!(
             "{name}: this machine sends {shares}, until a manager leads again; `warren traffic clear {name}` undoes it"
         ));
@@ -63,12 +65,14 @@ fn weights(shares: &[(u32, Weight)]) -> Result<Vec<v1::RevisionWeight>> {
             return Err(Error::usage(format!("v{version} is named twice: keep one")));
         }
     }
+
     let all: u32 = shares.iter().map(|(_, weight)| u32::from(weight.per_mille())).sum();
     if all != u32::from(Weight::FULL.per_mille()) {
         let why = format!("the weights add up to {}, not to 100%", rollout::share(all));
         let hint = "name every version that gets traffic, as in v1=90 v2=10";
         return Err(Error::usage(why).hint(hint));
     }
+
     let weight = |(revision, weight): &(u32, Weight)| v1::RevisionWeight {
         revision: *revision,
         per_mille: weight.per_mille().into(),

@@ -81,13 +81,18 @@ impl Up {
             check_first(&config)?;
         }
         hide_token(&settings)?;
+
+        // For a detached node, the parent process has already done this.
         if !self.own_session {
-            setting_changes(&settings)?.iter().for_each(output::say);
+            for line in setting_changes(&settings)? {
+                output::say(line);
+            }
             block_on(super::doctor::preflight(&config))?;
         }
         if self.detach {
             return block_on(detach(&config.data_dir, &settings));
         }
+
         if self.own_session {
             // This fails if the process already leads a session, which is fine.
             let _ = nix::unistd::setsid();
@@ -123,35 +128,36 @@ fn check_first(config: &NodeConfig) -> Result {
 /// Re-executes this binary if its arguments or its environment contain the join token. As long as the node runs, `ps`
 /// would show the token to every user of the machine.
 fn hide_token(settings: &Settings) -> Result {
-    let (words, had_token) = without_token(std::env::args_os().skip(1));
+    let (args, had_token) = without_token(std::env::args_os().skip(1));
     if !had_token && std::env::var_os(TOKEN_VARIABLE).is_none() {
         return Ok(());
     }
-    Err(itself(words, settings)?.exec().into())
+    Err(reexec_command(args, settings)?.exec().into())
 }
 
 /// The words of a command line without the join token, and whether they had one.
-fn without_token(mut words: impl Iterator<Item = OsString>) -> (Vec<OsString>, bool) {
-    let (mut others, mut had_token) = (Vec::new(), false);
-    while let Some(word) = words.next() {
-        let flag = word.to_str().and_then(|word| word.strip_prefix(TOKEN_FLAG));
+fn without_token(mut args: impl Iterator<Item = OsString>) -> (Vec<OsString>, bool) {
+    let mut others = Vec::new();
+    let mut had_token = false;
+    while let Some(arg) = args.next() {
+        let flag = arg.to_str().and_then(|arg| arg.strip_prefix(TOKEN_FLAG));
         let token = match flag {
-            Some("") => words.next(),
+            Some("") => args.next(),
             Some(rest) => rest.strip_prefix('=').map(OsString::from),
             None => None,
         };
         match token {
             Some(token) => had_token |= token != "-",
-            None => others.push(word),
+            None => others.push(arg),
         }
     }
     (others, had_token)
 }
 
-/// A command that runs this binary with `words`. The join token goes through standard input, unless it is in a file.
-fn itself(words: Vec<OsString>, settings: &Settings) -> std::io::Result<Command> {
+/// A command that runs this binary with `args`. The join token goes through standard input, unless it is in a file.
+fn reexec_command(args: Vec<OsString>, settings: &Settings) -> std::io::Result<Command> {
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("warren").args(words).env_remove(TOKEN_VARIABLE).stdin(Stdio::null());
+    command.arg0("warren").args(args).env_remove(TOKEN_VARIABLE).stdin(Stdio::null());
     if let Some(Setting { value, source: Source::Flag(_) | Source::Env(_) }) = settings.get("token")
     {
         let (reader, mut writer) = std::io::pipe()?;
@@ -171,31 +177,34 @@ async fn detach(data_dir: &Path, settings: &Settings) -> Result {
         return Err(Error::new(Exit::Failed, why)
             .hint("stop it with `warren down`, or choose another directory with --data-dir"));
     }
+
     let failed = |what: &str, error: std::io::Error| {
         Error::new(Exit::Failed, format!("cannot {what} {}: {error}", data_dir.display()))
             .hint("run this as root, or choose a writable directory with --data-dir")
     };
     if !data_dir.exists() {
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
-        made.map_err(|error| failed("create the data directory", error))?;
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
+        created.map_err(|error| failed("create the data directory", error))?;
     }
     let path = data_dir.join(LOG);
     let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
     let log = log.map_err(|error| failed("write to the data directory", error))?;
-    let begun_at = log.metadata()?.len();
-    let (mut words, _) = without_token(std::env::args_os().skip(1));
-    words.retain(|word| word != "--detach" && word != "-d");
-    let mut child = itself(words, settings)?
+    let start_offset = log.metadata()?.len();
+
+    let (mut args, _) = without_token(std::env::args_os().skip(1));
+    args.retain(|arg| arg != "--detach" && arg != "-d");
+    let mut child = reexec_command(args, settings)?
         .arg("--own-session")
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()?;
+
     match wait_ready(&mut child, data_dir).await {
         Ok(text) => {
             output::say(text);
             Ok(())
         }
-        Err(failure) => Err(failure.hint(log_end(&path, begun_at))),
+        Err(failure) => Err(failure.hint(log_tail(&path, start_offset))),
     }
 }
 
@@ -217,15 +226,16 @@ async fn wait_ready(child: &mut Child, data_dir: &Path) -> Result<String> {
         }
         sleep(LOOK).await;
     }
+
     let pid = child.id();
     let time = output::duration(READY_TIMEOUT);
     Err(Error::new(Exit::Unfinished, format!("process {pid} runs, but is not ready after {time}")))
 }
 
 /// The end of the node's log since its start.
-fn log_end(path: &Path, begun_at: u64) -> String {
+fn log_tail(path: &Path, start_offset: u64) -> String {
     let log = std::fs::read(path).unwrap_or_default();
-    let new = log.get(usize::try_from(begun_at).unwrap_or(usize::MAX)..).unwrap_or_default();
+    let new = log.get(usize::try_from(start_offset).unwrap_or(usize::MAX)..).unwrap_or_default();
     let text = String::from_utf8_lossy(new);
     let lines: Vec<&str> = text.lines().collect();
     let end = lines.get(lines.len().saturating_sub(LOG_LINES)..).unwrap_or_default();

@@ -61,10 +61,10 @@ impl Run for Create {
             all_nodes: self.all_nodes,
             adopt: self.adopt,
         };
-        let made = client.volumes().create_volume(change(asked)?).await.map_err(of_node)?;
-        let made = made.into_inner().volume.unwrap_or_default();
-        output::print(self.output.output, &made, |made| {
-            format!("volume {} belongs to {}\n", made.name, home(made))
+        let created = client.volumes().create_volume(change(asked)?).await.map_err(of_node)?;
+        let created = created.into_inner().volume.unwrap_or_default();
+        output::print(self.output.output, &created, |created| {
+            format!("volume {} belongs to {}\n", created.name, home(created))
         })
     }
 }
@@ -86,9 +86,8 @@ impl Run for Ls {
         output::print(self.output.output, &volumes, |volumes| {
             let now = SystemTime::now();
             let rows = volumes.iter().map(|volume| {
-                let (home, used) = (home(volume), used(volume));
-                let size = size(volume, now);
-                vec![volume.name.clone(), home, volume.tasks.join(", "), size, used]
+                let tasks = volume.tasks.join(", ");
+                vec![volume.name.clone(), home(volume), tasks, size(volume, now), used(volume)]
             });
             let table = output::table(&["NAME", "NODE", "USED BY", "SIZE", "LAST USE"], rows);
             let problems = volumes.iter().filter(|volume| !volume.problem.is_empty());

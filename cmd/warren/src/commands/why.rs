@@ -34,10 +34,11 @@ impl Run for Why {
                 response.map_err(of_service)?.into_inner().waits
             }
         };
+
         let is_service = !name.is_empty() && !name.contains('.');
         let service = if is_service && self.output.output == Format::Table {
             // It may be an app, or a service that its release hasn't created yet.
-            client.service(name).await.ok().and_then(|seen| seen.service)
+            client.service(name).await.ok().and_then(|details| details.service)
         } else {
             None
         };
@@ -46,7 +47,7 @@ impl Run for Why {
 }
 
 fn explanation(name: &str, waits: &[v1::Wait], service: Option<v1::Service>) -> String {
-    let status = service.as_ref().map_or("", |it| &it.status);
+    let status = service.as_ref().map_or("", |service| &service.status);
     let summary = match (waits, name, status) {
         ([], "", _) => "nothing is waiting\n".into(),
         // The leader hasn't planned the latest change yet, or is between two steps.
@@ -54,8 +55,13 @@ fn explanation(name: &str, waits: &[v1::Wait], service: Option<v1::Service>) -> 
         ([], ..) => format!("{name} is not waiting for anything\n"),
         _ => lines(waits),
     };
-    let Some(it) = service else { return summary };
-    summary + &without_tasks(name, &it) + &alert(&it) + &autoscaling(name, &it) + &requests(it)
+
+    let Some(service) = service else { return summary };
+    summary
+        + &without_tasks(name, &service)
+        + &alert(&service)
+        + &autoscaling(name, &service)
+        + &requests(service)
 }
 
 /// Explains why clients get no response from a service that waits for nothing.
@@ -75,33 +81,38 @@ fn autoscaling(name: &str, service: &v1::Service) -> String {
 
 /// The line about a service whose latest release has gone wrong, or nothing.
 pub fn alert(service: &v1::Service) -> String {
-    let spec = service.spec.as_ref().filter(|_| !service.alert.is_empty());
-    spec.map(|spec| format!("  {}: {}\n", spec.name, service.alert)).unwrap_or_default()
+    match &service.spec {
+        Some(spec) if !service.alert.is_empty() => format!("  {}: {}\n", spec.name, service.alert),
+        Some(_) | None => String::new(),
+    }
 }
 
 /// The request analysis of a rollout in progress.
 fn requests(service: v1::Service) -> String {
     let name = service.spec.unwrap_or_default().name;
-    let said = service.rollout.iter().flat_map(|it| rollout::requests(it, output::is_verbose()));
-    said.map(|text| format!("  {name}: requests: {text}\n")).collect()
+    let Some(current) = &service.rollout else { return String::new() };
+    let lines = rollout::requests(current, output::is_verbose());
+    lines.iter().map(|line| format!("  {name}: requests: {line}\n")).collect()
 }
 
 /// What one task of a service is waiting for. While it does not exist yet, that is what the whole service is waiting
 /// for.
-fn of_slot(seen: v1::GetServiceResponse, slot: &str) -> Result<Vec<v1::Wait>> {
-    let service = seen.service.unwrap_or_default();
+fn of_slot(details: v1::GetServiceResponse, slot: &str) -> Result<Vec<v1::Wait>> {
+    let service = details.service.unwrap_or_default();
     let name = service.spec.unwrap_or_default().name;
     let subject = format!("{name}.{slot}");
     let number: u32 = slot.parse().unwrap_or(0);
-    let has_task = seen.tasks.iter().any(|task| task.slot == number && !has_ended(task));
+
+    let has_task = details.tasks.iter().any(|task| task.slot == number && !has_ended(task));
     let (own, others): (Vec<_>, Vec<_>) =
-        seen.waits.into_iter().partition(|wait| wait.subject == subject);
+        details.waits.into_iter().partition(|wait| wait.subject == subject);
     if has_task || !own.is_empty() {
         return Ok(own);
     }
     if (1..=service.desired).contains(&number) {
         return Ok(others.into_iter().filter(|wait| wait.subject == name).collect());
     }
+
     Err(Error::new(Exit::NotFound, format!("service {name} has no task {slot}"))
         .hint(format!("`warren service ps {name}` shows those it has")))
 }

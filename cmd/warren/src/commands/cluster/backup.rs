@@ -48,7 +48,7 @@ pub struct Backup {
 
 /// The summary of a backup that the command prints.
 #[derive(Serialize)]
-struct Shown {
+struct Summary {
     file: String,
     bytes: usize,
     cluster_id: String,
@@ -72,25 +72,22 @@ struct Counts {
 impl Run for Backup {
     async fn run(self, client: &ClientArgs) -> Result {
         if self.inspect || self.verify {
-            let file = read_file(&self.file)?;
-            let opened = match self.verify {
-                true => Some(open_file(&self.file, &file, &self.passphrase)?),
-                false => None,
-            };
-            let header = header_of(&self.file, &file)?;
-            return self.show(&header, file.len(), opened.as_ref().map(|opened| &opened.state));
+            return self.show_existing();
         }
         if self.file.exists() {
             let why = format!("{} already exists", self.file.display());
             return Err(Error::usage(why).hint("choose another name: Warren overwrites no backups"));
         }
+
         let passphrase = self.passphrase.read(Purpose::Encrypt)?;
         let (header, contents) = fetch(client).await?;
         let state = decode(&self.file, &contents.state)?;
+
         let sealed = backup::seal(header, &contents, passphrase.as_bytes());
         let sealed = sealed.map_err(|error| Error::new(Exit::Failed, error))?;
         let written = private::replace(&self.file, &sealed, 0o600);
         written.map_err(|error| unusable(&self.file, &error))?;
+
         // Read the file back, so that a damaged backup is noticed now and not at the restore.
         let read = read_file(&self.file)?;
         let header = header_of(&self.file, &read)?;
@@ -99,8 +96,20 @@ impl Run for Backup {
 }
 
 impl Backup {
+    /// Carries out `--inspect` and `--verify`.
+    fn show_existing(&self) -> Result {
+        let file = read_file(&self.file)?;
+        let state = if self.verify {
+            Some(open_file(&self.file, &file, &self.passphrase)?.state)
+        } else {
+            None
+        };
+        let header = header_of(&self.file, &file)?;
+        self.show(&header, file.len(), state.as_ref())
+    }
+
     fn show(&self, header: &Header, bytes: usize, state: Option<&State>) -> Result {
-        let shown = Shown {
+        let summary = Summary {
             file: self.file.display().to_string(),
             bytes,
             cluster_id: header.cluster.clone(),
@@ -115,7 +124,8 @@ impl Backup {
                 tasks: state.tasks().filter(|task| task.is_live()).count(),
             }),
         };
-        output::print(self.output.output, &shown, text)?;
+
+        output::print(self.output.output, &summary, text)?;
         if self.output.output == Format::Table && !self.inspect {
             output::say("store the passphrase in another place: you need it to restore the backup");
         }
@@ -123,18 +133,19 @@ impl Backup {
     }
 }
 
-fn text(shown: &Shown) -> String {
-    let holds = shown.holds.as_ref().map(|holds| {
-        let (services, nodes) = (counted(holds.services, "service"), counted(holds.nodes, "node"));
+fn text(summary: &Summary) -> String {
+    let holds = summary.holds.as_ref().map(|holds| {
+        let services = counted(holds.services, "service");
+        let nodes = counted(holds.nodes, "node");
         format!("{services}, {nodes}, {}", counted(holds.tasks, "task"))
     });
     output::pairs(&[
-        ("backup", format!("{}, {} bytes, undamaged", shown.file, shown.bytes)),
-        ("cluster", shown.cluster_id.clone()),
-        ("epoch", shown.epoch.to_string()),
-        ("state", format!("up to entry {}, from {}", shown.index, shown.node_id)),
-        ("created", output::moment(shown.made_unix_ms)),
-        ("by version", shown.version.clone()),
+        ("backup", format!("{}, {} bytes, undamaged", summary.file, summary.bytes)),
+        ("cluster", summary.cluster_id.clone()),
+        ("epoch", summary.epoch.to_string()),
+        ("state", format!("up to entry {}, from {}", summary.index, summary.node_id)),
+        ("created", output::moment(summary.made_unix_ms)),
+        ("by version", summary.version.clone()),
         ("contains", holds.unwrap_or_default()),
         ("lacks", "the data in volumes and bind mounts, and pushed images".to_owned()),
     ])
@@ -143,29 +154,33 @@ fn text(shown: &Shown) -> String {
 async fn fetch(client: &ClientArgs) -> Result<(Header, Contents)> {
     let client = client.connect().await?;
     let mut parts = client.clusters().backup(request(v1::BackupRequest {})).await?.into_inner();
-    let strange = |what: String| {
+    let invalid = |what: String| {
         Error::new(Exit::Failed, format!("the manager sent an invalid backup: {what}"))
             .hint("nothing was written; try again")
     };
+
     let first = parts.message().await?;
     let head = first.and_then(|part| part.head);
-    let head = head.ok_or_else(|| strange("its header is missing".into()))?;
-    let wanted = usize::try_from(head.state_bytes).unwrap_or(usize::MAX);
-    if wanted > FILE_BYTES_MAX {
-        return Err(strange(format!("{wanted} bytes exceed the limit of {FILE_BYTES_MAX}")));
+    let head = head.ok_or_else(|| invalid("its header is missing".into()))?;
+    let expected = usize::try_from(head.state_bytes).unwrap_or(usize::MAX);
+    if expected > FILE_BYTES_MAX {
+        return Err(invalid(format!("{expected} bytes exceed the limit of {FILE_BYTES_MAX}")));
     }
-    let mut state = Zeroizing::new(Vec::with_capacity(wanted));
+
+    let mut state = Zeroizing::new(Vec::with_capacity(expected));
     while let Some(part) = parts.message().await? {
         state.extend_from_slice(&part.state);
-        if state.len() > wanted {
+        if state.len() > expected {
             break;
         }
     }
-    if state.len() != wanted {
-        return Err(strange(format!("{} of {wanted} bytes arrived", state.len())));
+    if state.len() != expected {
+        return Err(invalid(format!("{} of {expected} bytes arrived", state.len())));
     }
+
     let seal_key = SealKey::parse(&Zeroizing::new(head.seal_key));
-    let seal_key = seal_key.ok_or_else(|| strange("its key cannot be read".into()))?;
+    let seal_key = seal_key.ok_or_else(|| invalid("its key cannot be read".into()))?;
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let header = Header {
         cluster: head.cluster_id,
@@ -203,6 +218,7 @@ fn open_file(path: &Path, file: &[u8], passphrase: &PassphraseArgs) -> Result<Op
     let opened = read.open(passphrase.read(Purpose::Decrypt)?.as_bytes());
     let contents = opened.map_err(|error| unusable(path, &error))?;
     let state = decode(path, &contents.state)?;
+
     let Contents { seal_key, node_key, .. } = contents;
     if let Some(trust) = state.trust() {
         let opened = open_authority(trust, &SealKeys::new(seal_key.clone()));

@@ -49,6 +49,7 @@ fn votes(managers: &[v1::Manager]) -> String {
         managers.iter().filter(|manager| manager.votes).partition(|manager| manager.up);
     let quorum = Quorum { voters: up.len() + down.len(), up: up.len() };
     let down: Vec<&str> = down.iter().map(|manager| manager.hostname.as_str()).collect();
+
     let spare = match (quorum.may_fail(), quorum.voters, managers.len()) {
         (1.., _, _) => format!("{} of them can fail", quorum.may_fail()),
         (0, 3.., _) => {
@@ -62,23 +63,35 @@ fn votes(managers: &[v1::Manager]) -> String {
 
 fn text(cluster: &v1::GetClusterResponse) -> String {
     let is_upgrading = !cluster.level_held_back_by.is_empty();
+    let mut proxies = cluster.trusted_proxies.join(" ");
+    if cluster.proxy_protocol {
+        proxies += ", with the PROXY protocol";
+    }
+
     let mut text = output::pairs(&[
         ("name", cluster.name.clone()),
         ("cluster", cluster.id.clone()),
         ("epoch", output::detail(cluster.epoch.to_string())),
         ("zone", cluster.zone.clone()),
         ("pool", cluster.pool.clone()),
-        (
-            "proxies",
-            cluster.trusted_proxies.join(" ")
-                + if cluster.proxy_protocol { ", with the PROXY protocol" } else { "" },
-        ),
+        ("proxies", proxies),
         ("votes", votes(&cluster.managers)),
         ("term", output::detail(cluster.term.to_string())),
         ("level", if is_upgrading { level(cluster) } else { output::detail(level(cluster)) }),
         ("CA", cluster.ca_fingerprint.clone()),
         ("state", output::detail(format!("entry {} in {}", cluster.applied_index, cluster.store))),
     ]);
+
+    text.push('\n');
+    text += &manager_table(cluster);
+    if !cluster.join_tokens.is_empty() {
+        text.push('\n');
+        text += &join_token_table(cluster);
+    }
+    text
+}
+
+fn manager_table(cluster: &v1::GetClusterResponse) -> String {
     let rows = cluster.managers.iter().map(|manager| {
         let role = match (manager.node_id == cluster.leader_id, manager.votes) {
             (true, _) => "leader",
@@ -93,23 +106,17 @@ fn text(cluster: &v1::GetClusterResponse) -> String {
         let v1::Manager { node_id, hostname, address, .. } = manager.clone();
         vec![node_id, hostname, role.to_owned(), address, status.to_owned()]
     });
-    text.push('\n');
-    text.push_str(&output::brief_table(
-        &["ID", "MANAGER", "ROLE", "ADDRESS", "STATUS"],
-        &["ID"],
-        rows,
-    ));
-    if !cluster.join_tokens.is_empty() {
-        let rows = cluster.join_tokens.iter().map(|token| {
-            let labels: Vec<_> =
-                token.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-            let expires = output::moment(token.expires_unix_ms);
-            vec![token.role.clone(), expires, token.by.clone(), labels.join(", ")]
-        });
-        text.push('\n');
-        text.push_str(&output::table(&["JOIN TOKEN", "EXPIRES", "CREATED BY", "LABELS"], rows));
-    }
-    text
+    output::brief_table(&["ID", "MANAGER", "ROLE", "ADDRESS", "STATUS"], &["ID"], rows)
+}
+
+fn join_token_table(cluster: &v1::GetClusterResponse) -> String {
+    let rows = cluster.join_tokens.iter().map(|token| {
+        let labels: Vec<_> =
+            token.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let expires = output::moment(token.expires_unix_ms);
+        vec![token.role.clone(), expires, token.by.clone(), labels.join(", ")]
+    });
+    output::table(&["JOIN TOKEN", "EXPIRES", "CREATED BY", "LABELS"], rows)
 }
 
 #[cfg(test)]

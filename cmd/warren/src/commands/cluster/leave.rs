@@ -49,20 +49,24 @@ pub struct Leave {
 impl Run for Leave {
     async fn run(self, client: &ClientArgs) -> Result {
         let dir = client.data_dir();
-        let seen = NodeFiles::read(&dir)?;
-        let (node, member) = (seen.member.node, seen.member.clone());
+        let files = NodeFiles::read(&dir)?;
+        let member = files.member.clone();
+        let node = member.node;
+
         let question = match self.force {
             true => format!(
                 "Remove {node} even if the cluster refuses? Its tasks stop. If too few managers remain, nobody can \
                  change the cluster any more."
             ),
-            false => format!("Remove {node} from cluster {}?", seen.member.cluster),
+            false => format!("Remove {node} from cluster {}?", files.member.cluster),
         };
         confirm(self.yes, &question)?;
-        let mut leader = LeaderClient::new(seen, &dir, self.force);
-        if let Err(failure) = self.drained(&mut leader).await {
-            self.or_forced(failure)?;
+
+        let mut leader = LeaderClient::new(files, &dir, self.force);
+        if let Err(failure) = self.await_drained(&mut leader).await {
+            self.ignore_if_forced(failure)?;
         }
+
         if let Some((pid, _)) = warren_node::running_process(&dir)? {
             let target = i32::try_from(pid).map_err(|e| anyhow::anyhow!("process {pid}: {e}"))?;
             kill(Pid::from_raw(target), Signal::SIGUSR1).map_err(|error| {
@@ -75,17 +79,18 @@ impl Run for Leave {
             ));
         }
         warren_node::end_data_plane(&dir).await?;
-        if let Err(failure) = leader.ask(true).await {
-            self.or_forced(failure)?;
+
+        if let Err(failure) = leader.leave(Stage::Done).await {
+            self.ignore_if_forced(failure)?;
             output::say(format_args!(
                 "the cluster still lists {node}: to remove it, run `warren node rm {node} --force` on a manager"
             ));
         }
-        let kept = retire_data_dir(&dir, self.remove_data)?;
-        let shown = kept.map_or_else(
-            || format!("{} was deleted", dir.display()),
-            |kept| format!("its data is now in {}", kept.display()),
-        );
+
+        let shown = match retire_data_dir(&dir, self.remove_data)? {
+            Some(path) => format!("its data is now in {}", path.display()),
+            None => format!("{} was deleted", dir.display()),
+        };
         output::say(format_args!("{node} has left; {shown}"));
         Ok(())
     }
@@ -93,26 +98,28 @@ impl Run for Leave {
 
 impl Leave {
     /// Waits until the node has no tasks and no vote.
-    async fn drained(&self, leader: &mut LeaderClient) -> Result {
+    async fn await_drained(&self, leader: &mut LeaderClient) -> Result {
         let begun = Instant::now();
-        let mut told = None;
+        let mut reported = None;
         loop {
-            let now = leader.ask(false).await?;
-            nodes::warn(&now.warning);
-            if now.tasks == 0 && !now.counted {
+            let response = leader.leave(Stage::Draining).await?;
+            nodes::warn(&response.warning);
+            if response.tasks == 0 && !response.counted {
                 return Ok(());
             }
-            let at = (now.tasks, now.counted);
-            if told != Some(at) {
-                output::say(match at {
+
+            let progress = (response.tasks, response.counted);
+            if reported != Some(progress) {
+                output::say(match progress {
                     (0, _) => "no tasks are left; waiting until the node has no vote".to_owned(),
                     (tasks, _) => format!("{} to go", counted(tasks, "task")),
                 });
-                told = Some(at);
+                reported = Some(progress);
             }
+
             if begun.elapsed() > self.wait_timeout {
                 let time = output::duration(self.wait_timeout);
-                let tasks = counted(now.tasks, "task");
+                let tasks = counted(response.tasks, "task");
                 let why = format!("not ready to leave after {time}: {tasks} to go");
                 return Err(Error::new(Exit::Unfinished, why).hint(
                     "to see what they wait for, run `warren why SERVICE`; to stop them, use --force; to stay in the \
@@ -123,7 +130,7 @@ impl Leave {
         }
     }
 
-    fn or_forced(&self, failure: Error) -> Result {
+    fn ignore_if_forced(&self, failure: Error) -> Result {
         if self.force {
             output::say(format_args!("leaving anyway: {}", failure.message));
             return Ok(());
@@ -135,27 +142,45 @@ impl Leave {
     }
 }
 
+/// How far the node has come with leaving.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// It's giving up its tasks and its vote.
+    Draining,
+    /// It has stopped, and can be removed.
+    Done,
+}
+
+/// Why a call to one manager failed.
+enum CallError {
+    /// The leader refused, which is final.
+    Refused(Error),
+    /// Another manager or a later attempt may succeed.
+    Transient(Error),
+}
+
 /// Finds the leader and talks to it.
 struct LeaderClient {
-    seen: NodeFiles,
+    files: NodeFiles,
     managers: Vec<String>,
     force: bool,
 }
 
 impl LeaderClient {
-    fn new(seen: NodeFiles, dir: &Path, force: bool) -> Self {
+    fn new(files: NodeFiles, dir: &Path, force: bool) -> Self {
         let own = warren_node::running_process(dir).ok().flatten().and_then(|(_, run)| run);
         let own = own.map(|run| run.address).filter(|address| !address.is_empty());
-        let managers = own.into_iter().chain(seen.dialer.managers()).collect();
-        Self { seen, managers, force }
+        let managers = own.into_iter().chain(files.dialer.managers()).collect();
+        Self { files, managers, force }
     }
 
-    async fn ask(&mut self, done: bool) -> Result<internal::LeaveResponse> {
+    /// Tries each known manager until the leader responds.
+    async fn leave(&mut self, stage: Stage) -> Result<internal::LeaveResponse> {
         let begun = Instant::now();
         loop {
-            let mut last = Error::new(Exit::Unreachable, "no manager is known");
+            let mut last_error = Error::new(Exit::Unreachable, "no manager is known");
             for manager in self.managers.clone() {
-                match self.ask_one(&manager, done).await {
+                match self.call_manager(&manager, stage).await {
                     Ok(response) => {
                         let others = response.managers.iter().map(|other| other.address.clone());
                         let new = others.filter(|address| !self.managers.contains(address));
@@ -163,43 +188,45 @@ impl LeaderClient {
                         self.managers.extend(new);
                         return Ok(response);
                     }
-                    // The leader's response is final.
-                    Err((true, failure)) => return Err(failure),
-                    Err((false, failure)) => last = failure,
+                    Err(CallError::Refused(failure)) => return Err(failure),
+                    Err(CallError::Transient(failure)) => last_error = failure,
                 }
             }
+
             if begun.elapsed() > LEADERLESS_MAX {
-                return Err(last);
+                return Err(last_error);
             }
             sleep(LOOK).await;
         }
     }
 
-    /// Asks one manager. An error says whether it comes from the leader.
-    async fn ask_one(
+    async fn call_manager(
         &self,
         manager: &str,
-        done: bool,
-    ) -> Result<internal::LeaveResponse, (bool, Error)> {
+        stage: Stage,
+    ) -> Result<internal::LeaveResponse, CallError> {
         let target = Target::Tcp(manager.to_owned());
-        let channel = self.seen.dialer.connect(&target).await.map_err(|error| {
-            (false, Error::new(Exit::Unreachable, format!("{manager}: {error}")))
+        let channel = self.files.dialer.connect(&target).await.map_err(|error| {
+            CallError::Transient(Error::new(Exit::Unreachable, format!("{manager}: {error}")))
         })?;
+
+        let done = stage == Stage::Done;
         let mut client = MembershipClient::new(channel);
         let asked = internal::LeaveRequest { done, force: self.force };
-        let response = client.leave(request(asked)).await;
-        match response {
-            Ok(response) => Ok(response.into_inner()),
+        let status = match client.leave(request(asked)).await {
+            Ok(response) => return Ok(response.into_inner()),
+            Err(status) => status,
+        };
+
+        match status.code() {
             // The node was removed by an earlier call whose response was lost.
-            Err(status)
-                if done && matches!(status.code(), Code::NotFound | Code::PermissionDenied) =>
-            {
+            Code::NotFound | Code::PermissionDenied if done => {
                 Ok(internal::LeaveResponse::default())
             }
-            Err(status) => {
-                let word = [Code::FailedPrecondition, Code::NotFound, Code::PermissionDenied];
-                Err((word.contains(&status.code()), status.into()))
+            Code::FailedPrecondition | Code::NotFound | Code::PermissionDenied => {
+                Err(CallError::Refused(status.into()))
             }
+            _ => Err(CallError::Transient(status.into())),
         }
     }
 }
@@ -210,15 +237,18 @@ fn retire_data_dir(dir: &Path, remove: bool) -> Result<Option<PathBuf>> {
         let why = format!("the node has left, but {} is still there: {error}", dir.display());
         Error::new(Exit::Failed, why).hint("delete it before you start another node there")
     };
+
     // The node's tasks have exited, and nobody needs their files any more.
     match std::fs::remove_dir_all(warren_node::tasks_dir(dir)) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
         Ok(()) | Err(_) => {}
     }
+
     if remove {
         std::fs::remove_dir_all(dir).map_err(failed)?;
         return Ok(None);
     }
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let mut kept = dir.as_os_str().to_owned();
     kept.push(format!(".left-{now}"));

@@ -29,16 +29,18 @@ impl Run for Recover {
                 "if you can start a majority of the managers again, do that instead: then nothing is lost",
             ));
         }
+
         let dir = client.data_dir();
         let survivor = warren_node::inspect_manager(&dir).await?;
         output::say(survivor.describe());
         confirm(self.yes, "Continue with this manager alone?")?;
-        let kept = survivor.continue_alone()?;
+
+        let old_log = survivor.continue_alone()?;
         output::say(format_args!(
             "this is now the only manager of the cluster; its old log is in {}\n\
              next: `warren up --detach{}`; then delete the data directories of the other managers, and join them again \
              with `warren cluster token manager`",
-            kept.display(),
+            old_log.display(),
             data_dir_flag(&dir)
         ));
         Ok(())

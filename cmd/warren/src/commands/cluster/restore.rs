@@ -9,7 +9,7 @@ use crate::passphrase::PassphraseArgs;
 use clap::Args;
 use std::path::PathBuf;
 use warren_core::id::NodeId;
-use warren_node::Restore as Wanted;
+use warren_node::Restore as RestoreOptions;
 
 /// Restore the cluster from a backup, on a machine without a data directory
 ///
@@ -40,7 +40,8 @@ impl Run for Restore {
         let dir = client.data_dir();
         warren_node::check_empty(&dir)?;
         let opened = backup::open(&self.file, &self.passphrase)?;
-        let wanted = Wanted {
+
+        let options = RestoreOptions {
             seal_key: opened.seal_key,
             node_key: opened.node_key,
             term: opened.header.term,
@@ -49,7 +50,8 @@ impl Run for Restore {
             epoch: self.epoch,
             store: self.store,
         };
-        let restored = warren_node::restore(&dir, opened.state, wanted).await?;
+        let restored = warren_node::restore(&dir, opened.state, options).await?;
+
         let flag = data_dir_flag(&dir);
         output::say(format_args!(
             "restored cluster {} as epoch {} with {} as its only manager, up to entry {}\n\

@@ -48,65 +48,67 @@ impl Run for RotateCa {
     async fn run(self, client: &ClientArgs) -> Result {
         // With few managers, a login does not recognise the new CA. This connection outlives the change.
         let client = client.connect().await?;
-        let mut now = ask(&client, false).await?;
-        if self.again || is_first(&now) {
+        let mut rotation = poll(&client).await?;
+        if self.again || is_first(&rotation) {
             confirm(self.yes, &question(&client).await?)?;
-            now = ask(&client, true).await?;
-            output::say(format_args!("the cluster has a new CA: {}", now.ca_fingerprint));
+            let start = request(v1::RotateCaRequest { start: true });
+            rotation = client.clusters().rotate_ca(start).await?.into_inner();
+            output::say(format_args!("the cluster has a new CA: {}", rotation.ca_fingerprint));
         } else {
-            let minutes = since(&now).as_secs() / 60;
+            let minutes = since(&rotation).as_secs() / 60;
             output::say(format_args!(
                 "the CA was replaced {minutes}m ago; --again replaces it once more"
             ));
         }
-        let now = self.finished(&client, now).await?;
-        output::print(self.output.output, &now, text)
+
+        let rotation = self.await_completion(&client, rotation).await?;
+        output::print(self.output.output, &rotation, text)
     }
 }
 
 impl RotateCa {
-    async fn finished(
+    async fn await_completion(
         &self,
         client: &Client,
-        mut now: v1::RotateCaResponse,
+        mut rotation: v1::RotateCaResponse,
     ) -> Result<v1::RotateCaResponse> {
         let begun = Instant::now();
-        let mut told = String::new();
-        while !is_done(&now) {
-            let left = left(&now);
+        let mut reported = String::new();
+        while !is_done(&rotation) {
+            let remaining_work = remaining_work(&rotation);
             if begun.elapsed() > self.wait_timeout {
-                let why = format!("the CA is not replaced everywhere yet: {left}");
+                let why = format!("the CA is not replaced everywhere yet: {remaining_work}");
                 return Err(Error::new(Exit::Unfinished, why).hint(
                     "the cluster continues. To see how far it is, run the command again. If a node that is named here \
                      does not belong to you any more, remove it with `warren node rm`",
                 ));
             }
-            if told != left {
-                output::say(&left);
-                told = left;
+
+            if reported != remaining_work {
+                output::say(&remaining_work);
+                reported = remaining_work;
             }
+
             sleep(LOOK).await;
             // The leader may change meanwhile.
-            match ask(client, false).await {
-                Ok(next) => now = next,
+            match poll(client).await {
+                Ok(next) => rotation = next,
                 Err(failure) if failure.exit == Exit::Unreachable as u8 => {}
                 Err(failure) => return Err(failure),
             }
         }
-        Ok(now)
+        Ok(rotation)
     }
 }
 
-/// Starts the rotation, or polls its progress. Polling waits for a leader.
-async fn ask(client: &Client, start: bool) -> Result<v1::RotateCaResponse> {
+/// Reads the progress of the rotation, and waits for a leader if there is none.
+async fn poll(client: &Client) -> Result<v1::RotateCaResponse> {
     let begun = Instant::now();
     loop {
-        let asked = request(v1::RotateCaRequest { start });
+        let asked = request(v1::RotateCaRequest { start: false });
         match client.clusters().rotate_ca(asked).await {
             Err(status)
-                if status.code() == Code::Unavailable
-                    && !start
-                    && begun.elapsed() < LEADERLESS_MAX =>
+                if status.code() == Code::Unavailable && begun.elapsed() < LEADERLESS_MAX =>
             {
                 sleep(LOOK).await;
             }
@@ -130,8 +132,9 @@ async fn question(client: &Client) -> Result<String> {
     ))
 }
 
-fn text(now: &v1::RotateCaResponse) -> String {
-    let (ca, away) = (&now.ca_fingerprint, now.nodes_away.join(", "));
+fn text(rotation: &v1::RotateCaResponse) -> String {
+    let ca = &rotation.ca_fingerprint;
+    let away = rotation.nodes_away.join(", ");
     match away.as_str() {
         "" => format!("all nodes have certificates of the CA {ca}\n"),
         away => format!(
@@ -141,28 +144,30 @@ fn text(now: &v1::RotateCaResponse) -> String {
 }
 
 /// Whether this command starts a rotation, rather than resuming an interrupted command.
-fn is_first(now: &v1::RotateCaResponse) -> bool {
-    now.replaced_unix_s == 0 || (is_done(now) && since(now) >= RECENT)
+fn is_first(rotation: &v1::RotateCaResponse) -> bool {
+    rotation.replaced_unix_s == 0 || (is_done(rotation) && since(rotation) >= RECENT)
 }
 
 /// How long ago the CA was replaced.
-fn since(now: &v1::RotateCaResponse) -> Duration {
-    let at = UNIX_EPOCH + Duration::from_secs(now.replaced_unix_s.unsigned_abs());
+fn since(rotation: &v1::RotateCaResponse) -> Duration {
+    let at = UNIX_EPOCH + Duration::from_secs(rotation.replaced_unix_s.unsigned_abs());
     SystemTime::now().duration_since(at).unwrap_or_default()
 }
 
-fn is_done(now: &v1::RotateCaResponse) -> bool {
-    now.secrets_to_reseal == 0 && now.nodes_to_renew.is_empty()
+fn is_done(rotation: &v1::RotateCaResponse) -> bool {
+    rotation.secrets_to_reseal == 0 && rotation.nodes_to_renew.is_empty()
 }
 
-fn left(now: &v1::RotateCaResponse) -> String {
-    let secrets = match now.secrets_to_reseal {
-        0 => None,
-        count => Some(format!("secrets to seal again: {count}")),
-    };
-    let nodes = (!now.nodes_to_renew.is_empty())
-        .then(|| format!("nodes without a new certificate: {}", now.nodes_to_renew.join(", ")));
-    secrets.into_iter().chain(nodes).collect::<Vec<_>>().join("; ")
+fn remaining_work(rotation: &v1::RotateCaResponse) -> String {
+    let mut parts = Vec::new();
+    if rotation.secrets_to_reseal != 0 {
+        parts.push(format!("secrets to seal again: {}", rotation.secrets_to_reseal));
+    }
+    if !rotation.nodes_to_renew.is_empty() {
+        let nodes = rotation.nodes_to_renew.join(", ");
+        parts.push(format!("nodes without a new certificate: {nodes}"));
+    }
+    parts.join("; ")
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub enum JoinAs {
 }
 
 impl JoinAs {
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Worker => "worker",
             Self::Manager => "manager",
@@ -63,7 +63,8 @@ pub struct Token {
 impl Run for Token {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let role = self.role.word().to_owned();
+        let role = self.role.as_str().to_owned();
+
         if self.revoke {
             let asked = v1::RevokeJoinTokensRequest { role: role.clone() };
             let response = client.clusters().revoke_join_tokens(change(asked)?).await?;
@@ -75,6 +76,7 @@ impl Run for Token {
             output::say(tokens);
             return Ok(());
         }
+
         let asked = v1::CreateJoinTokenRequest {
             role: role.clone(),
             lifetime_ms: millis(self.lifetime),
@@ -82,6 +84,7 @@ impl Run for Token {
             labels: self.label.into_iter().collect(),
         };
         let response = client.clusters().create_join_token(change(asked)?).await?.into_inner();
+
         if self.quiet && self.output.output == Format::Table {
             return output::line(&response.token);
         }

@@ -66,8 +66,8 @@ pub fn offered(tree: Command) -> Command {
 /// The cluster that the command line has chosen so far.
 fn client(tree: Command) -> ClientArgs {
     // The script writes the command line after `--`.
-    let words = std::env::args_os().skip_while(|word| word != "--").skip(1);
-    let matches = tree.ignore_errors(true).try_get_matches_from(words).ok();
+    let args = std::env::args_os().skip_while(|arg| arg != "--").skip(1);
+    let matches = tree.ignore_errors(true).try_get_matches_from(args).ok();
     let chosen = matches.and_then(|matches| ClientArgs::from_arg_matches(&matches).ok());
     chosen.unwrap_or(ClientArgs { data_dir: None, socket: None, context: None })
 }
@@ -87,6 +87,7 @@ fn with_names(command: Command, path: &[&str], client: &ClientArgs) -> Command {
             None => arg,
         }
     });
+
     command.mut_subcommands(|command| {
         let name = command.get_name().to_owned();
         with_names(command, &[path, &[name.as_str()]].concat(), client)
@@ -151,7 +152,7 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
             let mut certificates = client.connect().await?.certificates();
             let asked = v1::ListCertificatesRequest {};
             let response = certificates.list_certificates(asked).await?.into_inner();
-            Ok(response.certificates.into_iter().map(|one| one.host).collect())
+            Ok(response.certificates.into_iter().map(|certificate| certificate.host).collect())
         }
         Kind::Token => {
             let mut cluster = client.connect().await?.clusters();

@@ -21,6 +21,7 @@ pub fn with(path: &Path, settings: &Settings) -> Result<String> {
     };
     let refuse = |why: toml::de::Error| Error::usage(format!("{}: {why}", path.display()));
     let mut table: toml::Table = old.parse().map_err(refuse)?;
+
     let before = table.clone();
     for key in KEYS {
         let Some(setting) = settings.get(key.name) else { continue };
@@ -29,6 +30,7 @@ pub fn with(path: &Path, settings: &Settings) -> Result<String> {
             table.insert(key.name.to_owned(), value);
         }
     }
+
     if table == before {
         return Ok(old);
     }

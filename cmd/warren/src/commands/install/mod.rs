@@ -68,19 +68,12 @@ impl Install {
             Some(UnitOf::Package) => return output::raw(files::packaged_unit()),
             None => {}
         }
+
         let paths = InstallPaths::below(&self.root);
         let start = paths.live() && !self.no_start;
         check_prerequisites(&paths, start)?;
-        if paths.packaged() && paths.binary().exists() {
-            let (binary, unit) = (paths.binary(), paths.unit());
-            let why =
-                format!("Warren is installed twice: by a package, and as {}", binary.display());
-            let hint = format!(
-                "remove the package, or delete that file and {}; then try again",
-                unit.display()
-            );
-            return Err(Error::new(Exit::Failed, why).hint(hint));
-        }
+        check_single_installation(&paths)?;
+
         // Do not install settings that the node would refuse.
         let given = settings(&self.node, client, |name| std::env::var(name).ok())?;
         let node = node_config(&given)?;
@@ -97,6 +90,7 @@ impl Install {
             }
             Ok(())
         };
+
         put(config, text.as_bytes(), MODE_SECRET)?;
         if paths.packaged() {
             output::say("a package installed the binary and its unit, so they are not changed");
@@ -107,11 +101,13 @@ impl Install {
                 files::put(&paths.manual(&name), &page, MODE_READ)?;
             }
         }
+
         if changed.is_empty() {
             output::say("all files are up to date");
         } else {
             output::say(format_args!("wrote {}", changed.join(", ")));
         }
+
         if start {
             return start_node(!changed.is_empty());
         }
@@ -134,6 +130,20 @@ fn check_prerequisites(paths: &InstallPaths, start: bool) -> Result {
     Ok(())
 }
 
+fn check_single_installation(paths: &InstallPaths) -> Result {
+    let binary = paths.binary();
+    if paths.packaged() && binary.exists() {
+        let why = format!("Warren is installed twice: by a package, and as {}", binary.display());
+        let unit = paths.unit();
+        let hint = format!(
+            "remove the package, or delete that file and {}; then try again",
+            unit.display()
+        );
+        return Err(Error::new(Exit::Failed, why).hint(hint));
+    }
+    Ok(())
+}
+
 /// The running binary.
 fn own_binary() -> Result<Vec<u8>> {
     let path = std::path::Path::new("/proc/self/exe");
@@ -141,12 +151,12 @@ fn own_binary() -> Result<Vec<u8>> {
 }
 
 fn start_node(changed: bool) -> Result {
-    systemd::ask(&["daemon-reload"])?;
+    systemd::systemctl(&["daemon-reload"])?;
     let was_active = systemd::is_active()?;
-    systemd::ask(&["enable", "--now", "warren"])?;
+    systemd::systemctl(&["enable", "--now", "warren"])?;
     if was_active && (changed || systemd::runs_replaced_binary()?) {
         output::say("restarting the node; its tasks keep running");
-        systemd::ask(&["restart", "warren"])?;
+        systemd::systemctl(&["restart", "warren"])?;
     }
     output::say("the node is up; see `warren status`, and its log with `journalctl -u warren`");
     Ok(())

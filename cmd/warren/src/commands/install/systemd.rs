@@ -13,13 +13,13 @@ pub fn runs() -> bool {
 ///
 /// # Errors
 /// systemd returns an error. The message has its text, and says where to find more.
-pub fn ask(words: &[&str]) -> Result {
-    let said = run(words)?;
-    if said.status.success() {
+pub fn systemctl(args: &[&str]) -> Result {
+    let output = run(args)?;
+    if output.status.success() {
         return Ok(());
     }
-    let why = String::from_utf8_lossy(&said.stderr).trim().to_owned();
-    Err(Error::new(Exit::Failed, format!("systemctl {}: {why}", words.join(" ")))
+    let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(Error::new(Exit::Failed, format!("systemctl {}: {why}", args.join(" ")))
         .hint("`journalctl -u warren` shows what the node said"))
 }
 
@@ -42,8 +42,8 @@ pub fn runs_replaced_binary() -> Result<bool> {
     Ok(binary.ok().is_none_or(|binary| binary.to_string_lossy().ends_with(" (deleted)")))
 }
 
-fn run(words: &[&str]) -> Result<Output> {
-    Command::new("systemctl").args(words).output().map_err(|error| {
+fn run(args: &[&str]) -> Result<Output> {
+    Command::new("systemctl").args(args).output().map_err(|error| {
         Error::new(Exit::Failed, format!("cannot run systemctl: {error}"))
             .hint("`warren up --detach` runs a node without systemd")
     })

@@ -44,35 +44,39 @@ impl Uninstall {
         } else {
             paths.at(&client.data_dir().to_string_lossy())
         };
+
         confirm(self.yes, &question(&dir, self.purge))?;
         if paths.live() {
             self.stop(client).await?;
         }
-        let mut gone = Vec::new();
-        let mut take = |path: PathBuf| -> Result {
+
+        let mut removed = Vec::new();
+        let mut remove = |path: PathBuf| -> Result {
             if files::remove(&path)? {
-                gone.push(path.display().to_string());
+                removed.push(path.display().to_string());
             }
             Ok(())
         };
+
         if paths.packaged() {
             output::say("a package installed the binary and its unit: remove the package as well");
         }
-        take(paths.unit())?;
-        take(paths.binary())?;
+        remove(paths.unit())?;
+        remove(paths.binary())?;
         for (name, _) in manual(tree)? {
             files::remove(&paths.manual(&name))?;
         }
         if self.purge {
-            take(paths.config())?;
-            take(dir.clone())?;
-            take(warren_node::tasks_dir(&dir))?;
+            remove(paths.config())?;
+            remove(dir.clone())?;
+            remove(warren_node::tasks_dir(&dir))?;
         }
         if paths.live() && systemd::runs() {
-            systemd::ask(&["daemon-reload"])?;
+            systemd::systemctl(&["daemon-reload"])?;
         }
-        if !gone.is_empty() {
-            output::say(format_args!("removed {}", gone.join(", ")));
+
+        if !removed.is_empty() {
+            output::say(format_args!("removed {}", removed.join(", ")));
         } else if !paths.packaged() {
             output::say("nothing was installed here");
             return Ok(());
@@ -92,7 +96,7 @@ impl Uninstall {
             Down::quietly(self.keep_tasks).run(client).await?;
         }
         if systemd::runs() && InstallPaths::below(std::path::Path::new("/")).unit().exists() {
-            systemd::ask(&["disable", "--now", "warren"])?;
+            systemd::systemctl(&["disable", "--now", "warren"])?;
         }
         warren_node::end_data_plane(&client.data_dir()).await?;
         Ok(())

@@ -62,52 +62,41 @@ impl Run for Drain {
         if !self.wait {
             return Ok(());
         }
-        let mut left = node.tasks;
-        let unfinished = |why: &str, left: u32| {
-            Error::new(Exit::Unfinished, format!("{why}; {} to go", counted(left, "task")))
+
+        let mut remaining = node.tasks;
+        let unfinished = |why: &str, remaining: u32| {
+            Error::new(Exit::Unfinished, format!("{why}; {} to go", counted(remaining, "task")))
                 .hint(format!("the drain continues; see `warren service ps --node {}`", self.name))
         };
-        let done = tokio::select! {
-            done = drained(&client, &node.id, &mut left) => done,
-            () = tokio::time::sleep(self.wait_timeout) => Err(None),
-            _ = tokio::signal::ctrl_c() => return Err(unfinished("stopped watching", left)),
-        };
-        match done {
-            Ok(()) => {
-                output::say(format_args!("{} is drained: it has no tasks", node.hostname));
-                Ok(())
-            }
-            Err(Some(failure)) => Err(failure),
-            Err(None) => {
+        tokio::select! {
+            result = await_drained(&client, &node.id, &mut remaining) => result?,
+            () = tokio::time::sleep(self.wait_timeout) => {
                 let time = output::duration(self.wait_timeout);
-                Err(unfinished(&format!("not drained after {time}"), left))
+                return Err(unfinished(&format!("not drained after {time}"), remaining));
             }
+            _ = tokio::signal::ctrl_c() => return Err(unfinished("stopped watching", remaining)),
         }
+
+        output::say(format_args!("{} is drained: it has no tasks", node.hostname));
+        Ok(())
     }
 }
 
 /// Asks before stopping tasks that cannot start elsewhere.
 async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
     let asked = request(v1::GetNodeRequest { node_id: name.to_owned() });
-    let node = client
-        .nodes()
-        .get_node(asked)
-        .await
-        .map_err(of_node)?
-        .into_inner()
-        .node
-        .unwrap_or_default();
+    let response = client.nodes().get_node(asked).await.map_err(of_node)?;
+    let node = response.into_inner().node.unwrap_or_default();
 
-    let volumes = client
-        .volumes()
-        .list_volumes(request(v1::ListVolumesRequest {}))
-        .await?
-        .into_inner()
-        .volumes;
+    let response = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await?;
+    let volumes = response.into_inner().volumes;
     let on_node = volumes.iter().filter(|volume| volume.node_id == node.id);
-    let tasks: BTreeSet<&str> = on_node.flat_map(|v| &v.tasks).map(String::as_str).collect();
+    let tasks: BTreeSet<&str> =
+        on_node.flat_map(|volume| &volume.tasks).map(String::as_str).collect();
+
     if !tasks.is_empty() {
-        let (host, tasks) = (&node.hostname, tasks.into_iter().collect::<Vec<_>>().join(", "));
+        let host = &node.hostname;
+        let tasks = tasks.into_iter().collect::<Vec<_>>().join(", ");
         output::say(format_args!(
             "{host} has the volumes of {tasks}. These tasks stop, and start again after `warren node activate {host}`"
         ));
@@ -116,18 +105,18 @@ async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
     Ok(())
 }
 
-async fn drained(client: &Client, node: &str, left: &mut u32) -> Result<(), Option<Error>> {
+async fn await_drained(client: &Client, node: &str, remaining: &mut u32) -> Result {
     loop {
         let asked = v1::GetNodeRequest { node_id: node.to_owned() };
-        let response = client.nodes().get_node(patient(asked)).await;
-        let tasks = response.map_err(|status| Some(status.into()))?.into_inner();
-        let tasks = tasks.node.unwrap_or_default().tasks;
+        let response = client.nodes().get_node(patient(asked)).await?;
+        let tasks = response.into_inner().node.unwrap_or_default().tasks;
         if tasks == 0 {
             return Ok(());
         }
-        if tasks != *left {
+
+        if tasks != *remaining {
             output::say(format_args!("{} to go", counted(tasks, "task")));
-            *left = tasks;
+            *remaining = tasks;
         }
         tokio::time::sleep(LOOK).await;
     }

@@ -36,7 +36,7 @@ fn table(node: &v1::Node) -> String {
     pairs(node) + &problems.collect::<String>()
 }
 
-fn takes(node: &v1::Node) -> String {
+fn availability(node: &v1::Node) -> String {
     match (node.availability.as_str(), super::drain_left(node)) {
         ("active", _) => "yes".to_owned(),
         (_, None) => "no, it is drained".to_owned(),
@@ -46,18 +46,19 @@ fn takes(node: &v1::Node) -> String {
 
 fn pairs(node: &v1::Node) -> String {
     let labels = |labels: &BTreeMap<String, String>| {
-        let words: Vec<String> =
+        let entries: Vec<String> =
             labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        words.join(", ")
+        entries.join(", ")
     };
     let cpu = |milli| MilliCpu(milli).to_string();
     let role = if node.leader { format!("{}, leader", node.role) } else { node.role.clone() };
+
     output::pairs(&[
         ("id", node.id.clone()),
         ("host", node.hostname.clone()),
         ("role", role),
         ("status", node.status.clone()),
-        ("accepts tasks", takes(node)),
+        ("accepts tasks", availability(node)),
         ("address", node.address.clone()),
         ("subnet", node.subnet.clone()),
         ("labels", labels(&node.labels)),

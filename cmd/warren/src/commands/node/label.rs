@@ -31,24 +31,26 @@ impl Run for Label {
     async fn run(self, client: &ClientArgs) -> Result {
         let mut set = BTreeMap::new();
         let mut remove = Vec::new();
-        for word in &self.labels {
-            let key = match word.strip_suffix('-').filter(|key| !key.contains('=')) {
+        for argument in &self.labels {
+            let key = match argument.strip_suffix('-').filter(|key| !key.contains('=')) {
                 Some(key) => {
                     remove.push(key.to_owned());
                     key.to_owned()
                 }
                 None => {
-                    let (key, value) = parse::pair(word).map_err(Error::usage)?;
+                    let (key, value) = parse::pair(argument).map_err(Error::usage)?;
                     set.insert(key.clone(), value);
                     key
                 }
             };
             LabelKey::parse(&key).map_err(Error::usage)?;
         }
+
         let client = client.connect().await?;
         let asked = v1::LabelNodeRequest { node_id: self.name.clone(), set, remove };
         let response = client.nodes().label_node(change(asked)?).await.map_err(of_node)?;
         let node = response.into_inner().node.unwrap_or_default();
+
         let labels: Vec<String> =
             node.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         output::say(format_args!("{}: {}", node.hostname, labels.join(", ")));

@@ -21,40 +21,43 @@ impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
         let response = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await?;
-        output::print(self.output.output, &response.into_inner().nodes, |nodes| {
-            let rows = nodes.iter().map(|node| {
-                let role = if node.leader { "leader" } else { node.role.as_str() };
-                let [cpu, memory] = output::usage(node.usage);
-                vec![
-                    node.id.clone(),
-                    node.hostname.clone(),
-                    role.to_owned(),
-                    node.status.clone(),
-                    takes(node),
-                    node.tasks.to_string(),
-                    format!("{cpu}/{}", MilliCpu(node.cpu_milli)),
-                    format!("{memory}/{}", output::size(node.memory_bytes)),
-                    node.runtime.clone(),
-                    node.version.clone(),
-                    node.feature_level.to_string(),
-                ]
-            });
-            let header = [
-                "ID",
-                "HOST",
-                "ROLE",
-                "STATUS",
-                "AVAILABILITY",
-                "TASKS",
-                "CPUS",
-                "MEMORY",
-                "RUNTIME",
-                "WARREN",
-                "LEVEL",
-            ];
-            output::brief_table(&header, &["ID", "LEVEL"], rows) + &problems(nodes)
-        })
+        output::print(self.output.output, &response.into_inner().nodes, |nodes| table(nodes))
     }
+}
+
+fn table(nodes: &[v1::Node]) -> String {
+    let rows = nodes.iter().map(|node| {
+        let role = if node.leader { "leader" } else { node.role.as_str() };
+        let [cpu, memory] = output::usage(node.usage);
+        vec![
+            node.id.clone(),
+            node.hostname.clone(),
+            role.to_owned(),
+            node.status.clone(),
+            availability_cell(node),
+            node.tasks.to_string(),
+            format!("{cpu}/{}", MilliCpu(node.cpu_milli)),
+            format!("{memory}/{}", output::size(node.memory_bytes)),
+            node.runtime.clone(),
+            node.version.clone(),
+            node.feature_level.to_string(),
+        ]
+    });
+
+    let header = [
+        "ID",
+        "HOST",
+        "ROLE",
+        "STATUS",
+        "AVAILABILITY",
+        "TASKS",
+        "CPUS",
+        "MEMORY",
+        "RUNTIME",
+        "WARREN",
+        "LEVEL",
+    ];
+    output::brief_table(&header, &["ID", "LEVEL"], rows) + &problems(nodes)
 }
 
 /// The first problem of each node. For a suspect node, that's how long it has been unresponsive.
@@ -64,7 +67,7 @@ fn problems(nodes: &[v1::Node]) -> String {
 }
 
 /// Whether the node accepts tasks, and how long a drain has left.
-fn takes(node: &v1::Node) -> String {
+fn availability_cell(node: &v1::Node) -> String {
     let left = super::drain_left(node).map(|left| format!(", {left}"));
     format!("{}{}", node.availability, left.unwrap_or_default())
 }
@@ -87,7 +90,7 @@ mod tests {
     #[test]
     fn the_deadline_of_a_drain_is_shown() {
         let node = |availability: &str, drain_left_ms| {
-            takes(&v1::Node {
+            availability_cell(&v1::Node {
                 availability: availability.into(),
                 drain_left_ms,
                 ..v1::Node::default()

@@ -24,12 +24,22 @@ pub fn page(mut tree: Command) -> String {
     let mut entries = Vec::new();
     add(&tree, "warren", &mut entries);
     let shared = shared(&entries);
+
     let mut page = format!(
         "# Command line\n\nGenerated from the binary by `warren __reference cli`. Data goes to standard output, \
          messages to standard error. Each command explains itself with `--help`, and in short with `-h`.\n\n\
          ```text\n{EXIT_CODES}\n```\n\n## All commands\n"
     );
-    for Entry { path, .. } in &entries {
+    write_index(&mut page, &entries);
+    write_shared_options(&mut page, &shared);
+    for entry in &entries {
+        describe(&mut page, entry, &shared);
+    }
+    page
+}
+
+fn write_index(page: &mut String, entries: &[Entry<'_>]) {
+    for Entry { path, .. } in entries {
         let (_, name) = path.split_once(' ').unwrap_or_default();
         // A verb is listed on its noun's line.
         let (before, name) = match name.split_once(' ') {
@@ -38,23 +48,22 @@ pub fn page(mut tree: Command) -> String {
         };
         let _ = write!(page, "{before}[{name}](#{})", anchor(path));
     }
+}
+
+fn write_shared_options(page: &mut String, shared: &[&Arg]) {
     page.push_str(
         "\n\n## Shared options\n\nDefaults are for new services. An update keeps the settings that you leave out.\n",
     );
     let mut headings = vec![EVERYWHERE, COMMON];
-    for option in &shared {
+    for option in shared {
         if !headings.contains(&heading(option)) {
             headings.push(heading(option));
         }
     }
     for title in &headings {
         let _ = writeln!(page, "\n### {title}");
-        table(&mut page, shared.iter().copied().filter(|option| heading(option) == *title));
+        table(page, shared.iter().copied().filter(|option| heading(option) == *title));
     }
-    for entry in &entries {
-        describe(&mut page, entry, &shared);
-    }
-    page
 }
 
 /// Adds the subcommands of `command`, each before its own ones.
@@ -87,8 +96,8 @@ fn shared<'a>(entries: &[Entry<'a>]) -> Vec<&'a Arg> {
 
 /// Whether all commands with this heading have the option. Without a heading, many commands must have it.
 fn is_shared(option: &Arg, entries: &[Entry<'_>]) -> bool {
-    let count = |is_meant: &dyn Fn(&Arg) -> bool| {
-        entries.iter().filter(|entry| options(entry.command).any(is_meant)).count()
+    let count = |predicate: &dyn Fn(&Arg) -> bool| {
+        entries.iter().filter(|entry| options(entry.command).any(predicate)).count()
     };
     let users = count(&|other| is_same(option, other));
     match option.get_help_heading() {
@@ -102,7 +111,7 @@ fn is_same(one: &Arg, other: &Arg) -> bool {
     one.get_id() == other.get_id()
         && heading(one) == heading(other)
         && name(one) == name(other)
-        && words(one) == words(other)
+        && description(one) == description(other)
 }
 
 fn heading(option: &Arg) -> &str {
@@ -120,10 +129,10 @@ fn help(arg: &Arg) -> String {
 }
 
 /// The help of an option up to its default.
-fn words(arg: &Arg) -> String {
+fn description(arg: &Arg) -> String {
     let help = help(arg);
     match help.split_once(" [default: ") {
-        Some((words, _)) => words.to_owned(),
+        Some((description, _)) => description.to_owned(),
         None => help,
     }
 }
@@ -132,6 +141,7 @@ fn words(arg: &Arg) -> String {
 fn describe(page: &mut String, entry: &Entry<'_>, shared: &[&Arg]) {
     let Entry { path, command } = entry;
     let text = |text: Option<&StyledStr>| text.map(ToString::to_string).unwrap_or_default();
+
     let mut lines = vec![format!("{}.", markdown(&text(command.get_about())))];
     for alias in command.get_visible_aliases() {
         lines.push(format!("Also: `{alias}`"));
@@ -140,12 +150,14 @@ fn describe(page: &mut String, entry: &Entry<'_>, shared: &[&Arg]) {
         let usage = (*command).clone().bin_name(path).render_usage().to_string();
         lines.push(format!("`{}`", usage.trim_start_matches("Usage: ")));
     }
+
     let examples = text(command.get_after_help());
     let examples = examples.lines().skip(1).map(|line| format!("`{}`", line.trim()));
     let examples = examples.collect::<Vec<_>>().join(" · ");
     if !examples.is_empty() {
         lines.push(format!("For example: {examples}"));
     }
+
     let is_known = |option: &&Arg| shared.iter().any(|known| is_same(known, option));
     let mut links: Vec<String> = Vec::new();
     for option in options(command).filter(is_known) {
@@ -161,11 +173,13 @@ fn describe(page: &mut String, entry: &Entry<'_>, shared: &[&Arg]) {
     if !links.is_empty() {
         lines.push(format!("[Shared options](#shared-options): {}", links.join(" · ")));
     }
+
     let level = if path.matches(' ').count() == 1 { "##" } else { "###" };
     let _ = writeln!(page, "\n{level} `{path}`\n\n{}", lines.join("<br>"));
     if let Some((_, more)) = text(command.get_long_about()).split_once("\n\n") {
         let _ = writeln!(page, "\n{}", markdown(more));
     }
+
     let own = options(command).filter(|option| !is_known(option));
     table(page, command.get_positionals().filter(|arg| !arg.is_hide_set()).chain(own));
 }
@@ -188,6 +202,7 @@ fn cell(text: &str) -> String {
 /// The help of an option or argument, with its values, its default and its variable.
 fn full_help(arg: &Arg) -> String {
     let mut text = help(arg);
+
     let values = arg.get_possible_values();
     let values: Vec<_> = values.iter().filter(|value| !value.is_hide_set()).collect();
     if values.iter().any(|value| value.get_help().is_some()) {
@@ -199,14 +214,19 @@ fn full_help(arg: &Arg) -> String {
         let names: Vec<_> = values.iter().map(|value| value.get_name()).collect();
         let _ = write!(text, " [possible values: {}]", names.join(", "));
     }
+
     let has_default = arg.get_action().takes_values() && !arg.is_hide_default_value_set();
-    for default in arg.get_default_values().iter().filter(|_| has_default) {
-        let _ = write!(text, " [default: {}]", default.to_string_lossy());
+    if has_default {
+        for default in arg.get_default_values() {
+            let _ = write!(text, " [default: {}]", default.to_string_lossy());
+        }
     }
     for alias in arg.get_visible_aliases().unwrap_or_default() {
         let _ = write!(text, " [alias: --{alias}]");
     }
-    if let Some(variable) = arg.get_env().filter(|_| !arg.is_hide_env_set()) {
+    if !arg.is_hide_env_set()
+        && let Some(variable) = arg.get_env()
+    {
         let _ = write!(text, " [env: {}]", variable.to_string_lossy());
     }
     text

@@ -59,9 +59,12 @@ pub fn manual(tree: clap::Command) -> Result<Vec<(String, Vec<u8>)>> {
         let mut text = Vec::new();
         page.render(&mut text)?;
         pages.push((page.get_filename(), text));
-        let mut subs = command.get_subcommands().filter(|sub| !sub.is_hide_set());
-        subs.try_for_each(|sub| add(sub, pages))
+        for subcommand in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
+            add(subcommand, pages)?;
+        }
+        Ok(())
     }
+
     let mut tree = tree.disable_help_subcommand(true);
     tree.build();
     let mut pages = Vec::new();

@@ -82,7 +82,7 @@ impl Run for Pause {
         let reason = self.reason.unwrap_or_default();
         let asked = v1::PauseRolloutRequest { service_id: self.name, reason };
         let response = client.rollouts().pause_rollout(change(asked)?).await.map_err(of_service)?;
-        say("paused", response.into_inner().rollout);
+        print_state("paused", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -105,7 +105,7 @@ impl Run for Resume {
         let asked = v1::ResumeRolloutRequest { service_id: self.name, reason };
         let response =
             client.rollouts().resume_rollout(change(asked)?).await.map_err(of_service)?;
-        say("resumed", response.into_inner().rollout);
+        print_state("resumed", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -146,7 +146,7 @@ impl Run for Promote {
         };
         let response =
             client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
-        say("promoted", response.into_inner().rollout);
+        print_state("promoted", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -171,7 +171,7 @@ impl Run for Retry {
         let reason = self.reason.unwrap_or_default();
         let asked = v1::RetryRolloutRequest { service_id: self.name, reason };
         let response = client.rollouts().retry_rollout(change(asked)?).await.map_err(of_service)?;
-        say("retried", response.into_inner().rollout);
+        print_state("retried", response.into_inner().rollout);
         Ok(())
     }
 }
@@ -197,27 +197,29 @@ impl Run for Approve {
         let asked = v1::ApproveRolloutRequest { service_id: self.name, comment, step: self.step };
         let response =
             client.rollouts().approve_rollout(change(asked)?).await.map_err(of_service)?;
-        say("approved", response.into_inner().rollout);
+        print_state("approved", response.into_inner().rollout);
         Ok(())
     }
 }
 
 /// Prints the state of a rollout after a command has changed it.
-pub fn say(did: &str, rollout: Option<v1::Rollout>) {
+pub fn print_state(action: &str, rollout: Option<v1::Rollout>) {
     let rollout = rollout.unwrap_or_default();
-    output::say(state_message(did, &rollout));
+    output::say(state_message(action, &rollout));
 }
 
-fn state_message(did: &str, rollout: &v1::Rollout) -> String {
-    let (name, brief) = (&rollout.service, rollout::brief(rollout));
+fn state_message(action: &str, rollout: &v1::Rollout) -> String {
+    let name = &rollout.service;
+    let brief = rollout::brief(rollout);
+
     // A rollout that is promoted while it is paused does not move yet.
-    let first = match did {
+    let hint = match action {
         "promoted" if !rollout.pauses.is_empty() => {
             format!("; it continues once it is resumed: `warren rollout resume {name}`")
         }
         _ => String::new(),
     };
-    format!("{name}: {did}; {brief}{first}")
+    format!("{name}: {action}; {brief}{hint}")
 }
 
 #[cfg(test)]

@@ -41,15 +41,17 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
         return "no rollout would start, because the tasks would not change\n".to_owned()
             + &notes(plan);
     }
+
     let from = format!("v{}", plan.from_revision);
     let to = match plan.to_revision {
         0 => "a new version".to_owned(),
         number => format!("v{number}"),
     };
+
     // These strategies only hold to watch requests, so they don't wait if there are none.
     let may_skip = matches!(&*plan.strategy, "rolling" | "recreate")
         && read_spec(plan.spec.clone())
-            .is_ok_and(|it| it.is_analysed() && it.update.monitor.is_none());
+            .is_ok_and(|spec| spec.is_analysed() && spec.update.monitor.is_none());
     let unless = if may_skip { ", unless it gets few requests" } else { "" };
     let mut text = output::pairs(&[
         ("versions", if plan.from_revision == 0 { to } else { format!("{from} → {to}") }),
@@ -58,6 +60,7 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
         ("tasks", format!("{}, up to {} during the rollout", plan.replicas, plan.tasks_max)),
         ("takes", format!("at least {}{unless}", span(plan.at_least_ms))),
     ]);
+
     text.push_str("\nsteps:\n");
     for (i, step) in plan.steps.iter().enumerate() {
         let least = match step.at_least_ms {
@@ -66,6 +69,7 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
         };
         text.push_str(&format!("  {}. {}{least}\n", i + 1, step.text));
     }
+
     text.push_str(&list("rolls back if", &plan.triggers));
     text + &notes(plan)
 }

@@ -33,8 +33,8 @@ impl Run for Ls {
         output::print(self.output.output, &profiles, |profiles| {
             let rows = profiles.iter().map(|profile| {
                 let update = profile.settings.as_ref().and_then(|all| all.update.as_ref());
-                let word = update.map(|update| update.strategy.clone()).unwrap_or_default();
-                vec![profile.name.clone(), word, profile.about.clone()]
+                let strategy = update.map(|update| update.strategy.clone()).unwrap_or_default();
+                vec![profile.name.clone(), strategy, profile.about.clone()]
             });
             output::table(&["NAME", "STRATEGY", "ABOUT"], rows)
         })
@@ -58,6 +58,7 @@ impl Run for Show {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let profiles = profiles(&client).await?;
+
         let found = profiles.iter().find(|profile| profile.name == self.profile);
         let Some(profile) = found else {
             let names: Vec<&str> = profiles.iter().map(|profile| profile.name.as_str()).collect();
@@ -67,6 +68,7 @@ impl Run for Show {
                 None => refused.hint(format!("there are {}", names.join(", "))),
             });
         };
+
         match self.output.output {
             Format::Table | Format::Yaml => output::raw(blocks(profile)?),
             Format::Json => output::line(output::json(profile)?),
@@ -76,14 +78,18 @@ impl Run for Show {
 
 fn blocks(profile: &v1::Profile) -> Result<String> {
     let settings = profile.settings.clone().unwrap_or_default();
-    let (name, image) = ("any".to_owned(), "any".to_owned());
-    let mut spec = read_spec(Some(v1::ServiceSpec { name, image, ..settings }))?;
+    // Only a whole spec can be exported, so fill in placeholders.
+    let placeholder =
+        v1::ServiceSpec { name: "any".to_owned(), image: "any".to_owned(), ..settings };
+    let mut spec = read_spec(Some(placeholder))?;
     spec.update.profile = None;
+
     let mut sections = warren_manifest::export(&spec);
     sections["update"]["strategy"] = spec.update.strategy.to_string().into();
     let keys = ["update", "canary", "analysis"].map(|key| (key, sections[key].take()));
     let sections: serde_json::Value =
         keys.into_iter().filter(|(_, keys)| !keys.is_null()).collect();
+
     let sections = output::yaml(&sections)?;
     Ok(format!("# {}: {}\n{sections}", profile.name, profile.about))
 }

@@ -59,10 +59,11 @@ impl Run for Watch {
             wait_timeout: self.timeout,
             begun: None,
         };
-        let seen = rollout::one(&client, &self.name).await?;
+
+        let current = rollout::one(&client, &self.name).await?;
         // A rollout that prepares its first step is at step 0.
-        let step = self.step.then_some(seen.step.max(1));
-        let aim = AwaitedRollout { id: seen.id, revision: 0, step };
-        rollout::follow(&client, &self.name, &aim, show, &wait).await
+        let step = self.step.then_some(current.step.max(1));
+        let awaited = AwaitedRollout { id: current.id, revision: 0, step };
+        rollout::follow(&client, &self.name, &awaited, show, &wait).await
     }
 }

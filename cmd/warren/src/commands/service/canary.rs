@@ -2,7 +2,7 @@
 
 use crate::client::{Client, ClientArgs, change, of_service};
 use crate::commands::Run;
-use crate::commands::rollout::say;
+use crate::commands::rollout::print_state;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use crate::rollout;
@@ -42,7 +42,8 @@ async fn canary(client: &Client, name: &str) -> Result<v1::Rollout> {
     if rollout.strategy == "canary" {
         return Ok(rollout);
     }
-    let (name, strategy) = (&rollout.service, &rollout.strategy);
+
+    let v1::Rollout { service: name, strategy, .. } = &rollout;
     let why = format!("{name} has no canary: its last rollout, {}, is {strategy}", rollout.id);
     Err(Error::new(Exit::Failed, why)
         .hint(format!("`warren rollout status {name}` shows that rollout")))
@@ -75,7 +76,7 @@ impl Run for Promote {
         };
         let response =
             client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
-        say("promoted to the end", response.into_inner().rollout);
+        print_state("promoted to the end", response.into_inner().rollout);
         Ok(())
     }
 }

@@ -112,14 +112,14 @@ impl Cp {
         run_script(client, self.script(from, DOWNLOAD, &[]), None, &mut download).await?;
 
         let Download { kind, mut spool } = download;
-        let found = spool.as_file().metadata()?;
+        let metadata = spool.as_file().metadata()?;
         if kind == Some(b'd') {
             spool.rewind()?;
             unpack(spool.as_file(), &to).with_context(unwritable)?;
-            return Ok(found.len());
+            return Ok(metadata.len());
         }
 
-        let mode = found.permissions().mode() | if kind == Some(b'x') { 0o100 } else { 0 };
+        let mode = metadata.permissions().mode() | if kind == Some(b'x') { 0o100 } else { 0 };
         let mode = to.metadata().map_or(mode, |old| old.permissions().mode());
         spool.as_file().set_permissions(Permissions::from_mode(mode))?;
 
@@ -130,7 +130,7 @@ impl Cp {
         } else {
             spool.persist(&to).with_context(unwritable)?;
         }
-        Ok(found.len())
+        Ok(metadata.len())
     }
 
     /// Returns the number of bytes.
@@ -138,9 +138,9 @@ impl Cp {
         let unreadable = || format!("can't read {}", self.source);
         let mut input = File::open(&self.source).with_context(unreadable)?;
 
-        let found = input.metadata()?;
-        let mut kind = if found.permissions().mode() & 0o100 == 0 { "f" } else { "x" };
-        if found.is_dir() {
+        let metadata = input.metadata()?;
+        let mut kind = if metadata.permissions().mode() & 0o100 == 0 { "f" } else { "x" };
+        if metadata.is_dir() {
             kind = "d";
             input = pack(Path::new(&self.source)).with_context(unreadable)?;
         }
@@ -152,10 +152,10 @@ impl Cp {
     }
 
     fn script(&self, remote: &Remote<'_>, script: &str, more: &[&str]) -> v1::ExecStart {
-        let words = ["sh", "-c", script, "cp", &remote.path];
+        let args = ["sh", "-c", script, "cp", &remote.path];
         v1::ExecStart {
             task_id: remote.task.to_owned(),
-            command: words.iter().chain(more).map(ToString::to_string).collect(),
+            command: args.iter().chain(more).map(ToString::to_string).collect(),
             user: self.user.clone().unwrap_or_default(),
             ..Default::default()
         }

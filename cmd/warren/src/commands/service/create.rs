@@ -38,13 +38,19 @@ impl Run for Create {
         let (spec, note) = self.spec()?;
         let client = client.connect().await?;
         let asked = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
-        let made = client.services().create_service(change(asked)?).await?;
-        let service = made.into_inner().service.unwrap_or_default();
+        let response = client.services().create_service(change(asked)?).await?;
+        let service = response.into_inner().service.unwrap_or_default();
+
         if !std::io::stdout().is_terminal() {
             output::or_unread(output::line(&service.id))?;
         }
-        let warning = shared_volumes::warning(None, Some(&service));
-        note.iter().chain(&warning).for_each(output::say);
+        if let Some(note) = note {
+            output::say(note);
+        }
+        if let Some(warning) = shared_volumes::warning(None, Some(&service)) {
+            output::say(warning);
+        }
+
         progress::wait(&client, self.name.as_str(), Goal::of(&service), &self.wait).await
     }
 }

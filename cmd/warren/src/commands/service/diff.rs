@@ -33,7 +33,7 @@ pub struct Diff {
 }
 
 #[derive(Serialize)]
-struct Both {
+struct Comparison {
     from: v1::Revision,
     to: v1::Revision,
     lines: Vec<DiffLine>,
@@ -45,8 +45,8 @@ impl Run for Diff {
         let from = revision(&client, &self.name, self.from).await?;
         let to = revision(&client, &self.name, self.to.unwrap_or_default()).await?;
         let lines = compare(&lines(&from)?, &lines(&to)?);
-        let both = Both { from, to, lines };
-        output::print(self.output.output, &both, page)
+        let comparison = Comparison { from, to, lines };
+        output::print(self.output.output, &comparison, page)
     }
 }
 
@@ -63,10 +63,12 @@ fn lines(revision: &v1::Revision) -> Result<Vec<String>> {
     let pinned = template.pinned.clone();
     let spec = read_spec(Some(v1::ServiceSpec { name: "version".to_owned(), ..template }))?;
     let text = output::yaml(&readable(&spec))?;
+
     // A version has neither a name nor a number of tasks.
-    let of_service = |line: &&str| line.starts_with("name:") || line.starts_with("replicas:");
+    let is_service_setting =
+        |line: &&str| line.starts_with("name:") || line.starts_with("replicas:");
     let mut lines: Vec<String> =
-        text.lines().filter(|line| !of_service(line)).map(str::to_owned).collect();
+        text.lines().filter(|line| !is_service_setting(line)).map(str::to_owned).collect();
     if !pinned.is_empty() {
         let at = lines.iter().position(|line| line.starts_with("image:")).map_or(0, |at| at + 1);
         lines.insert(at, format!("digest: {pinned}"));
@@ -91,12 +93,13 @@ pub fn text(lines: &[DiffLine]) -> String {
     lines.iter().map(|line| format!("{} {}\n", line.sign, line.text)).collect()
 }
 
-fn page(both: &Both) -> String {
-    let (from, to) = (both.from.number, both.to.number);
-    if both.lines.iter().all(|line| line.sign == ' ') {
+fn page(comparison: &Comparison) -> String {
+    let from = comparison.from.number;
+    let to = comparison.to.number;
+    if comparison.lines.iter().all(|line| line.sign == ' ') {
         return format!("v{from} and v{to} run the same\n");
     }
-    format!("--- v{from}\n+++ v{to}\n{}", text(&both.lines))
+    format!("--- v{from}\n+++ v{to}\n{}", text(&comparison.lines))
 }
 
 #[cfg(test)]
@@ -117,7 +120,7 @@ mod tests {
 
     fn of(from: v1::Revision, to: v1::Revision) -> String {
         let lines = compare(&lines(&from).unwrap(), &lines(&to).unwrap());
-        page(&Both { from, to, lines })
+        page(&Comparison { from, to, lines })
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use warren_wire::v1;
-use warren_wire::v1::exec_request::Message as Asked;
+use warren_wire::v1::exec_request::Message as Sent;
 use warren_wire::v1::exec_response::Message as Received;
 
 /// The maximum number of input bytes in one message. The API accepts no more.
@@ -61,8 +61,10 @@ impl Run for Exec {
             env: self.env.into_iter().collect(),
             ..Default::default()
         };
+        let client = client.connect().await?;
+
         // Dying of the signal would leave the terminal in raw mode.
-        let (client, mut terminated) = (client.connect().await?, signal(SignalKind::terminate())?);
+        let mut terminated = signal(SignalKind::terminate())?;
         tokio::select! {
             code = relay(&client, start) => ended(code?),
             _ = terminated.recv() => Err(Error::code(143)),
@@ -81,27 +83,31 @@ pub fn check_terminal(tty: bool) -> Result {
 
 /// Starts a command, connects it to this process's streams, and returns its exit code.
 pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
-    let (tty, interactive) = (start.tty, start.interactive);
-    let (asks, asked) = mpsc::channel(INPUT_QUEUE);
-    send(&asks, Asked::Start(v1::ExecStart { size: tty.then(window_size).flatten(), ..start }))
-        .await;
+    let v1::ExecStart { tty, interactive, .. } = start;
+    let size = if tty { window_size() } else { None };
+
+    let (requests, queue) = mpsc::channel(INPUT_QUEUE);
+    send(&requests, Sent::Start(v1::ExecStart { size, ..start })).await;
     let mut tasks = client.tasks();
-    let stream = tasks.exec(ReceiverStream::new(asked)).await.map_err(of_service)?;
+    let stream = tasks.exec(ReceiverStream::new(queue)).await.map_err(of_service)?;
     let mut stream = stream.into_inner();
-    let _raw = tty.then(RawTerminal::enter).transpose()?;
+
+    let _raw = if tty { Some(RawTerminal::enter()?) } else { None };
     if interactive {
-        send_input(asks.clone());
+        send_input(requests.clone());
     }
+
     let mut resized = signal(SignalKind::window_change())?;
     let resizes = async {
         loop {
             resized.recv().await;
             if let Some(size) = window_size() {
-                send(&asks, Asked::Resize(size)).await;
+                send(&requests, Sent::Resize(size)).await;
             }
         }
     };
     tokio::pin!(resizes);
+
     // The command may block on its output before it reads input, so sending must never block this loop.
     loop {
         tokio::select! {
@@ -121,9 +127,9 @@ pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
     }
 }
 
-async fn send(asks: &mpsc::Sender<v1::ExecRequest>, message: Asked) {
+async fn send(requests: &mpsc::Sender<v1::ExecRequest>, message: Sent) {
     // If the server no longer accepts input, its response says why.
-    let _ = asks.send(v1::ExecRequest { message: Some(message) }).await;
+    let _ = requests.send(v1::ExecRequest { message: Some(message) }).await;
 }
 
 fn print(response: v1::ExecResponse) -> Result<Option<i32>> {
@@ -150,17 +156,17 @@ pub fn ended(code: i32) -> Result {
 }
 
 /// Sends standard input from a separate thread, because a read cannot be cancelled and must not keep the process alive.
-fn send_input(asks: mpsc::Sender<v1::ExecRequest>) {
+fn send_input(requests: mpsc::Sender<v1::ExecRequest>) {
     std::thread::spawn(move || {
-        let send = |message| asks.blocking_send(v1::ExecRequest { message: Some(message) });
+        let send = |message| requests.blocking_send(v1::ExecRequest { message: Some(message) });
         let mut buffer = vec![0; INPUT_BYTES_MAX];
         while let Ok(count @ 1..) = std::io::stdin().lock().read(&mut buffer) {
-            if send(Asked::Stdin(buffer[..count].to_vec())).is_err() {
+            if send(Sent::Stdin(buffer[..count].to_vec())).is_err() {
                 return;
             }
         }
         // If the server no longer accepts input, its response says why.
-        let _ = send(Asked::StdinEnd(v1::ExecEnd {}));
+        let _ = send(Sent::StdinEnd(v1::ExecEnd {}));
     });
 }
 

@@ -51,6 +51,7 @@ fn table(rollouts: &[v1::Rollout]) -> String {
             why(rollout),
         ]
     });
+
     let header = [
         "VERSION", "KIND", "IMAGE", "DIGEST", "STARTED", "BY", "STRATEGY", "DURATION", "OUTCOME",
         "WHY",

@@ -41,7 +41,8 @@ pub fn version(text: &str) -> Result<u32, String> {
 impl Run for Inspect {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let mut seen = client.service(&self.name).await?;
+        let mut details = client.service(&self.name).await?;
+
         if let Some(version) = self.version {
             let asked = v1::GetServiceVersionRequest { service_id: self.name.clone(), version };
             let response = client.services().get_service_version(request(asked)).await;
@@ -50,26 +51,30 @@ impl Run for Inspect {
             if self.output.output == Format::Json {
                 return output::line(output::json(&revision)?);
             }
-            let service = seen.service.get_or_insert_default();
+
+            // A version only has a template, so show it with the service's current settings.
+            let service = details.service.get_or_insert_default();
             let template = convert::spec::read(&revision.template).map_err(anyhow::Error::new)?;
             let spec = ServiceSpec { template, ..read_spec(service.spec.take())? };
             service.spec = Some(convert::spec::render(&spec));
             service.deployment_labels = revision.deployment_labels;
         }
+
         match self.output.output {
-            Format::Json => output::line(output::json(&seen)?),
+            Format::Json => output::line(output::json(&details)?),
             Format::Yaml => {
-                let spec = read_spec(seen.service.unwrap_or_default().spec)?;
+                let spec = read_spec(details.service.unwrap_or_default().spec)?;
                 output::raw(output::yaml(&warren_manifest::export(&spec))?)
             }
-            Format::Table => output::page(&table(&seen)?),
+            Format::Table => output::page(&table(&details)?),
         }
     }
 }
 
-fn table(seen: &v1::GetServiceResponse) -> Result<String> {
-    let service = seen.service.clone().unwrap_or_default();
+fn table(details: &v1::GetServiceResponse) -> Result<String> {
+    let service = details.service.clone().unwrap_or_default();
     let spec = read_spec(service.spec.clone())?;
+
     let stable = match service.stable_revision {
         0 => "none yet".to_owned(),
         number => format!("v{number}"),
@@ -81,6 +86,7 @@ fn table(seen: &v1::GetServiceResponse) -> Result<String> {
     let tasks = format!("{} ready", super::ls::ready(&service));
     let ports = service.spec.as_ref().map(super::ls::ports).unwrap_or_default();
     let routes: Vec<String> = spec.routes.iter().map(IngressRoute::place).collect();
+
     let mut text = output::pairs(&[
         ("name", spec.name.to_string()),
         ("id", service.id),
@@ -93,25 +99,29 @@ fn table(seen: &v1::GetServiceResponse) -> Result<String> {
         ("traffic", split.join(", ")),
         ("rollout", service.rollout.as_ref().map(rollout::brief).unwrap_or_default()),
         ("queued", queued.map(rollout::queued).unwrap_or_default()),
-        ("frozen", service.freeze.as_ref().map(freeze::words).unwrap_or_default()),
+        ("frozen", service.freeze.as_ref().map(freeze::describe).unwrap_or_default()),
         ("changed by", service.changed_by),
         ("created", output::moment(service.created_unix_ms)),
     ]);
+
     text.push_str("\nlabels:\n");
     for (key, value) in &service.deployment_labels {
         text.push_str(&format!("  {key}={value}\n"));
     }
-    if !seen.waits.is_empty() {
+
+    if !details.waits.is_empty() {
         text.push_str("\nwaiting:\n");
-        text.push_str(&crate::commands::why::lines(&seen.waits));
+        text.push_str(&crate::commands::why::lines(&details.waits));
     }
+
     text.push_str("\nspec:\n");
     for line in output::yaml(&warren_manifest::export(&spec))?.lines() {
         text.push_str(&format!("  {line}\n"));
     }
-    if !seen.tasks.is_empty() {
+
+    if !details.tasks.is_empty() {
         text.push('\n');
-        text.push_str(&super::ps::table(&seen.tasks));
+        text.push_str(&super::ps::table(&details.tasks));
     }
     Ok(text)
 }

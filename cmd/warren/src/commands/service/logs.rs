@@ -62,6 +62,7 @@ impl Run for Logs {
         let client = client.connect().await?;
         let asked = self.request();
         let mut stream = client.tasks().logs(asked).await.map_err(of_service)?.into_inner();
+
         let mut problems = 0_usize;
         while let Some(log) = output::while_read(stream.message()).await?? {
             if log.problem.is_empty() {
@@ -71,6 +72,7 @@ impl Run for Logs {
                 output::say(format_args!("{}: {}", writer(&log), log.problem));
             }
         }
+
         match problems {
             0 => Ok(()),
             count => Err(Error::new(
@@ -83,12 +85,10 @@ impl Run for Logs {
 
 impl Logs {
     fn request(&self) -> v1::LogsRequest {
-        let (name, none) = (self.name.clone(), String::new());
-        let is_task = name.contains('.');
-        let (service_id, task_id) = if is_task { (none, name) } else { (name, none) };
+        let is_task = self.name.contains('.');
         v1::LogsRequest {
-            service_id,
-            task_id,
+            service_id: if is_task { String::new() } else { self.name.clone() },
+            task_id: if is_task { self.name.clone() } else { String::new() },
             follow: self.follow,
             tail: self.tail,
             since_unix_ms: self.since.unwrap_or_default(),

@@ -40,7 +40,8 @@ fn name(service: &v1::Service) -> String {
 pub fn table(services: &[v1::Service]) -> String {
     let rows = services.iter().map(|service| {
         let spec = service.spec.clone().unwrap_or_default();
-        let (ports, image) = (ports(&spec), warren_view::format::image_of(&spec));
+        let ports = ports(&spec);
+        let image = warren_view::format::image_of(&spec);
         let [cpu, memory] = output::usage(service.usage);
         vec![
             service.id.clone(),
@@ -55,6 +56,7 @@ pub fn table(services: &[v1::Service]) -> String {
             ports,
         ]
     });
+
     let header =
         ["ID", "NAME", "MODE", "READY", "VERSION", "IMAGE", "STATUS", "CPU", "MEMORY", "PORTS"];
     output::brief_table(&header, &["ID"], rows)

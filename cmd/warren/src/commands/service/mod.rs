@@ -100,10 +100,12 @@ impl Run for Rm {
             client.service(name).await?;
         }
         confirm(self.yes, &format!("Remove {} with all tasks?", self.names.join(", ")))?;
+
         for name in &self.names {
             let asked = v1::DeleteServiceRequest { service_id: name.clone() };
             client.services().delete_service(change(asked)?).await.map_err(of_service)?;
         }
+
         let wait = self.wait.together();
         for name in &self.names {
             progress::wait(&client, name, Goal::Gone, &wait).await?;

@@ -47,11 +47,11 @@ impl Run for Ps {
 
 /// Whether a task exited because it was told to. A task that exited for another reason is still shown.
 pub fn is_past(task: &v1::Task) -> bool {
-    let asked = task.desired != "run";
+    let was_stopped = task.desired != "run";
     let ended =
         matches!(task.phase.as_str(), "completed" | "failed" | "rejected" | "stopped" | "lost");
     // `warren job runs` shows how runs ended.
-    ended && (asked || task.slot == 0)
+    ended && (was_stopped || task.slot == 0)
 }
 
 /// Formats tasks as a table.
@@ -74,6 +74,7 @@ pub fn table(tasks: &[v1::Task]) -> String {
             detail(task),
         ]
     });
+
     let header = [
         "ID", "TASK", "VERSION", "IMAGE", "NODE", "ADDRESS", "STATE", "FOR", "CPU", "MEMORY",
         "RESTARTS", "DETAIL",

@@ -74,9 +74,11 @@ pub async fn ask(client: &Client, asked: v1::RollbackServiceRequest, wait: &Wait
     let response = client.rollouts().rollback_service(change(asked)?).await.map_err(of_service)?;
     let response = response.into_inner();
     let rollout = response.rollout.unwrap_or_default();
+
     if !response.dropped.is_empty() {
-        let (service, of) = (&rollout.service, &response.dropped);
-        output::say(format_args!("{service}: the queued update by {of} is dropped"));
+        let service = &rollout.service;
+        let author = &response.dropped;
+        output::say(format_args!("{service}: the queued update by {author} is dropped"));
     }
     if wait.detach {
         let brief = rollout::brief(&rollout);

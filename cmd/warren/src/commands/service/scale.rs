@@ -28,10 +28,13 @@ impl Run for Scale {
     async fn run(self, client: &ClientArgs) -> Result {
         let wanted = wanted(&self.what)?;
         let client = client.connect().await?;
+
         let mut goals = Vec::new();
         for (name, replicas) in wanted {
-            goals.push((name, scale(&client, name, replicas, self.span.map_or(0, millis)).await?));
+            let goal = scale(&client, name, replicas, self.span.map_or(0, millis)).await?;
+            goals.push((name, goal));
         }
+
         let wait = self.wait.together();
         for (name, goal) in goals {
             progress::wait(&client, name, goal, &wait).await?;
@@ -49,25 +52,28 @@ async fn scale(client: &Client, name: &str, replicas: u32, for_ms: u64) -> Resul
     };
     let response = client.services().scale_service(change(asked)?).await.map_err(of_service)?;
     let service = response.into_inner().service.unwrap_or_default();
-    shared_volumes::warning(None, Some(&service)).iter().for_each(output::say);
+
+    if let Some(warning) = shared_volumes::warning(None, Some(&service)) {
+        output::say(warning);
+    }
     Ok(Goal::of(&service))
 }
 
-fn wanted(words: &[String]) -> Result<Vec<(&str, u32)>> {
-    match words {
+fn wanted(args: &[String]) -> Result<Vec<(&str, u32)>> {
+    match args {
         [name, count] if !name.contains('=') => Ok(vec![(name.as_str(), number(count)?)]),
-        [_, _, _, ..] if !words.iter().any(|word| word.contains('=')) => {
+        [_, _, _, ..] if !args.iter().any(|arg| arg.contains('=')) => {
             Err(Error::usage("several services need SERVICE=N each")
                 .hint("write it as in `warren service scale web=5 api=2`"))
         }
-        words => words.iter().map(|word| pair(word)).collect(),
+        args => args.iter().map(|arg| pair(arg)).collect(),
     }
 }
 
-fn pair(word: &str) -> Result<(&str, u32)> {
-    match word.split_once('=') {
+fn pair(arg: &str) -> Result<(&str, u32)> {
+    match arg.split_once('=') {
         Some((name, count)) if !name.is_empty() => Ok((name, number(count)?)),
-        _ => Err(Error::usage(format!("{word:?} does not say how many"))
+        _ => Err(Error::usage(format!("{arg:?} does not say how many"))
             .hint("write `warren service scale web 5` or `warren service scale web=5 api=2`")),
     }
 }

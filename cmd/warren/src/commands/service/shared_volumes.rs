@@ -18,7 +18,10 @@ pub fn warning(old: Option<&v1::Service>, new: Option<&v1::Service>) -> Option<S
 
 /// A volume to which several tasks write.
 fn shared_volume(spec: &v1::ServiceSpec) -> Option<&str> {
-    let mut written = spec.mounts.iter().filter(|mount| spec.replicas() > 1 && !mount.read_only);
+    if spec.replicas() <= 1 {
+        return None;
+    }
+    let mut written = spec.mounts.iter().filter(|mount| !mount.read_only);
     written.find(|mount| !mount.volume.is_empty()).map(|mount| mount.volume.as_str())
 }
 

@@ -14,7 +14,7 @@ use warren_wire::v1;
 
 /// How many messages without requests the command skips at first. Nodes begin to count when somebody watches, and their
 /// first reports arrive after the first message.
-const EARLY_MAX: u32 = 2;
+const SKIPS_MAX: u32 = 2;
 
 /// Show requests, errors and latency of a service by version
 ///
@@ -51,10 +51,12 @@ impl Run for Traffic {
         if let Some(live) = &mut screen.live {
             live.show(vec![format!("{}: counting requests", self.name)]);
         }
+
         let end = tokio::select! {
             end = self.follow(&client, &mut screen) => end,
             _ = tokio::signal::ctrl_c(), if is_live => Ok(()),
         };
+
         if let Some(live) = &screen.live {
             // The last table stays on the terminal.
             live.end();
@@ -67,19 +69,20 @@ impl Run for Traffic {
 impl Traffic {
     async fn follow(&self, client: &Client, screen: &mut Screen) -> Result {
         let mut watch = client.watch(v1::WatchTrafficRequest { service_id: self.name.clone() });
-        let mut early = EARLY_MAX;
+        let mut skips_left = SKIPS_MAX;
+
         loop {
             match watch.next().await? {
-                Update::Seen(seen) if seen.nodes == 0 && early > 0 => early -= 1,
-                Update::Seen(seen) => {
-                    early = 0;
-                    self.show(&seen, screen)?;
+                Update::Seen(traffic) if traffic.nodes == 0 && skips_left > 0 => skips_left -= 1,
+                Update::Seen(traffic) => {
+                    skips_left = 0;
+                    self.show(&traffic, screen)?;
                     if self.once {
                         return Ok(());
                     }
                 }
                 Update::Lost(why) => {
-                    early = EARLY_MAX;
+                    skips_left = SKIPS_MAX;
                     let why = format!("{}: {why}", self.name);
                     match &mut screen.live {
                         Some(live) => live.show(vec![why]),
@@ -90,13 +93,14 @@ impl Traffic {
         }
     }
 
-    fn show(&self, seen: &v1::WatchTrafficResponse, screen: &mut Screen) -> Result {
+    fn show(&self, traffic: &v1::WatchTrafficResponse, screen: &mut Screen) -> Result {
         let text = match self.output.output {
-            Format::Json => return output::line(output::json_line(seen)?),
-            Format::Yaml => return output::raw(format!("---\n{}", output::yaml(seen)?)),
-            Format::Table if self.once || screen.live.is_some() => table(&self.name, seen),
-            Format::Table => line(&self.name, seen),
+            Format::Json => return output::line(output::json_line(traffic)?),
+            Format::Yaml => return output::raw(format!("---\n{}", output::yaml(traffic)?)),
+            Format::Table if self.once || screen.live.is_some() => table(&self.name, traffic),
+            Format::Table => line(&self.name, traffic),
         };
+
         match &mut screen.live {
             Some(live) => live.show(text.lines().map(str::to_owned).collect()),
             None if text == screen.last => {}
@@ -107,47 +111,54 @@ impl Traffic {
     }
 }
 
-fn table(name: &str, seen: &v1::WatchTrafficResponse) -> String {
-    if seen.nodes == 0 {
+fn table(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
+    if traffic.nodes == 0 {
         return no_requests_message(name);
     }
-    let rows = seen.revisions.iter().map(|one| {
+
+    let rows = traffic.revisions.iter().map(|stats| {
         vec![
-            format!("v{}", one.revision),
-            one.per_mille.map_or_else(|| "per task".to_owned(), share),
-            rate(one.requests_per_second),
-            rate(one.errors_per_second),
-            percent(one.error_share),
-            time(one.p50_ms),
-            time(one.p95_ms),
-            time(one.p99_ms),
-            one.in_flight.to_string(),
+            format!("v{}", stats.revision),
+            stats.per_mille.map_or_else(|| "per task".to_owned(), share),
+            rate(stats.requests_per_second),
+            rate(stats.errors_per_second),
+            percent(stats.error_share),
+            time(stats.p50_ms),
+            time(stats.p95_ms),
+            time(stats.p99_ms),
+            stats.in_flight.to_string(),
         ]
     });
+
     let (unit, rate) =
-        if are_connections(seen) { ("connections", "CONN/S") } else { ("requests", "REQ/S") };
+        if are_connections(traffic) { ("connections", "CONN/S") } else { ("requests", "REQ/S") };
     let header = ["VERSION", "TRAFFIC", rate, "ERR/S", "ERRORS", "P50", "P95", "P99", "IN FLIGHT"];
-    let nodes = counted(seen.nodes, "node");
+    let nodes = counted(traffic.nodes, "node");
     format!("{name}: {unit} through {nodes}\n{}", output::table(&header, rows))
 }
 
 /// The traffic in one line, with the most important numbers.
-fn line(name: &str, seen: &v1::WatchTrafficResponse) -> String {
-    if seen.nodes == 0 {
+fn line(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
+    if traffic.nodes == 0 {
         return no_requests_message(name);
     }
-    let unit = if are_connections(seen) { "conn" } else { "req" };
-    let revisions = seen.revisions.iter().map(|one| {
-        let (requests, errors) = (rate(one.requests_per_second), percent(one.error_share));
-        format!("v{} {requests} {unit}/s, {errors} errors, p95 {}", one.revision, time(one.p95_ms))
+    let unit = if are_connections(traffic) { "conn" } else { "req" };
+    let revisions = traffic.revisions.iter().map(|stats| {
+        let requests = rate(stats.requests_per_second);
+        let errors = percent(stats.error_share);
+        format!(
+            "v{} {requests} {unit}/s, {errors} errors, p95 {}",
+            stats.revision,
+            time(stats.p95_ms)
+        )
     });
     format!("{name}: {}\n", revisions.collect::<Vec<_>>().join("; "))
 }
 
 /// Whether the protocol isn't HTTP. Only a connection succeeds without a response time.
-fn are_connections(seen: &v1::WatchTrafficResponse) -> bool {
-    seen.revisions.iter().all(|revision| revision.p50_ms.is_none())
-        && seen
+fn are_connections(traffic: &v1::WatchTrafficResponse) -> bool {
+    traffic.revisions.iter().all(|revision| revision.p50_ms.is_none())
+        && traffic
             .revisions
             .iter()
             .any(|revision| revision.requests_per_second > revision.errors_per_second)

@@ -54,14 +54,21 @@ impl Run for Update {
         let client = client.connect().await?;
         let service = client.service(&self.name).await?.service.unwrap_or_default();
         let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
+
         let (asked, note) = self.change.request(&service)?;
         confirm_interruption(&client, &name, self.yes).await?;
         let response = client.services().update_service(change(asked)?).await?.into_inner();
+
         if !response.changed {
             output::say(format_args!("{name}: no changes"));
         }
-        let warning = shared_volumes::warning(Some(&service), response.service.as_ref());
-        notes(&name, &response).iter().chain(&note).chain(&warning).for_each(output::say);
+        let mut lines = notes(&name, &response);
+        lines.extend(note);
+        lines.extend(shared_volumes::warning(Some(&service), response.service.as_ref()));
+        for line in lines {
+            output::say(line);
+        }
+
         AcceptedUpdate { name: &name, response }.wait(&client, &self.wait).await
     }
 }
@@ -71,13 +78,10 @@ impl Run for Update {
 pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
     let Some(plan) = response.plan.as_ref().filter(|plan| plan.changes) else { return Vec::new() };
     if response.service.as_ref().is_some_and(progress::is_job) {
-        return plan
-            .notes
-            .iter()
-            .filter(|note| note.contains("next run"))
-            .map(|note| format!("{name}: {note}"))
-            .collect();
+        let notes = plan.notes.iter().filter(|note| note.contains("next run"));
+        return notes.map(|note| format!("{name}: {note}")).collect();
     }
+
     let mut lines = Vec::new();
     if plan.strategy == "recreate" && plan.from_revision != 0 {
         lines.push(format!(
@@ -87,10 +91,11 @@ pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
     if output::is_verbose() && !plan.triggers.is_empty() {
         lines.push(format!("{name}: rolls back if {}", plan.triggers.join("; or ")));
     }
+
     let spec = response.service.as_ref().and_then(|service| read_spec(service.spec.clone()).ok());
     if let Some(mut settings) = spec.map(|spec| spec.update) {
-        let weakened =
-            settings.restore_weakened(settings.profile.map(profile).unwrap_or_default().safety());
+        let usual_checks = settings.profile.map(profile).unwrap_or_default().safety();
+        let weakened = settings.restore_weakened(usual_checks);
         if !weakened.is_empty() {
             lines.push(format!(
                 "{name}: note: its settings weaken every rollout: {}",
@@ -98,6 +103,7 @@ pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
             ));
         }
     }
+
     lines.extend(plan.notes.iter().map(|note| format!("{name}: note: {note}")));
     lines
 }
@@ -123,14 +129,14 @@ impl AcceptedUpdate<'_> {
         }
 
         let begun = Instant::now();
-        let ended = Box::pin(self.ended(client, wait)).await;
-        if !wait.detach && ended.is_ok() {
+        let result = Box::pin(self.await_outcome(client, wait)).await;
+        if !wait.detach && result.is_ok() {
             task_output::warn_of_kills(client, name, begun).await;
         }
-        ended
+        result
     }
 
-    async fn ended(self, client: &Client, wait: &WaitArgs) -> Result {
+    async fn await_outcome(self, client: &Client, wait: &WaitArgs) -> Result {
         let Self { name, response } = self;
         if is_in_use(&response) {
             output::say(format_args!("{name}: v{} stays the stable version", response.revision));
@@ -140,15 +146,17 @@ impl AcceptedUpdate<'_> {
             let goal = Goal::of(&response.service.unwrap_or_default());
             return progress::wait(client, name, goal, wait).await;
         }
-        let aim =
+
+        let awaited =
             AwaitedRollout { id: response.rollout_id, revision: response.revision, step: None };
         if response.queued {
             output::say(format_args!(
                 "{name}: the update is queued as {} until the current rollout ends; see `warren rollout status {name}`",
-                aim.id
+                awaited.id
             ));
         }
-        rollout::follow(client, name, &aim, Show::Talk, wait).await?;
+        rollout::follow(client, name, &awaited, Show::Talk, wait).await?;
+
         // The rollout of a one-off service is over when its tasks have started, not when they've succeeded.
         match response.service.filter(|service| progress::is_one_off(service) && !wait.detach) {
             Some(service) => progress::wait(client, name, Goal::of(&service), wait).await,

@@ -75,12 +75,12 @@ pub struct Simulate {
 }
 
 /// The input of a simulation, and notes on what it does not show.
-struct Case {
+struct Setup {
     running: ServiceSpec,
     /// The analysis templates that the service uses.
     templates: Vec<AnalysisTemplate>,
-    /// The numbers of the stable version and of the last one.
-    numbers: (u32, u32),
+    stable_revision: u32,
+    last_revision: u32,
     nodes: u32,
     notes: Vec<String>,
 }
@@ -91,20 +91,22 @@ fn fault(text: &str) -> Result<(String, Fault), String> {
 
 impl Run for Simulate {
     async fn run(self, client: &ClientArgs) -> Result {
-        let case = match &self.file {
+        let setup = match &self.file {
             Some(file) => self.of_file(file)?,
             None => self.of_cluster(&client.connect().await?).await?,
         };
-        let Case { running, templates, numbers: (stable, last), nodes, mut notes } = case;
+        let Setup { running, templates, stable_revision, last_revision, nodes, mut notes } = setup;
+
         let mut next = running.clone();
         self.change.apply_to(&mut next)?;
         let name = running.name.to_string();
-        let stable = stable.max(1);
+
+        let stable = stable_revision.max(1);
         let simulation = Simulation {
             stable: model(running, &templates, &mut notes),
             next: model(next, &templates, &mut notes),
             templates,
-            numbers: (RevisionNumber(stable), RevisionNumber(last.max(stable))),
+            numbers: (RevisionNumber(stable), RevisionNumber(last_revision.max(stable))),
             nodes: self.nodes.unwrap_or(nodes),
             seed: self.seed,
             faults: self.fault,
@@ -114,23 +116,26 @@ impl Run for Simulate {
         let trace = simulation.play().map_err(|why| {
             Error::new(Exit::Failed, format!("{name}: nothing to simulate: {why}"))
         })?;
-        // Most of them are about both versions.
+
+        // Most notes were added once for each version, so remove the duplicates.
         let mut known = BTreeSet::new();
         notes.retain(|note| known.insert(note.clone()));
         check_versions(&simulation.faults, &trace)?;
         notes.extend(unused(&simulation, &trace));
-        let played = SimulationReport::new(&name, simulation.nodes, &trace, notes);
-        output::or_unread(output::print(self.output.output, &played, show::page))?;
+
+        let report = SimulationReport::new(&name, simulation.nodes, &trace, notes);
+        output::or_unread(output::print(self.output.output, &report, show::page))?;
         verdict(&name, &trace)
     }
 }
 
 impl Simulate {
-    fn of_file(&self, file: &std::path::Path) -> Result<Case> {
+    fn of_file(&self, file: &std::path::Path) -> Result<Setup> {
         let source = file.display();
         let specs: Vec<_> =
             manifest::services(file)?.services.into_iter().map(|(_, spec)| spec).collect();
         let names: Vec<_> = specs.iter().map(|spec| spec.name.as_str()).collect();
+
         let spec = match (&self.name, &specs[..]) {
             (None, [spec]) => Some(spec),
             (None, _) => None,
@@ -143,20 +148,31 @@ impl Simulate {
             };
             Error::usage(why).hint(format!("name one of {}", names.join(", ")))
         })?;
-        Ok(Case { running, templates: Vec::new(), numbers: (1, 1), nodes: 3, notes: Vec::new() })
+
+        Ok(Setup {
+            running,
+            templates: Vec::new(),
+            stable_revision: 1,
+            last_revision: 1,
+            nodes: 3,
+            notes: Vec::new(),
+        })
     }
 
-    async fn of_cluster(&self, client: &Client) -> Result<Case> {
+    async fn of_cluster(&self, client: &Client) -> Result<Setup> {
         let name = self.name.clone().unwrap_or_default();
         let service = client.service(&name).await?.service.unwrap_or_default();
+
         let asked = v1::ListVersionsRequest { service_id: name };
         let response = client.services().list_versions(request(asked)).await.map_err(of_service)?;
         let revisions = response.into_inner().revisions;
-        let last = revisions.iter().map(|revision| revision.number).max().unwrap_or(1);
+        let last_revision = revisions.iter().map(|revision| revision.number).max().unwrap_or(1);
+
         let asked = v1::ListNodesRequest {};
         let nodes = client.nodes().list_nodes(request(asked)).await?.into_inner().nodes;
         let nodes = nodes.iter().filter(|node| node.status == "up").count();
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, NODES_MAX);
+
         let mut notes = Vec::new();
         if service.active_rollout().is_some() {
             notes.push(
@@ -166,9 +182,17 @@ impl Simulate {
         if service.freeze.is_some() {
             notes.push("rollouts are frozen: this one would wait, or need a reason".to_owned());
         }
+
         let running = read_spec(service.spec)?;
         let templates = templates_of(client, &running).await?;
-        Ok(Case { running, templates, numbers: (service.stable_revision, last), nodes, notes })
+        Ok(Setup {
+            running,
+            templates,
+            stable_revision: service.stable_revision,
+            last_revision,
+            nodes,
+            notes,
+        })
     }
 }
 
@@ -195,10 +219,12 @@ fn model(
             "analysis templates are not simulated with --file: they are in the cluster".into(),
         );
     }
+
     if !spec.placement.constraints.is_empty() {
         spec.placement.constraints.clear();
         notes.push("placement is not simulated: every node takes every task".to_owned());
     }
+
     if let Mode::Replicated { replicas } = &mut spec.mode
         && *replicas > TASKS_MAX
     {
@@ -210,7 +236,8 @@ fn model(
 
 /// Refuses faults for versions that are not part of the rollout.
 fn check_versions(faults: &[(String, Fault)], trace: &Trace) -> Result {
-    let (from, to) = (trace.from, trace.to);
+    let from = trace.from;
+    let to = trace.to;
     for (text, fault) in faults {
         if let Fault::Behave { revision, .. }
         | Fault::Answer { revision, .. }
@@ -245,37 +272,37 @@ fn unused(simulation: &Simulation, trace: &Trace) -> Vec<String> {
 /// The exit code that the real rollout would have.
 fn verdict(name: &str, trace: &Trace) -> Result {
     let after = output::duration(trace.lasted);
-    let told = |exit, what: String| Err(Error::new(exit, format!("{name}: simulated: {what}")));
-    let by_reason = |what: &str, reason: &str| match reason {
+    let error = |exit, what: String| Error::new(exit, format!("{name}: simulated: {what}"));
+    let with_reason = |what: &str, reason: &str| match reason {
         "" => format!("{what} after {after}"),
         reason => format!("{what} after {after}: {reason}"),
     };
-    match &trace.finish {
-        Finish::Ended { outcome: End::Completed, .. } => Ok(()),
-        Finish::Ended { outcome: End::RolledBack, reason } => {
-            told(Exit::RolledBack, by_reason("rolled back", reason))
-        }
-        Finish::Ended { outcome: End::Superseded | End::Cancelled, reason } => {
-            told(Exit::Superseded, by_reason("called off", reason))
-        }
-        Finish::Ended { outcome: End::Failed, reason } => {
-            told(Exit::Failed, by_reason("failed", reason))
-        }
+
+    Err(match &trace.finish {
+        Finish::Ended { outcome, reason } => match outcome {
+            End::Completed => return Ok(()),
+            End::RolledBack => error(Exit::RolledBack, with_reason("rolled back", reason)),
+            End::Superseded | End::Cancelled => {
+                error(Exit::Superseded, with_reason("called off", reason))
+            }
+            End::Failed => error(Exit::Failed, with_reason("failed", reason)),
+        },
         Finish::Waits(waits) => {
-            told(Exit::Unfinished, format!("it waits for an operator: {}", waits.join("; ")))
+            error(Exit::Unfinished, format!("it waits for an operator: {}", waits.join("; ")))
         }
         Finish::TimeUp(waits) => {
             let why = format!("not over after {after}: {}", waits.join("; "));
-            told(Exit::Unfinished, why)
-                .map_err(|failure| failure.hint("to simulate more time, use --for"))
+            error(Exit::Unfinished, why).hint("to simulate more time, use --for")
         }
-        Finish::TooMuch => told(Exit::Unfinished, format!("too many events after {after}"))
-            .map_err(|failure| failure.hint("simulate it with fewer tasks")),
-        Finish::Broken(promise) => told(Exit::Failed, format!("Warren broke a promise: {promise}"))
-            .map_err(|failure| {
-                failure.hint("this is a bug in Warren: please report it with this command")
-            }),
-    }
+        Finish::TooMuch => {
+            let why = format!("too many events after {after}");
+            error(Exit::Unfinished, why).hint("simulate it with fewer tasks")
+        }
+        Finish::Broken(invariant) => {
+            let hint = "this is a bug in Warren: please report it with this command";
+            error(Exit::Failed, format!("Warren broke a promise: {invariant}")).hint(hint)
+        }
+    })
 }
 
 #[cfg(test)]

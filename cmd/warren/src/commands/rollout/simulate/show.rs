@@ -4,7 +4,7 @@ use crate::output;
 use crate::rollout;
 use serde::Serialize;
 use std::time::Duration;
-use warren_sim::{Finish, Scene, Tasks, Trace};
+use warren_sim::{Finish, Scene, Trace};
 
 /// The result of a simulated rollout.
 #[derive(Debug, Serialize)]
@@ -59,8 +59,9 @@ impl SimulationReport {
             Finish::Waits(waits) => ("waits".to_owned(), waits.join("; ")),
             Finish::TimeUp(waits) => ("time-up".to_owned(), waits.join("; ")),
             Finish::TooMuch => ("too-much".to_owned(), String::new()),
-            Finish::Broken(promise) => ("broken".to_owned(), promise.clone()),
+            Finish::Broken(invariant) => ("broken".to_owned(), invariant.clone()),
         };
+
         Self {
             service: service.to_owned(),
             strategy: trace.strategy.to_string(),
@@ -83,17 +84,16 @@ impl SimulationReport {
 
 impl Line {
     fn new(scene: &Scene) -> Self {
-        let (Tasks { ready: old_ready, live: old_live }, new) = (scene.old, scene.new);
         Self {
             after_ms: ms(scene.after),
             phase: scene.phase.map(|phase| phase.to_string()).unwrap_or_default(),
             step: scene.step,
             steps: scene.steps,
             weight_per_mille: scene.share.per_mille(),
-            old_ready,
-            old_live,
-            new_ready: new.ready,
-            new_live: new.live,
+            old_ready: scene.old.ready,
+            old_live: scene.old.live,
+            new_ready: scene.new.ready,
+            new_live: scene.new.live,
             text: scene.what.clone(),
             waits: scene.waits.clone(),
         }
@@ -110,6 +110,7 @@ impl Line {
         } else {
             format!("{} of {}", self.step, self.steps)
         };
+
         vec![
             format!("+{}", rollout::span(self.after_ms)),
             self.phase.clone(),
@@ -122,48 +123,57 @@ impl Line {
     }
 }
 
-fn model(played: &SimulationReport) -> String {
+fn model(report: &SimulationReport) -> String {
     let count = |count: u32, what: &str| match count {
         1 => format!("1 {what}"),
         count => format!("{count} {what}s"),
     };
-    format!("{} on {}", count(played.replicas, "task"), count(played.nodes, "node"))
+    format!("{} on {}", count(report.replicas, "task"), count(report.nodes, "node"))
 }
 
 /// The result as human-readable text.
-pub fn page(played: &SimulationReport) -> String {
-    let (from, to) = (played.from_revision, played.to_revision);
-    let (old, new) = (format!("V{from}"), format!("V{to}"));
-    let header = ["AFTER", "PHASE", "STEP", "SHARE", &old, &new, "WHAT"];
+pub fn page(report: &SimulationReport) -> String {
+    let from = report.from_revision;
+    let to = report.to_revision;
     let mut text = output::pairs(&[
-        ("rollout", format!("{}, v{from} → v{to}, {}", played.service, played.strategy)),
-        ("model", model(played)),
+        ("rollout", format!("{}, v{from} → v{to}, {}", report.service, report.strategy)),
+        ("model", model(report)),
     ]);
+
+    let old = format!("V{from}");
+    let new = format!("V{to}");
+    let header = ["AFTER", "PHASE", "STEP", "SHARE", &old, &new, "WHAT"];
     text.push('\n');
-    text.push_str(&output::table(&header, played.timeline.iter().map(Line::row)));
-    if played.more > 0 {
-        text.push_str(&format!("and {} more\n", played.more));
+    text.push_str(&output::table(&header, report.timeline.iter().map(Line::row)));
+    if report.more > 0 {
+        text.push_str(&format!("and {} more\n", report.more));
     }
-    let lost = match played.lost_ms {
+
+    let lost = match report.lost_ms {
         0 => "no request".to_owned(),
         ms => format!(
             "{} worth of all requests, {} of them at the worst moment",
             rollout::span(ms),
-            rollout::share(played.lost_worst_per_mille.into())
+            rollout::share(report.lost_worst_per_mille.into())
         ),
     };
-    let outcome = match played.reason.as_str() {
-        "" => played.outcome.clone(),
-        reason => format!("{}: {reason}", played.outcome),
+    let outcome = match report.reason.as_str() {
+        "" => report.outcome.clone(),
+        reason => format!("{}: {reason}", report.outcome),
     };
     text.push('\n');
-    text + &output::pairs(&[
+    text += &output::pairs(&[
         ("outcome", outcome),
-        ("took", rollout::span(played.lasted_ms)),
+        ("took", rollout::span(report.lasted_ms)),
         ("at risk", lost),
         (
             &format!("to v{to}"),
-            format!("{} worth of all requests", rollout::span(played.met_new_ms)),
+            format!("{} worth of all requests", rollout::span(report.met_new_ms)),
         ),
-    ]) + &played.notes.iter().map(|note| format!("note: {note}\n")).collect::<String>()
+    ]);
+
+    for note in &report.notes {
+        text += &format!("note: {note}\n");
+    }
+    text
 }
