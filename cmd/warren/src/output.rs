@@ -59,7 +59,7 @@ pub struct OutputArgs {
 ///
 /// # Errors
 /// Standard output cannot be written. If its reader has seen enough, as in `warren service ls | head -1`, the error has
-/// exit code 0, so commands whose exit code matters must use [`or_unread`].
+/// exit code 0, so commands whose exit code matters must use [`ignore_broken_pipe`].
 pub fn raw(text: impl AsRef<[u8]>) -> Result {
     let mut out = std::io::stdout().lock();
     out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(write_error)
@@ -133,7 +133,7 @@ pub fn line(text: impl std::fmt::Display) -> Result {
 ///
 /// # Errors
 /// Standard output cannot be written for another reason.
-pub fn or_unread(written: Result) -> Result {
+pub fn ignore_broken_pipe(written: Result) -> Result {
     match written {
         Err(error) if error.exit == 0 => Ok(()),
         result => result,
@@ -306,8 +306,8 @@ mod tests {
     #[test]
     fn broken_pipe_is_ignored_but_other_errors_are_not() {
         let failed = |kind: std::io::ErrorKind| Err(write_error(kind.into()));
-        assert!(or_unread(failed(std::io::ErrorKind::BrokenPipe)).is_ok());
-        assert!(or_unread(failed(std::io::ErrorKind::StorageFull)).is_err());
+        assert!(ignore_broken_pipe(failed(std::io::ErrorKind::BrokenPipe)).is_ok());
+        assert!(ignore_broken_pipe(failed(std::io::ErrorKind::StorageFull)).is_err());
         let lost = Error::from(std::io::Error::from(std::io::ErrorKind::BrokenPipe));
         assert_eq!(lost.exit, 141, "`run` and `exec` can't know their command's exit code");
     }

@@ -41,7 +41,7 @@ pub struct WaitArgs {
     pub wait_timeout: Option<Duration>,
     /// When the first of several waits that share a timeout began.
     #[arg(skip)]
-    pub begun: Option<Instant>,
+    pub started_at: Option<Instant>,
 }
 
 /// How long a command waits for tasks by default.
@@ -50,13 +50,13 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 impl WaitArgs {
     /// The arguments for several waits, one after the other, that begin now. `--wait-timeout` limits all of them
     /// together.
-    pub fn together(&self) -> Self {
-        Self { begun: Some(Instant::now()), ..self.clone() }
+    pub fn with_shared_timeout(&self) -> Self {
+        Self { started_at: Some(Instant::now()), ..self.clone() }
     }
 
     /// What is left of `--wait-timeout`.
     pub fn left(&self) -> Option<Duration> {
-        let elapsed = self.begun.map_or(Duration::ZERO, |begun| begun.elapsed());
+        let elapsed = self.started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
         self.wait_timeout.map(|limit| limit.saturating_sub(elapsed))
     }
 }
@@ -114,7 +114,7 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
     let mut last = v1::WatchServiceResponse::default();
     let reached = Box::pin(until_reached(client, name, goal, &mut display, &mut last));
     let end = tokio::select! {
-        end = crate::runs::with_steps(client, name, None, wait.begun, reached) => end,
+        end = crate::runs::with_steps(client, name, None, wait.started_at, reached) => end,
         () = tokio::time::sleep(wait.left().unwrap_or(timeout)) => {
             let time = output::duration(timeout);
             Err(stopped_waiting(name, goal, &last, &format!("not done after {time}")))
@@ -671,12 +671,12 @@ mod tests {
             wait: true,
             wait_probation: false,
             wait_timeout: limit,
-            begun: None,
+            started_at: None,
         };
         assert_eq!(wait.left(), limit);
-        let begun = Instant::now().checked_sub(Duration::from_secs(61));
-        assert!(begun.is_some() && wait.together().begun.is_some());
-        assert_eq!(WaitArgs { begun, ..wait }.left(), Some(Duration::ZERO));
+        let started_at = Instant::now().checked_sub(Duration::from_secs(61));
+        assert!(started_at.is_some() && wait.with_shared_timeout().started_at.is_some());
+        assert_eq!(WaitArgs { started_at, ..wait }.left(), Some(Duration::ZERO));
     }
 
     #[test]

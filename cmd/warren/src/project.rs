@@ -1,6 +1,6 @@
 //! Gives the compose converter what it needs from this machine: files, whether Git tracks them, and built images.
 
-use crate::client::{Client, patient};
+use crate::client::{Client, failover_request};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::push::{no_docker, push};
@@ -134,16 +134,19 @@ pub fn warn_of_untracked(plan: &Plan) {
 pub async fn deployed(client: &Client, app: &str) -> Result<Deployed> {
     let mut deployed = Deployed::default();
 
-    let volumes = client.volumes().list_volumes(patient(v1::ListVolumesRequest {})).await?;
+    let volumes =
+        client.volumes().list_volumes(failover_request(v1::ListVolumesRequest {})).await?;
     deployed.volumes.extend(volumes.into_inner().volumes.into_iter().map(|volume| volume.name));
 
-    let services = client.services().list_services(patient(v1::ListServicesRequest {})).await?;
+    let services =
+        client.services().list_services(failover_request(v1::ListServicesRequest {})).await?;
     for service in services.into_inner().services.into_iter().filter(|service| service.app == app) {
         let paths = service.spec.unwrap_or_default().mounts.into_iter().map(|mount| mount.bind);
         deployed.binds.extend(paths.filter(|path| !path.is_empty()).map(PathBuf::from));
     }
 
-    let apps = client.apps().list_apps(patient(v1::ListAppsRequest {})).await?.into_inner().apps;
+    let apps =
+        client.apps().list_apps(failover_request(v1::ListAppsRequest {})).await?.into_inner().apps;
     let existing = apps.into_iter().find(|existing| existing.name == app).unwrap_or_default();
     for added in existing.added_routes {
         let route = added.route.parse().map_err(|why: String| Error::new(Exit::Failed, why))?;
@@ -163,7 +166,8 @@ pub async fn build(client: &Client, plan: &Plan) -> Result {
     }
 
     for (image, build) in builds {
-        let found = client.images().find_blobs(patient(v1::FindBlobsRequest::default())).await?;
+        let found =
+            client.images().find_blobs(failover_request(v1::FindBlobsRequest::default())).await?;
         output::say(format_args!("Building {image}"));
         docker_build(image, build, &found.into_inner().platforms).await?;
         push(client, image, image, None).await?;
@@ -244,7 +248,7 @@ async fn inspect_image(
     image: &str,
     pull: &str,
 ) -> Result<serde_json::Value> {
-    let mut request = patient(v1::InspectImageRequest {
+    let mut request = failover_request(v1::InspectImageRequest {
         image: image.to_owned(),
         pull: pull.to_owned(),
         app: app.to_owned(),

@@ -1,6 +1,6 @@
 //! Sends an image from the local engine to the cluster, without the layers that it has already (ADR-035).
 
-use crate::client::{Client, change, patient};
+use crate::client::{Client, change, failover_request};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use anyhow::Context as _;
@@ -167,7 +167,7 @@ impl SavedImage {
         sent: &mut Vec<SentBlob>,
     ) -> Result<String, tonic::Status> {
         let digests = self.blobs.keys().cloned().collect();
-        let request = patient(v1::FindBlobsRequest { digests });
+        let request = failover_request(v1::FindBlobsRequest { digests });
         let found = client.images().find_blobs(request).await?.into_inner();
 
         if !found.platforms.contains(&self.platform) {

@@ -1,7 +1,7 @@
 //! Follows a release until it ends, with one line for each change of a service. A terminal also gets a live line
 //! for each service that's in progress.
 
-use crate::client::{Client, patient, request};
+use crate::client::{Client, failover_request, request};
 use crate::error::{Error, Exit, Result};
 use crate::progress::{ProgressLines, WaitArgs, all_faults, check_working};
 use crate::rollout::migration::{self, MigrationLog};
@@ -27,7 +27,8 @@ const LAST_LINES: u32 = 20;
 
 /// Reads an app with its releases.
 pub async fn get(client: &Client, app: &str) -> Result<v1::App> {
-    let found = client.apps().get_app(patient(v1::GetAppRequest { app: app.to_owned() })).await?;
+    let found =
+        client.apps().get_app(failover_request(v1::GetAppRequest { app: app.to_owned() })).await?;
     Ok(found.into_inner().app.unwrap_or_default())
 }
 
@@ -370,12 +371,12 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
         return;
     }
 
-    let asked = v1::ListTasksRequest {
+    let message = v1::ListTasksRequest {
         service_id: step.service.clone(),
         include_runs: true,
         ..Default::default()
     };
-    let Ok(response) = client.tasks().list_tasks(request(asked)).await else { return };
+    let Ok(response) = client.tasks().list_tasks(request(message)).await else { return };
     let mut tasks = response.into_inner().tasks;
     if step.revision != 0 {
         tasks.retain(|task| task.revision == step.revision);
@@ -385,8 +386,9 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
     let rank = |task: &v1::Task| (task.phase != "failed", task.restarts() == 0, task.slot == 0);
     let Some(task) = tasks.into_iter().min_by_key(rank) else { return };
 
-    let asked = v1::LogsRequest { task_id: task.id, tail: Some(LAST_LINES), ..Default::default() };
-    let printed = tokio::time::timeout(LAST_LINES_TIMEOUT, runs::logs(client, asked, print_line));
+    let message =
+        v1::LogsRequest { task_id: task.id, tail: Some(LAST_LINES), ..Default::default() };
+    let printed = tokio::time::timeout(LAST_LINES_TIMEOUT, runs::logs(client, message, print_line));
     if let Ok(Err(error)) = printed.await {
         output::say(format_args!("warning: {}", error.message));
     }
@@ -394,8 +396,8 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
 
 /// What the app's services are waiting for, or else what its release is.
 async fn wait_reasons(client: &Client, app: &str) -> Vec<String> {
-    let asked = request(v1::ExplainServiceRequest { service_id: app.to_owned() });
-    let Ok(response) = client.services().explain_service(asked).await else { return Vec::new() };
+    let request = request(v1::ExplainServiceRequest { service_id: app.to_owned() });
+    let Ok(response) = client.services().explain_service(request).await else { return Vec::new() };
 
     let (release_waits, service_waits): (Vec<_>, Vec<_>) =
         response.get_ref().waits.iter().partition(|wait| wait.reason.starts_with("release "));

@@ -14,6 +14,8 @@ use warren_wire::v1;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a run may wait before the reason is shown. Most start sooner.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
+/// How much older than the wait a finished `pre_start` step may be, and still be shown.
+const STEP_AGE_SLACK: Duration = Duration::from_secs(2);
 /// How long polls may fail, which they do while a new leader is elected.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of `pre_start` steps. The result of the command doesn't depend on it.
@@ -31,27 +33,27 @@ pub fn has_ended(run: &v1::Run) -> bool {
     run.ended_unix_ms != 0
 }
 
-pub async fn start(client: &Client, asked: v1::StartRunRequest) -> Result<v1::Run> {
-    let response = client.jobs().start_run(change(asked)?).await.map_err(of_service)?;
+pub async fn start(client: &Client, message: v1::StartRunRequest) -> Result<v1::Run> {
+    let response = client.jobs().start_run(change(message)?).await.map_err(of_service)?;
     Ok(response.into_inner().run.unwrap_or_default())
 }
 
 pub async fn stop(client: &Client, run: &v1::Run) -> Result {
-    let asked = v1::StopRunRequest { service_id: run.service.clone(), number: run.number };
-    client.jobs().stop_run(change(asked)?).await?;
+    let message = v1::StopRunRequest { service_id: run.service.clone(), number: run.number };
+    client.jobs().stop_run(change(message)?).await?;
     Ok(())
 }
 
 /// Reads a run, and keeps it alive if this client is attached to it.
 pub async fn get(client: &Client, name: &str, number: u32) -> Result<v1::Run> {
-    let asked = v1::GetRunRequest { service_id: name.to_owned(), number, keep_alive: true };
-    let response = client.jobs().get_run(request(asked)).await.map_err(of_service)?;
+    let message = v1::GetRunRequest { service_id: name.to_owned(), number, keep_alive: true };
+    let response = client.jobs().get_run(request(message)).await.map_err(of_service)?;
     Ok(response.into_inner().run.unwrap_or_default())
 }
 
 pub async fn list(client: &Client, name: &str) -> Result<Vec<v1::Run>> {
-    let asked = v1::ListRunsRequest { service_id: name.to_owned() };
-    Ok(client.jobs().list_runs(request(asked)).await.map_err(of_service)?.into_inner().runs)
+    let message = v1::ListRunsRequest { service_id: name.to_owned() };
+    Ok(client.jobs().list_runs(request(message)).await.map_err(of_service)?.into_inner().runs)
 }
 
 /// Prints the number of a run that nobody waits for.
@@ -110,13 +112,13 @@ pub async fn until(
     Ok(run)
 }
 
-/// Prints the lines that `asked` selects.
+/// Prints the lines that `request` selects.
 pub async fn logs(
     client: &Client,
-    asked: v1::LogsRequest,
+    request: v1::LogsRequest,
     mut print: impl FnMut(&v1::LogsResponse) -> Result,
 ) -> Result {
-    let mut lines = client.tasks().logs(asked).await?.into_inner();
+    let mut lines = client.tasks().logs(request).await?.into_inner();
     while let Some(log) = lines.message().await? {
         if !log.problem.is_empty() {
             return Err(Error::new(
@@ -132,7 +134,7 @@ pub async fn logs(
 /// Prints a run's output until it ends, and returns it as it ended. If the stream breaks, say because the leader
 /// changes, it resumes after the last line.
 pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v1::Run> {
-    let mut newest_ns = 0;
+    let mut newest_ns = 0_u64;
     let mut was_followed = false;
     loop {
         run = until(client, run, |run| run.status == "running" && !was_followed).await?;
@@ -142,7 +144,7 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
 
         let resume_ns = newest_ns;
         let follow = !has_ended(&run);
-        let asked = v1::LogsRequest {
+        let request = v1::LogsRequest {
             task_id: run.task_id.clone(),
             follow,
             since_unix_ms: resume_ns / 1_000_000,
@@ -165,7 +167,7 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
             printed
         };
 
-        match logs(client, asked, print_new).await {
+        match logs(client, request, print_new).await {
             // Docker ends the stream when the container exits, even if its reader is behind, so read once more.
             Ok(()) if follow => was_followed = true,
             Ok(()) => {
@@ -238,7 +240,7 @@ async fn print_steps(
         for run in list(client, name).await.unwrap_or_default() {
             // An earlier attempt of the rollout has left its runs behind.
             let is_old = has_ended(&run)
-                && Duration::from_millis(run.age_ms) > since.elapsed() + EXPLAIN_AFTER;
+                && Duration::from_millis(run.age_ms) > since.elapsed() + STEP_AGE_SLACK;
             let is_step = rollout.map_or(!run.rollout_id.is_empty(), |id| id == run.rollout_id);
             if !is_step || run.number <= last_printed || is_old {
                 continue;

@@ -27,12 +27,12 @@ pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
 
     let print = async {
         for task in current.take(TASKS_MAX) {
-            let asked = v1::LogsRequest {
+            let request = v1::LogsRequest {
                 task_id: task.id.clone(),
                 tail: Some(LINES_MAX),
                 ..Default::default()
             };
-            let mut lines = client.tasks().logs(asked).await?.into_inner();
+            let mut lines = client.tasks().logs(request).await?.into_inner();
             while let Some(log) = lines.message().await? {
                 let text = if log.problem.is_empty() {
                     String::from_utf8_lossy(&log.line)
@@ -50,15 +50,15 @@ pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
     }
 }
 
-/// Warns if a task of the service had to be killed since `begun`, which for a database means crash recovery.
-pub async fn warn_of_kills(client: &Client, name: &str, begun: Instant) {
-    let asked = v1::ListTasksRequest { service_id: name.to_owned(), ..Default::default() };
-    let Ok(listed) = client.tasks().list_tasks(request(asked)).await else { return };
+/// Warns if a task of the service had to be killed since `started_at`, which for a database means crash recovery.
+pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
+    let message = v1::ListTasksRequest { service_id: name.to_owned(), ..Default::default() };
+    let Ok(listed) = client.tasks().list_tasks(request(message)).await else { return };
 
     let is_killed = |task: &&v1::Task| {
         task.phase == "stopped"
             && task.detail.starts_with("killed: ")
-            && Duration::from_millis(task.phase_age_ms) <= begun.elapsed()
+            && Duration::from_millis(task.phase_age_ms) <= started_at.elapsed()
     };
     if let Some(task) = listed.get_ref().tasks.iter().find(is_killed) {
         output::say(format_args!(

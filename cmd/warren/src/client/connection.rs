@@ -22,7 +22,7 @@ use warren_wire::status::ApiError;
 
 /// How long a command that waits, or that changes something, tries to reach a manager. This is enough for several
 /// elections, each of which takes one or two seconds, and for the restart of the only manager.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long other requests are retried while there is no leader. An election takes about a second, or four with
 /// relaxed timings.
 pub const ELECTION_MAX: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ const READS: [&str; 4] = ["Get", "List", "Explain", "Plan"];
 
 /// Marks a unary request, which can be retried for this long.
 #[derive(Clone, Copy)]
-pub struct Repeatable(pub Duration);
+pub struct Retryable(pub Duration);
 
 /// A connection to a manager of a cluster. Clones share the connection, and switch to another manager together.
 #[derive(Clone)]
@@ -93,7 +93,7 @@ impl Connection {
 
     /// Fails over to a reachable manager. If there is none, keeps the connection, which reopens when its manager is
     /// back.
-    pub async fn switch(&self) {
+    pub async fn fail_over(&self) {
         let (found, as_node) = match &self.shared.managers {
             Managers::Login(context) => (Box::pin(managers::of_login(context)).await.ok(), false),
             Managers::Node(path) => (Box::pin(managers::of_node(path)).await, true),
@@ -120,7 +120,7 @@ impl Connection {
         idempotency: Idempotency,
         timeout: Duration,
     ) -> Result<Response<Body>, Status> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
 
@@ -134,18 +134,18 @@ impl Connection {
             };
 
             may_have_applied |= !is_unchanged(&status);
-            if !may_retry(idempotency, &status) || begun.elapsed() + backoff > timeout {
+            if !may_retry(idempotency, &status) || started_at.elapsed() + backoff > timeout {
                 let is_unknown = may_have_applied && idempotency == Idempotency::HasId;
                 return Err(if is_unknown { unknown_outcome(&status) } else { status });
             }
 
             // Only announce the first retry, and only if the retries may go on for long.
-            if backoff == BACKOFF_MIN && timeout == PATIENCE {
+            if backoff == BACKOFF_MIN && timeout == FAILOVER_TIMEOUT {
                 output::say(retrying(&status));
             }
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
-            self.switch().await;
+            self.fail_over().await;
         }
     }
 
@@ -229,7 +229,7 @@ impl Service<Request<Body>> for Connection {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let idempotency = Idempotency::of(&request);
-        let timeout = request.extensions().get::<Repeatable>().map(|Repeatable(time)| *time);
+        let timeout = request.extensions().get::<Retryable>().map(|Retryable(time)| *time);
         let connection = self.clone();
         Box::pin(async move {
             match timeout {

@@ -14,7 +14,7 @@ use crate::config::file::{CONFIG_FILE, data_dir_in};
 use crate::error::{Error, Exit, Result};
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use connection::{Connection, ELECTION_MAX, PATIENCE, Repeatable};
+use connection::{Connection, ELECTION_MAX, FAILOVER_TIMEOUT, Retryable};
 use contexts::{Context, Contexts};
 use managers::Managers;
 use stale::{Age, StaleAware};
@@ -305,7 +305,7 @@ impl Client {
     /// The same connection and permissions for the dashboard. Its calls are retried while there is no leader.
     pub fn for_dashboard(&self) -> warren_web::Api {
         let transport = self.connection.clone().map_request(|mut request: Request<Body>| {
-            request.extensions_mut().insert(Repeatable(ELECTION_MAX));
+            request.extensions_mut().insert(Retryable(ELECTION_MAX));
             request
         });
         warren_web::Api::new(BoxCloneSyncService::new(transport), self.auth.0.clone())
@@ -316,8 +316,8 @@ impl Client {
     /// # Errors
     /// There is no service with this name. The error suggests a similar name.
     pub async fn service(&self, name: &str) -> Result<v1::GetServiceResponse> {
-        let asked = request(v1::GetServiceRequest { service_id: name.to_owned() });
-        let response = self.services().get_service(asked).await.map_err(of_service)?;
+        let request = request(v1::GetServiceRequest { service_id: name.to_owned() });
+        let response = self.services().get_service(request).await.map_err(of_service)?;
         Ok(response.into_inner())
     }
 }
@@ -369,15 +369,15 @@ fn unreadable(what: &str, error: &FieldError) -> Error {
 pub fn request<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(CALL_TIMEOUT);
-    request.extensions_mut().insert(Repeatable(ELECTION_MAX));
+    request.extensions_mut().insert(Retryable(ELECTION_MAX));
     request
 }
 
 /// Creates a request of a command that waits. It is retried for longer than others, so that the command does not fail
 /// because a manager does.
-pub fn patient<T>(message: T) -> tonic::Request<T> {
+pub fn failover_request<T>(message: T) -> tonic::Request<T> {
     let mut request = request(message);
-    request.extensions_mut().insert(Repeatable(PATIENCE));
+    request.extensions_mut().insert(Retryable(FAILOVER_TIMEOUT));
     request
 }
 
@@ -388,7 +388,7 @@ pub fn patient<T>(message: T) -> tonic::Request<T> {
 pub fn change<T>(message: T) -> Result<tonic::Request<T>> {
     let id = RequestId::generate().map_err(anyhow::Error::new)?;
     let id = id.to_string().parse().map_err(anyhow::Error::new)?;
-    let mut request = patient(message);
+    let mut request = failover_request(message);
     request.set_timeout(CHANGE_TIMEOUT);
     request.metadata_mut().insert(REQUEST_ID, id);
     Ok(request)

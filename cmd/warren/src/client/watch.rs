@@ -1,6 +1,6 @@
 //! Watches something in the cluster. If a manager fails, the watch continues through another one.
 
-use super::connection::{PATIENCE, retrying};
+use super::connection::{FAILOVER_TIMEOUT, retrying};
 use super::{Client, of_service};
 use crate::error::{Error, Exit, Result, is_disconnect};
 use crate::output;
@@ -86,12 +86,12 @@ impl<R: Watched> Watch<'_, R> {
     /// Waits for the next message. Do not cancel this while the connection is lost, or it starts over.
     ///
     /// # Errors
-    /// The cluster refuses the request, or no manager has responded for [`PATIENCE`].
+    /// The cluster refuses the request, or no manager has responded for [`FAILOVER_TIMEOUT`].
     pub async fn next(&mut self) -> Result<Update<R::Seen>> {
         loop {
             if self.disconnected_at.is_some() {
                 sleep(RECONNECT_DELAY).await;
-                self.client.connection.switch().await;
+                self.client.connection.fail_over().await;
             }
 
             let status = match self.message().await {
@@ -111,8 +111,8 @@ impl<R: Watched> Watch<'_, R> {
                 self.disconnected_at = Some(Instant::now());
                 return Ok(Update::Lost(retrying(&status)));
             };
-            if disconnected_at.elapsed() > PATIENCE {
-                let time = output::duration(PATIENCE);
+            if disconnected_at.elapsed() > FAILOVER_TIMEOUT {
+                let time = output::duration(FAILOVER_TIMEOUT);
                 let why = format!("no manager has responded for {time}: {}", status.message());
                 return Err(Error::new(Exit::Unreachable, why));
             }

@@ -54,8 +54,8 @@ impl Run for Apply {
         for template in templates {
             let name = &template.name;
             let message = Some(convert::spec::render(&template));
-            let asked = change(v1::ApplyAnalysisTemplateRequest { template: message })?;
-            let applied = client.analysis_templates().apply_analysis_template(asked).await;
+            let request = change(v1::ApplyAnalysisTemplateRequest { template: message })?;
+            let applied = client.analysis_templates().apply_analysis_template(request).await;
             applied.map_err(|status| {
                 let failure = Error::in_template(status);
                 Error { message: format!("template {name}: {}", failure.message), ..failure }
@@ -106,15 +106,15 @@ impl Run for Test {
             }
         };
 
-        let asked = request(v1::TestAnalysisTemplateRequest {
+        let request = request(v1::TestAnalysisTemplateRequest {
             template: Some(template),
             service_id: self.service,
             args: self.arg.into_iter().collect(),
         });
-        let response = client.analysis_templates().test_analysis_template(asked).await;
+        let response = client.analysis_templates().test_analysis_template(request).await;
         let metrics = response.map_err(of_service)?.into_inner().metrics;
 
-        output::or_unread(output::print(self.output.output, &metrics, |metrics| {
+        output::ignore_broken_pipe(output::print(self.output.output, &metrics, |metrics| {
             let rows = metrics.iter().map(|metric| {
                 vec![metric.name.clone(), metric.result.clone(), metric.text.clone()]
             });
@@ -145,8 +145,8 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = request(v1::ListAnalysisTemplatesRequest {});
-        let response = client.analysis_templates().list_analysis_templates(asked).await?;
+        let request = request(v1::ListAnalysisTemplatesRequest {});
+        let response = client.analysis_templates().list_analysis_templates(request).await?;
         output::print(self.output.output, &response.into_inner().templates, |templates| {
             let rows = templates.iter().map(|template| {
                 let metrics = template.metrics.iter().map(|metric| metric.name.as_str());
@@ -194,8 +194,8 @@ pub struct Rm {
 impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = v1::DeleteAnalysisTemplateRequest { name: self.name.clone() };
-        client.analysis_templates().delete_analysis_template(change(asked)?).await?;
+        let message = v1::DeleteAnalysisTemplateRequest { name: self.name.clone() };
+        client.analysis_templates().delete_analysis_template(change(message)?).await?;
         output::say(format_args!("template {} is deleted", self.name));
         Ok(())
     }
@@ -203,8 +203,8 @@ impl Run for Rm {
 
 /// One template of the cluster.
 async fn find(client: &Client, name: String) -> Result<v1::AnalysisTemplate> {
-    let asked = request(v1::GetAnalysisTemplateRequest { name });
-    let response = client.analysis_templates().get_analysis_template(asked).await?;
+    let request = request(v1::GetAnalysisTemplateRequest { name });
+    let response = client.analysis_templates().get_analysis_template(request).await?;
     Ok(response.into_inner().template.unwrap_or_default())
 }
 

@@ -85,9 +85,9 @@ impl Run for Ps {
 
         let mut tasks = Vec::new();
         for service_id in release::get(&client, &name).await?.services {
-            let asked =
+            let message =
                 v1::ListTasksRequest { service_id, include_runs: true, ..Default::default() };
-            tasks.extend(client.tasks().list_tasks(request(asked)).await?.into_inner().tasks);
+            tasks.extend(client.tasks().list_tasks(request(message)).await?.into_inner().tasks);
         }
         tasks.retain(|task| !ps::is_past(task));
 
@@ -116,16 +116,17 @@ impl Run for Logs {
         let services = release::get(&client, &name).await?.services;
 
         let logs = services.into_iter().map(|service_id| {
-            let asked = v1::LogsRequest {
+            let request = v1::LogsRequest {
                 service_id,
                 follow: self.follow,
                 tail: self.tail,
                 ..Default::default()
             };
-            runs::logs(&client, asked, |log| {
+            runs::logs(&client, request, |log| {
                 task_output::write_line(format!("{} | ", log.task).into(), log, false)
             })
         });
+
         // Without --follow, one service after the other is easier to read.
         let concurrency = if self.follow { logs.len().max(1) } else { 1 };
         let mut streams = futures::stream::iter(logs).buffer_unordered(concurrency);
@@ -218,13 +219,14 @@ impl Run for Rollback {
             confirm_interruption(&client, &service, self.yes).await?;
         }
 
-        let mut asked = v1::RollbackAppRequest { app: name.clone(), to: self.to, force: self.yes };
-        let response = match client.apps().rollback_app(change(asked.clone())?).await {
+        let mut message =
+            v1::RollbackAppRequest { app: name.clone(), to: self.to, force: self.yes };
+        let response = match client.apps().rollback_app(change(message.clone())?).await {
             Err(status) if status.message().contains("would get an older image") => {
                 output::say(Error::from(status).message);
                 confirm(false, "Roll back anyway?")?;
-                asked.force = true;
-                client.apps().rollback_app(change(asked)?).await?
+                message.force = true;
+                client.apps().rollback_app(change(message)?).await?
             }
             response => response?,
         };
@@ -279,7 +281,7 @@ impl Run for Rm {
         confirm(self.yes, &format!("Delete {}{data}?", app.services.join(", ")))?;
 
         client.apps().delete_app(change(v1::DeleteAppRequest { app: app.name })?).await?;
-        let wait = self.wait.together();
+        let wait = self.wait.with_shared_timeout();
         if !wait.detach {
             for service in &app.services {
                 await_deletion(&client, service, &wait).await?;

@@ -39,7 +39,7 @@ impl Run for Stop {
             return set_stopped(&client, &app, &app.services, true).await;
         }
 
-        let wait = self.wait.together();
+        let wait = self.wait.with_shared_timeout();
         for wave in waves(&app).iter().rev() {
             set_stopped(&client, &app, wave, true).await?;
             for name in wave {
@@ -76,7 +76,7 @@ impl Run for Start {
         let name = self.app.name()?;
         let client = client.connect().await?;
         let app = release::get(&client, &name).await?;
-        start(&client, &app, &self.wait.together()).await
+        start(&client, &app, &self.wait.with_shared_timeout()).await
     }
 }
 
@@ -98,7 +98,7 @@ impl Run for Restart {
         let client = client.connect().await?;
         let app = release::get(&client, &name).await?;
 
-        let wait = self.wait.together();
+        let wait = self.wait.with_shared_timeout();
         if !app.stopped.is_empty() {
             start(&client, &app, &wait).await?;
         }
@@ -108,8 +108,8 @@ impl Run for Restart {
                 continue;
             }
 
-            let asked = change(v1::RestartServiceRequest { service_id: name.clone() })?;
-            let response = client.services().restart_service(asked).await.map_err(of_service)?;
+            let request = change(v1::RestartServiceRequest { service_id: name.clone() })?;
+            let response = client.services().restart_service(request).await.map_err(of_service)?;
             let service = response.into_inner().service.unwrap_or_default();
             progress::wait(&client, name, Goal::of(&service), &wait).await?;
         }
@@ -142,9 +142,9 @@ async fn start(client: &Client, app: &v1::App, wait: &WaitArgs) -> Result {
 }
 
 async fn set_stopped(client: &Client, app: &v1::App, services: &[String], stopped: bool) -> Result {
-    let asked =
+    let message =
         v1::SetStoppedRequest { app: app.name.clone(), services: services.to_vec(), stopped };
-    client.apps().set_stopped(change(asked)?).await?;
+    client.apps().set_stopped(change(message)?).await?;
 
     let verb = if stopped { "Stopping" } else { "Starting" };
     output::say(format_args!("{verb} {}", services.join(", ")));

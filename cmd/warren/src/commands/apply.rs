@@ -112,7 +112,10 @@ impl Run for Apply {
                 }
             };
 
-            output::or_unread(output::line(format_args!("{} {}", applied.name, applied.action)))?;
+            output::ignore_broken_pipe(output::line(format_args!(
+                "{} {}",
+                applied.name, applied.action
+            )))?;
             if let Some(warning) = shared_volumes::warning(old, applied.response.service.as_ref()) {
                 output::say(warning);
             }
@@ -171,7 +174,7 @@ impl Apply {
 
     /// Waits for the changed services, even if some fail.
     async fn wait(&self, client: &Client, pending: Vec<Applied>, exit: &mut u8) {
-        let wait = self.wait.together();
+        let wait = self.wait.with_shared_timeout();
         for Applied { name, response, .. } in pending {
             let result = AcceptedUpdate { name: &name, response }.wait(client, &wait).await;
             let Err(failure) = result else { continue };
@@ -193,8 +196,8 @@ impl Apply {
         spec: v1::ServiceSpec,
     ) -> Result<Change> {
         let service = spec.name.clone();
-        let asked = v1::PlanUpdateRequest { update: Some(self.update_request(current, spec)) };
-        let plan = client.services().plan_update(request(asked)).await;
+        let message = v1::PlanUpdateRequest { update: Some(self.update_request(current, spec)) };
+        let plan = client.services().plan_update(request(message)).await;
         let plan = plan.map_err(|status| Error::in_manifest(status, file, &service))?.into_inner();
 
         let old = read_spec(current.spec.clone())?;
@@ -206,7 +209,7 @@ impl Apply {
     /// Prints the changes, and fails if there are any.
     fn show(&self, changes: &[Change]) -> Result {
         let shown = output::print(self.output, &changes, |all| all.iter().map(page).collect());
-        output::or_unread(shown)?;
+        output::ignore_broken_pipe(shown)?;
         let is_pending = changes.iter().any(|change| change.action != "none");
         if is_pending { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
     }
@@ -218,8 +221,9 @@ impl Apply {
         spec: v1::ServiceSpec,
     ) -> Result<Applied> {
         let name = spec.name.clone();
-        let asked = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
-        let created = client.services().create_service(change(asked)?).await;
+        let message =
+            v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
+        let created = client.services().create_service(change(message)?).await;
         let created =
             created.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
 
@@ -235,9 +239,9 @@ impl Apply {
         current: &v1::Service,
         spec: v1::ServiceSpec,
     ) -> Result<Applied> {
-        let asked = self.update_request(current, spec);
+        let message = self.update_request(current, spec);
         let name = current.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
-        let response = client.services().update_service(change(asked)?).await;
+        let response = client.services().update_service(change(message)?).await;
         let response =
             response.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
 

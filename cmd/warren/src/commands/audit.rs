@@ -165,6 +165,6 @@ async fn read(client: &Client, from: u64) -> Result<Vec<v1::AuditEntry>> {
 }
 
 async fn page(client: &Client, from: u64) -> Result<v1::ListAuditResponse> {
-    let asked = request(v1::ListAuditRequest { from, limit: 0 });
-    Ok(client.clusters().list_audit(asked).await?.into_inner())
+    let request = request(v1::ListAuditRequest { from, limit: 0 });
+    Ok(client.clusters().list_audit(request).await?.into_inner())
 }

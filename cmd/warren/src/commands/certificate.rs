@@ -1,6 +1,6 @@
 //! `warren certificate`
 
-use crate::client::{Client, ClientArgs, change, patient};
+use crate::client::{Client, ClientArgs, change, failover_request};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
@@ -65,7 +65,7 @@ fn table(all: &[v1::HostCertificate]) -> String {
 }
 
 /// How often to poll for the new certificate. An order takes a few seconds.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Order a new certificate for a hostname now
 ///
@@ -92,8 +92,8 @@ impl Run for Renew {
         let host = self.host.as_str();
         let before = find(&client, host).await?.expires_unix_ms;
 
-        let asked = v1::RenewCertificateRequest { host: host.to_owned() };
-        client.certificates().renew_certificate(change(asked)?).await?;
+        let message = v1::RenewCertificateRequest { host: host.to_owned() };
+        client.certificates().renew_certificate(change(message)?).await?;
         if self.detach {
             output::say(format_args!("{host}: a certificate is being ordered; {RESULT_HINT}"));
             return Ok(());
@@ -133,7 +133,7 @@ async fn await_renewal(client: &Client, host: &str, before: u64) -> Result<v1::H
         if let Some(end) = outcome(&current, before) {
             return end.map(|()| current);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -156,8 +156,8 @@ async fn find(client: &Client, host: &str) -> Result<v1::HostCertificate> {
 
 /// The certificates of all HTTPS routes.
 async fn all(client: &Client) -> Result<Vec<v1::HostCertificate>> {
-    let asked = patient(v1::ListCertificatesRequest {});
-    Ok(client.certificates().list_certificates(asked).await?.into_inner().certificates)
+    let request = failover_request(v1::ListCertificatesRequest {});
+    Ok(client.certificates().list_certificates(request).await?.into_inner().certificates)
 }
 
 #[cfg(test)]

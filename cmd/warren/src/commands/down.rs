@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How often the command polls a stopping node.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a node may take to stop its tasks and itself. By default its tasks have a minute, and its own parts 20 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -86,10 +86,10 @@ impl Down {
 /// # Errors
 /// The process did not release it in time, or has left tasks that it should have removed.
 pub async fn wait_gone(dir: &Path, pid: u32) -> Result {
-    let begun = Instant::now();
-    while begun.elapsed() < STOP_TIMEOUT {
+    let started_at = Instant::now();
+    while started_at.elapsed() < STOP_TIMEOUT {
         match warren_node::running_process(dir)? {
-            Some((holder, _)) if holder == pid => sleep(LOOK).await,
+            Some((holder, _)) if holder == pid => sleep(POLL_INTERVAL).await,
             Some(_) | None => return nothing_left(dir),
         }
     }

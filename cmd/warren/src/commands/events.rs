@@ -26,7 +26,7 @@ pub struct Events {
 impl Run for Events {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = v1::WatchEventsRequest {
+        let request = v1::WatchEventsRequest {
             after_revision: self.after,
             follow: self.follow,
             service_id: self.service.unwrap_or_default(),
@@ -34,10 +34,10 @@ impl Run for Events {
 
         let format = self.output.output;
         if self.follow {
-            return follow(&client, asked, format).await;
+            return follow(&client, request, format).await;
         }
 
-        let stream = client.events().watch_events(asked).await.map_err(of_service)?;
+        let stream = client.events().watch_events(request).await.map_err(of_service)?;
         let mut stream = stream.into_inner();
         while let Some(batch) = stream.message().await? {
             print(&batch, format)?;
@@ -47,8 +47,8 @@ impl Run for Events {
 }
 
 /// Prints events as they happen. After a failover, it resumes from the last one.
-async fn follow(client: &Client, asked: v1::WatchEventsRequest, format: Format) -> Result {
-    let mut watch = client.watch(asked);
+async fn follow(client: &Client, request: v1::WatchEventsRequest, format: Format) -> Result {
+    let mut watch = client.watch(request);
     loop {
         match output::while_read(Box::pin(watch.next())).await?? {
             Update::Seen(batch) => {

@@ -61,13 +61,13 @@ impl Create {
     pub async fn run(self, kind: FileKind, client: &ClientArgs) -> Result {
         let content = read(kind, &self.file)?;
         let client = client.connect().await?;
-        let asked = v1::CreateFileRequest {
+        let message = v1::CreateFileRequest {
             kind: number(kind),
             name: self.name,
             content: content.to_vec(),
             labels: self.label.into_iter().collect(),
         };
-        let created = client.files().create_file(change(asked)?).await?.into_inner();
+        let created = client.files().create_file(change(message)?).await?.into_inner();
         output::print(self.output.output, &created.file.unwrap_or_default(), |created| {
             format!("{kind} {} created, version {}\n", created.name, created.newest)
         })
@@ -82,12 +82,12 @@ impl Update {
     pub async fn run(self, kind: FileKind, client: &ClientArgs) -> Result {
         let content = read(kind, &self.file)?;
         let client = client.connect().await?;
-        let asked = v1::UpdateFileRequest {
+        let message = v1::UpdateFileRequest {
             kind: number(kind),
             name: self.name,
             content: content.to_vec(),
         };
-        let updated = client.files().update_file(change(asked)?).await?.into_inner();
+        let updated = client.files().update_file(change(message)?).await?.into_inner();
         let updated = updated.file.unwrap_or_default();
 
         // Routes and metrics always use the newest version.
@@ -112,8 +112,8 @@ impl Ls {
     /// Warren cannot be reached.
     pub async fn run(self, kind: FileKind, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = request(v1::ListFilesRequest { kind: number(kind) });
-        let files = client.files().list_files(asked).await?.into_inner().files;
+        let request = request(v1::ListFilesRequest { kind: number(kind) });
+        let files = client.files().list_files(request).await?.into_inner().files;
         output::print(self.output.output, &files, |files| {
             let rows = files.iter().map(|file| {
                 let newest = file.versions.last().cloned().unwrap_or_default();
@@ -134,8 +134,8 @@ impl Rm {
     /// The name does not exist, a version of a service uses it, or the caller has no permission.
     pub async fn run(self, kind: FileKind, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = v1::DeleteFileRequest { kind: number(kind), name: self.name.clone() };
-        client.files().delete_file(change(asked)?).await?;
+        let message = v1::DeleteFileRequest { kind: number(kind), name: self.name.clone() };
+        client.files().delete_file(change(message)?).await?;
         output::say(format_args!("{kind} {} deleted, with all its versions", self.name));
         Ok(())
     }
@@ -152,8 +152,8 @@ pub async fn get(
     client: &ClientArgs,
 ) -> Result<(v1::FileInfo, Vec<u8>)> {
     let client = client.connect().await?;
-    let asked = request(v1::GetFileRequest { kind: number(kind), name, version });
-    let response = client.files().get_file(asked).await?.into_inner();
+    let request = request(v1::GetFileRequest { kind: number(kind), name, version });
+    let response = client.files().get_file(request).await?.into_inner();
     Ok((response.file.unwrap_or_default(), response.content))
 }
 

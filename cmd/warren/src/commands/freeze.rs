@@ -44,8 +44,8 @@ impl Run for On {
         let what = if name.is_empty() { "all services".into() } else { name.clone() };
         let off = off(&name);
 
-        let asked = v1::SetFreezeRequest { service_id: name, frozen: true, reason: self.reason };
-        if let Some(replaced) = set(&client, asked).await?.replaced {
+        let request = v1::SetFreezeRequest { service_id: name, frozen: true, reason: self.reason };
+        if let Some(replaced) = set(&client, request).await?.replaced {
             output::say(format_args!("this replaces the freeze {}", describe(&replaced)));
         }
         output::say(format_args!("rollouts of {what} are frozen; `{off}` ends the freeze"));
@@ -120,8 +120,8 @@ impl Run for Status {
 }
 
 /// Starts or ends a freeze of one service, or of all if none is named.
-async fn set(client: &Client, asked: v1::SetFreezeRequest) -> Result<v1::SetFreezeResponse> {
-    let response = client.rollouts().set_freeze(change(asked)?).await.map_err(of_service)?;
+async fn set(client: &Client, message: v1::SetFreezeRequest) -> Result<v1::SetFreezeResponse> {
+    let response = client.rollouts().set_freeze(change(message)?).await.map_err(of_service)?;
     Ok(response.into_inner())
 }
 

@@ -84,8 +84,8 @@ pub struct Rm {
 impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         let name = pushed_name(&self.name);
-        let asked = change(v1::DeleteImageRequest { name: name.clone() })?;
-        client.connect().await?.images().delete_image(asked).await?;
+        let request = change(v1::DeleteImageRequest { name: name.clone() })?;
+        client.connect().await?.images().delete_image(request).await?;
         output::say(format_args!("deleted {name}"));
         Ok(())
     }

@@ -192,8 +192,9 @@ impl Run for Logs {
                 format!("there is no output: {}", runs::ending(&run)),
             ));
         }
-        let asked = v1::LogsRequest { task_id: run.task_id, tail: self.tail, ..Default::default() };
-        runs::logs(&client, asked, runs::print_raw).await
+        let request =
+            v1::LogsRequest { task_id: run.task_id, tail: self.tail, ..Default::default() };
+        runs::logs(&client, request, runs::print_raw).await
     }
 }
 
@@ -245,8 +246,8 @@ impl Run for Resume {
 }
 
 async fn set_paused(client: &ClientArgs, name: String, paused: bool) -> Result {
-    let asked = v1::PauseScheduleRequest { service_id: name.clone(), paused };
-    client.connect().await?.jobs().pause_schedule(change(asked)?).await.map_err(of_service)?;
+    let message = v1::PauseScheduleRequest { service_id: name.clone(), paused };
+    client.connect().await?.jobs().pause_schedule(change(message)?).await.map_err(of_service)?;
     output::say(format_args!(
         "{} the schedule of {name}",
         if paused { "paused" } else { "resumed" }

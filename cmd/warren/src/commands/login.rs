@@ -77,16 +77,16 @@ async fn managers_at(address: &str, ca: &str) -> Result<Vec<KnownManager>> {
     let failed =
         |why: &dyn std::fmt::Display| Error::new(Exit::Unreachable, format!("{address}: {why}"));
     let channel = connect_by_ca(address, ca).await.map_err(|error| failed(&error))?;
-    let asked = crate::client::request(GetManagersRequest {});
-    let response = MembershipClient::new(channel).get_managers(asked).await?.into_inner();
+    let request = crate::client::request(GetManagersRequest {});
+    let response = MembershipClient::new(channel).get_managers(request).await?.into_inner();
     parse(&response.managers).map_err(|error| failed(&error))
 }
 
 /// Tests the context, and saves it if it works.
 async fn verify_and_save(client: &ClientArgs, name: &str, context: Context) -> Result {
     let connected = client.connect_to(&context).await?;
-    let asked = crate::client::request(GetClusterRequest {});
-    let cluster = connected.clusters().get_cluster(asked).await?.into_inner();
+    let request = crate::client::request(GetClusterRequest {});
+    let cluster = connected.clusters().get_cluster(request).await?.into_inner();
 
     let mut contexts = Contexts::load()?;
     contexts.contexts.insert(name.to_owned(), context);

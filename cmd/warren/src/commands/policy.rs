@@ -46,11 +46,12 @@ impl Run for Apply {
             inline_pem(&mut rule.ca, &self.file)?;
         }
 
-        let asked = v1::SetImagePolicyRequest {
+        let message = v1::SetImagePolicyRequest {
             policy: Some(convert::spec::render(&policy)),
             dry_run: self.dry_run,
         };
-        let response = client.connect().await?.policies().set_image_policy(change(asked)?).await?;
+        let response =
+            client.connect().await?.policies().set_image_policy(change(message)?).await?;
         let verdicts = response.into_inner().verdicts;
 
         if self.dry_run {
@@ -151,12 +152,12 @@ pub struct Verify {
 
 impl Run for Verify {
     async fn run(self, client: &ClientArgs) -> Result {
-        let asked = v1::VerifyImagesRequest {
+        let message = v1::VerifyImagesRequest {
             image: self.image,
             exempt_reason: self.exempt.unwrap_or_default(),
         };
         let mut response =
-            client.connect().await?.policies().verify_images(change(asked)?).await?.into_inner();
+            client.connect().await?.policies().verify_images(change(message)?).await?.into_inner();
         let verdict = response.verdicts.pop().unwrap_or_default();
 
         output::print(self.output.output, &verdict, |verdict| {

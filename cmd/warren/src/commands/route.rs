@@ -126,13 +126,13 @@ impl Run for Test {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let address = self.url;
-        let asked = v1::ExplainRouteRequest {
+        let message = v1::ExplainRouteRequest {
             host: address.host.clone(),
             path: address.path.clone(),
             headers: self.header.into_iter().collect(),
             client: self.client.map(|address| address.to_string()).unwrap_or_default(),
         };
-        let response = client.services().explain_route(request(asked)).await?.into_inner();
+        let response = client.services().explain_route(request(message)).await?.into_inner();
         output::print(self.output.output, &response, |response| page(response, &address))
     }
 }

@@ -277,11 +277,11 @@ pub struct Plan {
 
 impl Run for Plan {
     async fn run(self, client: &ClientArgs) -> Result {
-        let asked = poll_request(v1::SourceRequest { name: self.name.clone() })?;
-        let plan = client.connect().await?.sources().plan_source(asked).await?.into_inner();
+        let request = poll_request(v1::SourceRequest { name: self.name.clone() })?;
+        let plan = client.connect().await?.sources().plan_source(request).await?.into_inner();
 
         let page = deploy::page(&self.name, &plan)?;
-        output::or_unread(output::print(self.output.output, &plan, |_| page))?;
+        output::ignore_broken_pipe(output::print(self.output.output, &plan, |_| page))?;
         if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
     }
 }

@@ -57,14 +57,14 @@ pub struct Create {
 impl Run for Create {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = v1::CreateAccessTokenRequest {
+        let message = v1::CreateAccessTokenRequest {
             name: self.name.clone(),
             roles: self.roles,
             apps: self.apps,
             routes: self.routes,
             lifetime_ms: millis(self.lifetime),
         };
-        let response = client.clusters().create_access_token(change(asked)?).await?.into_inner();
+        let response = client.clusters().create_access_token(change(message)?).await?.into_inner();
 
         if self.quiet && self.output.output == Format::Table {
             return output::line(&response.token);
@@ -90,8 +90,8 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = request(v1::ListAccessTokensRequest {});
-        let tokens = client.clusters().list_access_tokens(asked).await?.into_inner().tokens;
+        let request = request(v1::ListAccessTokensRequest {});
+        let tokens = client.clusters().list_access_tokens(request).await?.into_inner().tokens;
         output::print(self.output.output, &tokens, |tokens| {
             let rows = tokens.iter().map(|token| {
                 let expires = output::moment(token.expires_unix_ms);
@@ -119,8 +119,8 @@ pub struct Rm {
 impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = v1::RevokeAccessTokenRequest { name: self.name.clone() };
-        client.clusters().revoke_access_token(change(asked)?).await?;
+        let message = v1::RevokeAccessTokenRequest { name: self.name.clone() };
+        client.clusters().revoke_access_token(change(message)?).await?;
         output::say(format_args!("revoked the access token of {}", self.name));
         Ok(())
     }

@@ -21,7 +21,7 @@ use warren_node::config::NodeConfig;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often to poll the node in the meantime.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long the kernel may take to clean up after a killed node.
 const LINGER: Duration = Duration::from_millis(200);
@@ -209,8 +209,8 @@ async fn detach(data_dir: &Path, settings: &Settings) -> Result {
 }
 
 async fn wait_ready(child: &mut Child, data_dir: &Path) -> Result<String> {
-    let begun = Instant::now();
-    while begun.elapsed() < READY_TIMEOUT {
+    let started_at = Instant::now();
+    while started_at.elapsed() < READY_TIMEOUT {
         if let Some(status) = child.try_wait()? {
             return Err(Error::new(Exit::Failed, format!("the node did not start: {status}")));
         }
@@ -224,7 +224,7 @@ async fn wait_ready(child: &mut Child, data_dir: &Path) -> Result<String> {
                 data_dir_flag(data_dir)
             ));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 
     let pid = child.id();

@@ -35,6 +35,6 @@ impl Run for Version {
 
 async fn node(client: &ClientArgs) -> Option<String> {
     let client = client.connect().await.ok()?;
-    let asked = request(v1::GetClusterRequest {});
-    client.clusters().get_cluster(asked).await.ok().map(|response| response.into_inner().version)
+    let request = request(v1::GetClusterRequest {});
+    client.clusters().get_cluster(request).await.ok().map(|response| response.into_inner().version)
 }

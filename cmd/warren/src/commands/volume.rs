@@ -55,13 +55,13 @@ pub struct Create {
 impl Run for Create {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = v1::CreateVolumeRequest {
+        let message = v1::CreateVolumeRequest {
             name: self.name,
             node_id: self.node.unwrap_or_default(),
             all_nodes: self.all_nodes,
             adopt: self.adopt,
         };
-        let created = client.volumes().create_volume(change(asked)?).await.map_err(of_node)?;
+        let created = client.volumes().create_volume(change(message)?).await.map_err(of_node)?;
         let created = created.into_inner().volume.unwrap_or_default();
         output::print(self.output.output, &created, |created| {
             format!("volume {} belongs to {}\n", created.name, home(created))
@@ -81,8 +81,8 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = request(v1::ListVolumesRequest {});
-        let volumes = client.volumes().list_volumes(asked).await?.into_inner().volumes;
+        let request = request(v1::ListVolumesRequest {});
+        let volumes = client.volumes().list_volumes(request).await?.into_inner().volumes;
         output::print(self.output.output, &volumes, |volumes| {
             let now = SystemTime::now();
             let rows = volumes.iter().map(|volume| {
@@ -109,8 +109,8 @@ pub struct Inspect {
 impl Run for Inspect {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = request(v1::GetVolumeRequest { name: self.name });
-        let volume = client.volumes().get_volume(asked).await?.into_inner().volume;
+        let request = request(v1::GetVolumeRequest { name: self.name });
+        let volume = client.volumes().get_volume(request).await?.into_inner().volume;
         output::print(self.output.output, &volume.unwrap_or_default(), |volume| {
             output::pairs(&[
                 ("name", volume.name.clone()),
@@ -144,8 +144,8 @@ impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         confirm(self.yes, &format!("Delete volume {} and all its data?", self.name))?;
-        let asked = v1::DeleteVolumeRequest { name: self.name.clone() };
-        client.volumes().delete_volume(change(asked)?).await?;
+        let message = v1::DeleteVolumeRequest { name: self.name.clone() };
+        client.volumes().delete_volume(change(message)?).await?;
         output::say(format_args!("volume {} is deleted", self.name));
         Ok(())
     }
@@ -172,8 +172,8 @@ impl Run for Forget {
         let client = client.connect().await?;
         let question = format!("Give up the data of volume {} and start without it?", self.name);
         confirm(self.yes, &question)?;
-        let asked = v1::ForgetVolumeRequest { name: self.name.clone() };
-        client.volumes().forget_volume(change(asked)?).await?;
+        let message = v1::ForgetVolumeRequest { name: self.name.clone() };
+        client.volumes().forget_volume(change(message)?).await?;
         output::say(format_args!(
             "the next task that mounts volume {} starts without data",
             self.name

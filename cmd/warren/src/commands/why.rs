@@ -29,8 +29,8 @@ impl Run for Why {
         let waits = match name.split_once('.') {
             Some((service, slot)) => of_slot(client.service(service).await?, slot)?,
             None => {
-                let asked = v1::ExplainServiceRequest { service_id: name.to_owned() };
-                let response = client.services().explain_service(request(asked)).await;
+                let message = v1::ExplainServiceRequest { service_id: name.to_owned() };
+                let response = client.services().explain_service(request(message)).await;
                 response.map_err(of_service)?.into_inner().waits
             }
         };

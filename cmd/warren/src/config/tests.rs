@@ -165,7 +165,7 @@ fn invalid_value_names_its_source() {
         ("stop_timeout", "20"),
     ] {
         let name = format!("WARREN_{}", key.to_uppercase());
-        let env = |asked: &str| (asked == name).then(|| wrong.to_owned());
+        let env = |variable: &str| (variable == name).then(|| wrong.to_owned());
         let read = settings(&NodeFlags::default(), &client(), env).unwrap();
         let failure = node_config(&read).unwrap_err().to_string();
         assert!(failure.starts_with(&name), "{key}: {failure}");

@@ -102,11 +102,8 @@ impl RemoveFlags {
                 let is_single = published.count == 1 && protocol == port.protocol;
                 is_single && published.target_in(template) == Some(port.container)
             });
-            ensure_found(
-                "--port-rm",
-                text,
-                remove_if(&mut template.ports, |other| is_same(port, other)),
-            )?;
+            let found = remove_if(&mut template.ports, |other| is_same(port, other));
+            ensure_found("--port-rm", text, found)?;
         }
 
         for number in &self.publish_rm {

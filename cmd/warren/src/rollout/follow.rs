@@ -6,6 +6,7 @@ use crate::client::{Client, Update, of_service, request};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::progress::{ProgressLines, WaitArgs, check_working};
+use crate::runs;
 use std::io::IsTerminal;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -48,9 +49,9 @@ pub fn number(rollout: &v1::Rollout) -> u64 {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Show {
     /// To standard error, beside the result of another command. That command ends as soon as the outcome is certain.
-    Talk,
+    Stderr,
     /// The progress is the result of the command. Without a terminal, it is printed as lines to standard output.
-    Data,
+    Stdout,
     /// To standard output, with one JSON object per line.
     Json,
 }
@@ -79,7 +80,7 @@ pub async fn follow(
     let mut screen = Screen::new(show);
     let ended = Box::pin(until_end(client, name, awaited, wait, &mut screen));
     let end = tokio::select! {
-        end = crate::runs::with_steps(client, name, Some(&awaited.id), wait.begun, ended) => end,
+        end = runs::with_steps(client, name, Some(&awaited.id), wait.started_at, ended) => end,
         () = expire_after(wait.left()) => {
             let time = output::duration(wait.wait_timeout.unwrap_or_default());
             Err(stopped_waiting(name, &screen, &format!("not done after {time}")))
@@ -93,7 +94,7 @@ pub async fn follow(
         Ok(line) => line,
         Err(error) => return Err(with_evidence(client, &end, error).await),
     };
-    if show == Show::Talk && end.outcome == "completed" {
+    if show == Show::Stderr && end.outcome == "completed" {
         let service = client.service(name).await?.service.unwrap_or_default();
         check_working(client, name, &service).await?;
     }
@@ -159,7 +160,7 @@ async fn until_end(
     let mut log = MigrationLog::default();
 
     loop {
-        // A tick cancels `watch.next()`, which would restart a reconnect.
+        // Only tick while connected: a tick cancels `watch.next()`, and a reconnect would start over.
         let update = tokio::select! {
             update = watch.next() => update,
             _ = tick.tick(), if is_connected && screen.show != Show::Json => {
@@ -173,7 +174,7 @@ async fn until_end(
         is_connected = matches!(update, Ok(Update::Seen(_)));
 
         let rollout = match update {
-            Ok(Update::Seen(rollout)) => rollout.rollout,
+            Ok(Update::Seen(response)) => response.rollout,
             Ok(Update::Lost(why)) => {
                 screen.note(format!("{name}: {why}"));
                 continue;
@@ -190,11 +191,11 @@ async fn until_end(
 
         let awaits_probation = wait.wait_probation
             && rollout.as_ref().is_some_and(|rollout| rollout.probation.is_some());
-        let ends_early = screen.show == Show::Talk && !awaits_probation;
+        let ends_early = screen.show == Show::Stderr && !awaits_probation;
         match awaited_status(name, rollout, awaited, ends_early) {
             AwaitedStatus::Queued(current) => screen.show_queued(&current),
             AwaitedStatus::InProgress(rollout) => {
-                if screen.show == Show::Talk
+                if screen.show == Show::Stderr
                     && let Some(error) = migration::held(client, &rollout).await
                 {
                     return Err(error);
@@ -217,8 +218,8 @@ async fn until_end(
 /// # Errors
 /// There is no such service, or it has had no rollout.
 pub async fn one(client: &Client, name: &str) -> Result<v1::Rollout> {
-    let asked = v1::GetRolloutRequest { service_id: name.to_owned() };
-    let response = client.rollouts().get_rollout(request(asked)).await.map_err(of_service)?;
+    let message = v1::GetRolloutRequest { service_id: name.to_owned() };
+    let response = client.rollouts().get_rollout(request(message)).await.map_err(of_service)?;
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
@@ -233,12 +234,12 @@ pub async fn until_begun(client: &Client, name: &str) {
             && rollout.outcome.is_empty()
             && rollout.waits.iter().all(|wait| wait.starts_with("the smoke test"))
     };
-    let begun = async {
+    let polling = async {
         while one(client, name).await.is_ok_and(is_about_to_begin) {
             sleep(POLL_INTERVAL).await;
         }
     };
-    let _ = timeout(LIMIT, Box::pin(begun)).await;
+    let _ = timeout(LIMIT, Box::pin(polling)).await;
 }
 
 /// The state of the expected rollout, according to one message. Earlier messages do not matter, so the result is the
@@ -419,8 +420,8 @@ struct Screen {
 impl Screen {
     fn new(show: Show) -> Self {
         let is_live = match show {
-            Show::Talk => output::live(),
-            Show::Data => output::live() && std::io::stdout().is_terminal(),
+            Show::Stderr => output::live(),
+            Show::Stdout => output::live() && std::io::stdout().is_terminal(),
             Show::Json => false,
         };
         let live = is_live.then(ProgressLines::new);
@@ -479,16 +480,16 @@ impl Screen {
             }
             (Some(live), _) => live.show(view::live(rollout)),
             (None, Show::Json) => {
-                output::or_unread(output::line(output::json_line(rollout)?))?;
+                output::ignore_broken_pipe(output::line(output::json_line(rollout)?))?;
             }
-            (None, Show::Talk) => {
+            (None, Show::Stderr) => {
                 for line in self.log.add(rollout) {
                     output::say(line);
                 }
             }
-            (None, Show::Data) => {
+            (None, Show::Stdout) => {
                 for line in self.log.add(rollout) {
-                    output::or_unread(output::line(line))?;
+                    output::ignore_broken_pipe(output::line(line))?;
                 }
             }
         }

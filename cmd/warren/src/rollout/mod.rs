@@ -12,7 +12,7 @@ mod view;
 pub use follow::{AwaitedRollout, Show, follow, number, one, until_begun};
 pub use page::page;
 pub use requests::requests;
-pub use view::{bar, notes, queued, smoke_problem, stage, status, told};
+pub use view::{bar, notes, queued, smoke_problem, stage, status, timeline_entry};
 pub use warren_view::format::{share, way};
 
 use crate::output;
@@ -25,7 +25,7 @@ pub fn span(ms: u64) -> String {
 }
 
 /// The kind of a rollout in one word. A rollback without steps is a switch, whatever the strategy of the service is.
-pub fn shape(rollout: &v1::Rollout) -> &str {
+pub fn strategy_label(rollout: &v1::Rollout) -> &str {
     let is_instant = |step: &v1::RolloutStep| step.weight_per_mille == Some(0) && step.hold_ms == 0;
     let is_switch = rollout.kind == "rollback"
         && rollout.strategy == "blue-green"
@@ -35,7 +35,8 @@ pub fn shape(rollout: &v1::Rollout) -> &str {
 
 /// The progress of a running rollout as a short text: `canary v1 → v2: holding, step 2 of 4, 25%`.
 pub fn brief(rollout: &v1::Rollout) -> String {
-    let mut text = format!("{} {}: {}", shape(rollout), way(rollout), standing(rollout));
+    let mut text =
+        format!("{} {}: {}", strategy_label(rollout), way(rollout), phase_summary(rollout));
     for pause in &rollout.pauses {
         text.push_str(&format!(", paused {pause}"));
     }
@@ -47,7 +48,7 @@ pub fn brief(rollout: &v1::Rollout) -> String {
 }
 
 /// The phase, the step and the traffic weight: `holding, step 2 of 4, 25%`.
-pub fn standing(rollout: &v1::Rollout) -> String {
+pub fn phase_summary(rollout: &v1::Rollout) -> String {
     let mut text =
         if rollout.outcome.is_empty() { &rollout.phase } else { &rollout.outcome }.clone();
     if rollout.steps > 0 && rollout.step > 0 {

@@ -1,7 +1,7 @@
 //! The page with the details of a rollout that `rollout status` prints.
 
 use super::metrics::metrics;
-use super::{requests, shape, share, span, standing, view};
+use super::{phase_summary, requests, share, span, strategy_label, view};
 use crate::output;
 use warren_view::format::versions;
 use warren_wire::v1;
@@ -15,7 +15,7 @@ pub fn page(rollout: &v1::Rollout) -> String {
     let tasks = tasks.map(|tasks| format!("v{} {}", tasks.revision, view::ready(tasks)));
     let mut text = output::pairs(&[
         ("rollout", format!("{} of {}, {}", rollout.id, rollout.service, rollout.kind)),
-        ("versions", format!("{}, {}", versions(rollout), shape(rollout))),
+        ("versions", format!("{}, {}", versions(rollout), strategy_label(rollout))),
         ("image", output::detail(rollout.to_image.clone())),
         ("digest", output::detail(rollout.to_digest.clone())),
         ("started", started(rollout)),
@@ -43,7 +43,7 @@ pub fn page(rollout: &v1::Rollout) -> String {
     list(&mut text, "failed", rollout.failures.iter().cloned());
     list(&mut text, "hook responses", rollout.hook_responses.iter().cloned());
     let from = rollout.timeline.len().saturating_sub(MOMENTS_SHOWN);
-    list(&mut text, "recent events", rollout.timeline.iter().skip(from).map(view::told));
+    list(&mut text, "recent events", rollout.timeline.iter().skip(from).map(view::timeline_entry));
     text
 }
 
@@ -76,15 +76,15 @@ fn started(rollout: &v1::Rollout) -> String {
 }
 
 fn current_state(rollout: &v1::Rollout) -> String {
-    let standing = standing(rollout);
+    let phase_summary = phase_summary(rollout);
     if !rollout.outcome.is_empty() {
-        return standing;
+        return phase_summary;
     }
     let held = match rollout.hold_ms {
         0 => String::new(),
         hold => format!(", {} of {} have passed", span(rollout.held_ms), span(hold)),
     };
-    format!("{standing}, in this phase for {}{held}", span(rollout.phase_for_ms))
+    format!("{phase_summary}, in this phase for {}{held}", span(rollout.phase_for_ms))
 }
 
 /// Formats one step: `2. 25% for 5m (now)`.

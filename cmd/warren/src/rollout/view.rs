@@ -1,6 +1,6 @@
 //! Formats the progress of a running rollout. It turns API messages into lines, without a clock or a terminal.
 
-use super::{requests, shape, share, span};
+use super::{requests, share, span, strategy_label};
 use crate::output::pattern;
 use std::collections::BTreeSet;
 use warren_core::units::counted;
@@ -129,14 +129,15 @@ impl Log {
         let mut lines = Vec::new();
         if !self.has_header {
             self.has_header = true;
-            let kind = if rollout.kind == "rollback" { "rollback" } else { shape(rollout) };
+            let kind =
+                if rollout.kind == "rollback" { "rollback" } else { strategy_label(rollout) };
             lines.push(format!("{kind}, {}", versions(rollout)));
         }
 
         if self.is_verbose {
             let is_last_logged = |moment: &v1::Moment| Some(moment) == self.moment.as_ref();
             let logged = rollout.timeline.iter().rposition(is_last_logged).map_or(0, |at| at + 1);
-            lines.extend(rollout.timeline.iter().skip(logged).map(told));
+            lines.extend(rollout.timeline.iter().skip(logged).map(timeline_entry));
             self.moment = rollout.timeline.last().cloned();
         }
 
@@ -188,7 +189,7 @@ pub fn ready(tasks: &v1::RevisionTasks) -> String {
 }
 
 /// Formats an event of the timeline: `+12s shifted`, with the name of the person who caused it, if any.
-pub fn told(moment: &v1::Moment) -> String {
+pub fn timeline_entry(moment: &v1::Moment) -> String {
     format!("+{} {}", span(moment.after_ms), by(moment, &moment.text))
 }
 

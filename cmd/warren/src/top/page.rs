@@ -66,8 +66,8 @@ impl Page {
             Self::Attention => cluster(client).await.map(Content::Attention),
             Self::Usage => cluster(client).await.map(Content::Usage),
             Self::Rollouts => {
-                let asked = request(v1::ListServicesRequest {});
-                let services = client.services().list_services(asked).await?;
+                let message = request(v1::ListServicesRequest {});
+                let services = client.services().list_services(message).await?;
                 Ok(Content::Rollouts(services.into_inner().services))
             }
             Self::Rollout(name) => {

@@ -3,7 +3,7 @@
 
 use super::rollouts::state_style;
 use super::sheet::{Entry, FAINT, PLAIN, STRONG, Sheet};
-use crate::rollout::{bar, span, told};
+use crate::rollout::{bar, span, timeline_entry};
 use ratatui::text::Span;
 use warren_view::comparison::{self, NOT_COUNTED};
 use warren_view::format::{step, task_state, utc};
@@ -219,6 +219,6 @@ fn timeline(sheet: &mut Sheet, rollout: &v1::Rollout) {
     let images = if is_same { to_image.clone() } else { format!("{from_image} → {to_image}") };
     sheet.text("", &images, PLAIN);
     for moment in rollout.timeline.iter().rev().take(MOMENTS_SHOWN) {
-        sheet.text("  ", &told(moment), PLAIN);
+        sheet.text("  ", &timeline_entry(moment), PLAIN);
     }
 }

@@ -19,7 +19,7 @@ use warren_wire::internal;
 use warren_wire::internal::membership_client::MembershipClient;
 
 /// How often the command polls the cluster for progress. It is short because people watch this.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the cluster may have no leader. An election takes a second.
 const LEADERLESS_MAX: Duration = Duration::from_secs(20);
@@ -99,7 +99,7 @@ impl Run for Leave {
 impl Leave {
     /// Waits until the node has no tasks and no vote.
     async fn await_drained(&self, leader: &mut LeaderClient) -> Result {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut reported = None;
         loop {
             let response = leader.leave(Stage::Draining).await?;
@@ -117,7 +117,7 @@ impl Leave {
                 reported = Some(progress);
             }
 
-            if begun.elapsed() > self.wait_timeout {
+            if started_at.elapsed() > self.wait_timeout {
                 let time = output::duration(self.wait_timeout);
                 let tasks = counted(response.tasks, "task");
                 let why = format!("not ready to leave after {time}: {tasks} to go");
@@ -126,7 +126,7 @@ impl Leave {
                      cluster, run `warren node activate`",
                 ));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -176,7 +176,7 @@ impl LeaderClient {
 
     /// Tries each known manager until the leader responds.
     async fn leave(&mut self, stage: Stage) -> Result<internal::LeaveResponse> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             let mut last_error = Error::new(Exit::Unreachable, "no manager is known");
             for manager in self.managers.clone() {
@@ -193,10 +193,10 @@ impl LeaderClient {
                 }
             }
 
-            if begun.elapsed() > LEADERLESS_MAX {
+            if started_at.elapsed() > LEADERLESS_MAX {
                 return Err(last_error);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -212,8 +212,8 @@ impl LeaderClient {
 
         let done = stage == Stage::Done;
         let mut client = MembershipClient::new(channel);
-        let asked = internal::LeaveRequest { done, force: self.force };
-        let status = match client.leave(request(asked)).await {
+        let message = internal::LeaveRequest { done, force: self.force };
+        let status = match client.leave(request(message)).await {
             Ok(response) => return Ok(response.into_inner()),
             Err(status) => status,
         };

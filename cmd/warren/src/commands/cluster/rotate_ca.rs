@@ -11,7 +11,7 @@ use tonic::Code;
 use warren_wire::v1;
 
 /// How often the command polls the cluster for progress.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// For this long after the CA was replaced, the command shows the progress of the nodes instead of replacing it again.
 const RECENT: Duration = Duration::from_secs(3600);
@@ -72,11 +72,11 @@ impl RotateCa {
         client: &Client,
         mut rotation: v1::RotateCaResponse,
     ) -> Result<v1::RotateCaResponse> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut reported = String::new();
         while !is_done(&rotation) {
             let remaining_work = remaining_work(&rotation);
-            if begun.elapsed() > self.wait_timeout {
+            if started_at.elapsed() > self.wait_timeout {
                 let why = format!("the CA is not replaced everywhere yet: {remaining_work}");
                 return Err(Error::new(Exit::Unfinished, why).hint(
                     "the cluster continues. To see how far it is, run the command again. If a node that is named here \
@@ -89,7 +89,7 @@ impl RotateCa {
                 reported = remaining_work;
             }
 
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             // The leader may change meanwhile.
             match poll(client).await {
                 Ok(next) => rotation = next,
@@ -103,14 +103,14 @@ impl RotateCa {
 
 /// Reads the progress of the rotation, and waits for a leader if there is none.
 async fn poll(client: &Client) -> Result<v1::RotateCaResponse> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let asked = request(v1::RotateCaRequest { start: false });
-        match client.clusters().rotate_ca(asked).await {
+        let request = request(v1::RotateCaRequest { start: false });
+        match client.clusters().rotate_ca(request).await {
             Err(status)
-                if status.code() == Code::Unavailable && begun.elapsed() < LEADERLESS_MAX =>
+                if status.code() == Code::Unavailable && started_at.elapsed() < LEADERLESS_MAX =>
             {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
             response => return Ok(response?.into_inner()),
         }
@@ -118,8 +118,8 @@ async fn poll(client: &Client) -> Result<v1::RotateCaResponse> {
 }
 
 async fn question(client: &Client) -> Result<String> {
-    let asked = request(v1::GetClusterRequest {});
-    let cluster = client.clusters().get_cluster(asked).await?.into_inner();
+    let request = request(v1::GetClusterRequest {});
+    let cluster = client.clusters().get_cluster(request).await?.into_inner();
     let managers: Vec<String> = cluster
         .managers
         .iter()

@@ -66,8 +66,8 @@ impl Run for Token {
         let role = self.role.as_str().to_owned();
 
         if self.revoke {
-            let asked = v1::RevokeJoinTokensRequest { role: role.clone() };
-            let response = client.clusters().revoke_join_tokens(change(asked)?).await?;
+            let message = v1::RevokeJoinTokensRequest { role: role.clone() };
+            let response = client.clusters().revoke_join_tokens(change(message)?).await?;
             let tokens = match response.into_inner().revoked {
                 0 => format!("there was no join token for {role}s"),
                 1 => format!("revoked 1 join token for {role}s"),
@@ -77,13 +77,13 @@ impl Run for Token {
             return Ok(());
         }
 
-        let asked = v1::CreateJoinTokenRequest {
+        let message = v1::CreateJoinTokenRequest {
             role: role.clone(),
             lifetime_ms: millis(self.lifetime),
             rotate: self.rotate,
             labels: self.label.into_iter().collect(),
         };
-        let response = client.clusters().create_join_token(change(asked)?).await?.into_inner();
+        let response = client.clusters().create_join_token(change(message)?).await?.into_inner();
 
         if self.quiet && self.output.output == Format::Table {
             return output::line(&response.token);

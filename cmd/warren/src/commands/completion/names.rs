@@ -144,20 +144,20 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
         }
         Kind::AnalysisTemplate => {
             let mut templates = client.connect().await?.analysis_templates();
-            let asked = v1::ListAnalysisTemplatesRequest {};
-            let response = templates.list_analysis_templates(asked).await?.into_inner();
+            let request = v1::ListAnalysisTemplatesRequest {};
+            let response = templates.list_analysis_templates(request).await?.into_inner();
             Ok(response.templates.into_iter().map(|template| template.name).collect())
         }
         Kind::Host => {
             let mut certificates = client.connect().await?.certificates();
-            let asked = v1::ListCertificatesRequest {};
-            let response = certificates.list_certificates(asked).await?.into_inner();
+            let request = v1::ListCertificatesRequest {};
+            let response = certificates.list_certificates(request).await?.into_inner();
             Ok(response.certificates.into_iter().map(|certificate| certificate.host).collect())
         }
         Kind::Token => {
             let mut cluster = client.connect().await?.clusters();
-            let asked = v1::ListAccessTokensRequest {};
-            let response = cluster.list_access_tokens(asked).await?.into_inner();
+            let request = v1::ListAccessTokensRequest {};
+            let response = cluster.list_access_tokens(request).await?.into_inner();
             Ok(response.tokens.into_iter().map(|token| token.name).collect())
         }
         Kind::Context => Ok(Contexts::load()?.contexts.into_keys().collect()),
@@ -179,15 +179,15 @@ async fn services(client: &ClientArgs, want: fn(&v1::Service) -> bool) -> Result
 }
 
 async fn tasks(client: &ClientArgs, service: &str) -> Result<Vec<String>> {
-    let asked = v1::ListTasksRequest { service_id: service.to_owned(), ..Default::default() };
-    let response = client.connect().await?.tasks().list_tasks(asked).await?.into_inner();
+    let request = v1::ListTasksRequest { service_id: service.to_owned(), ..Default::default() };
+    let response = client.connect().await?.tasks().list_tasks(request).await?.into_inner();
     let wanted = response.tasks.into_iter().filter(|task| task.desired == "run");
     Ok(wanted.map(|task| format!("{}.{}", task.service, task.slot)).collect())
 }
 
 async fn files(client: &ClientArgs, kind: v1::FileKind) -> Result<Vec<String>> {
-    let asked = v1::ListFilesRequest { kind: kind.into() };
-    let response = client.connect().await?.files().list_files(asked).await?.into_inner();
+    let request = v1::ListFilesRequest { kind: kind.into() };
+    let response = client.connect().await?.files().list_files(request).await?.into_inner();
     Ok(response.files.into_iter().map(|file| file.name).collect())
 }
 

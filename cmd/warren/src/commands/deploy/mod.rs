@@ -127,7 +127,7 @@ impl Run for Deploy {
         } else {
             page(&app, &plan)?
         };
-        output::or_unread(output::print(self.output, &plan, |_| page))?;
+        output::ignore_broken_pipe(output::print(self.output, &plan, |_| page))?;
 
         if self.dry_run {
             return if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) };

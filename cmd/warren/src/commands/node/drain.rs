@@ -1,6 +1,6 @@
 //! `warren node drain`
 
-use crate::client::{Client, ClientArgs, of_node, patient, request};
+use crate::client::{Client, ClientArgs, failover_request, of_node, request};
 use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -11,7 +11,7 @@ use warren_core::units::counted;
 use warren_wire::v1;
 
 /// How often the command polls the drained node. It is short because people watch this.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Move all tasks away from a node
 ///
@@ -84,8 +84,8 @@ impl Run for Drain {
 
 /// Asks before stopping tasks that cannot start elsewhere.
 async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
-    let asked = request(v1::GetNodeRequest { node_id: name.to_owned() });
-    let response = client.nodes().get_node(asked).await.map_err(of_node)?;
+    let message = request(v1::GetNodeRequest { node_id: name.to_owned() });
+    let response = client.nodes().get_node(message).await.map_err(of_node)?;
     let node = response.into_inner().node.unwrap_or_default();
 
     let response = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await?;
@@ -107,8 +107,8 @@ async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
 
 async fn await_drained(client: &Client, node: &str, remaining: &mut u32) -> Result {
     loop {
-        let asked = v1::GetNodeRequest { node_id: node.to_owned() };
-        let response = client.nodes().get_node(patient(asked)).await?;
+        let message = v1::GetNodeRequest { node_id: node.to_owned() };
+        let response = client.nodes().get_node(failover_request(message)).await?;
         let tasks = response.into_inner().node.unwrap_or_default().tasks;
         if tasks == 0 {
             return Ok(());
@@ -118,6 +118,6 @@ async fn await_drained(client: &Client, node: &str, remaining: &mut u32) -> Resu
             output::say(format_args!("{} to go", counted(tasks, "task")));
             *remaining = tasks;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -24,8 +24,8 @@ pub struct Inspect {
 impl Run for Inspect {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let asked = v1::GetNodeRequest { node_id: self.name.clone() };
-        let response = client.nodes().get_node(request(asked)).await.map_err(of_node)?;
+        let message = v1::GetNodeRequest { node_id: self.name.clone() };
+        let response = client.nodes().get_node(request(message)).await.map_err(of_node)?;
         let node = response.into_inner().node.unwrap_or_default();
         output::print(self.output.output, &node, table)
     }

@@ -47,8 +47,8 @@ impl Run for Label {
         }
 
         let client = client.connect().await?;
-        let asked = v1::LabelNodeRequest { node_id: self.name.clone(), set, remove };
-        let response = client.nodes().label_node(change(asked)?).await.map_err(of_node)?;
+        let message = v1::LabelNodeRequest { node_id: self.name.clone(), set, remove };
+        let response = client.nodes().label_node(change(message)?).await.map_err(of_node)?;
         let node = response.into_inner().node.unwrap_or_default();
 
         let labels: Vec<String> =

@@ -108,8 +108,8 @@ impl Run for Rm {
         if self.force {
             confirm(self.yes, &format!("Remove {} and give up its tasks?", self.name))?;
         }
-        let asked = v1::RemoveNodeRequest { node_id: self.name.clone(), force: self.force };
-        let removed = client.nodes().remove_node(change(asked)?).await.map_err(of_node)?;
+        let message = v1::RemoveNodeRequest { node_id: self.name.clone(), force: self.force };
+        let removed = client.nodes().remove_node(change(message)?).await.map_err(of_node)?;
         output::say(format_args!("removed {} from the cluster", self.name));
         warn(&removed.into_inner().warning);
         Ok(())
@@ -119,8 +119,9 @@ impl Run for Rm {
 /// Sets the role of a node, and prints what the node becomes.
 async fn set_role(client: &ClientArgs, node_id: String, role: &str, becomes: &str) -> Result {
     let client = client.connect().await?;
-    let asked = v1::SetNodeRoleRequest { node_id, role: role.to_owned() };
-    let changed = client.nodes().set_node_role(change(asked)?).await.map_err(of_node)?.into_inner();
+    let message = v1::SetNodeRoleRequest { node_id, role: role.to_owned() };
+    let changed =
+        client.nodes().set_node_role(change(message)?).await.map_err(of_node)?.into_inner();
     output::say(format_args!("{} becomes {becomes}", changed.node.unwrap_or_default().hostname));
     warn(&changed.warning);
     Ok(())
@@ -148,11 +149,11 @@ async fn set_availability(
     availability: &str,
     within: Option<Duration>,
 ) -> Result<v1::Node> {
-    let asked = v1::SetNodeAvailabilityRequest {
+    let message = v1::SetNodeAvailabilityRequest {
         node_id: name.to_owned(),
         availability: availability.to_owned(),
         within_ms: within.map(millis),
     };
-    let response = client.nodes().set_node_availability(change(asked)?).await.map_err(of_node)?;
+    let response = client.nodes().set_node_availability(change(message)?).await.map_err(of_node)?;
     Ok(response.into_inner().node.unwrap_or_default())
 }

@@ -120,8 +120,10 @@ fn heading(option: &Arg) -> &str {
 
 /// The name of an option or argument, as in "`-r`, `--replicas <N>`".
 fn name(arg: &Arg) -> String {
-    let short = arg.get_short().filter(|_| arg.get_long().is_some());
-    short.map(|short| format!("`-{short}`, ")).unwrap_or_default() + &format!("`{arg}`")
+    match (arg.get_short(), arg.get_long()) {
+        (Some(short), Some(_)) => format!("`-{short}`, `{arg}`"),
+        _ => format!("`{arg}`"),
+    }
 }
 
 fn help(arg: &Arg) -> String {

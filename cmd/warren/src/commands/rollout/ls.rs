@@ -32,8 +32,8 @@ impl Run for Ls {
 }
 
 async fn of(client: &Client, name: String) -> Result<Vec<v1::Rollout>> {
-    let asked = v1::ListRolloutsRequest { service_id: name };
-    let list = client.rollouts().list_rollouts(request(asked)).await.map_err(of_service)?;
+    let message = v1::ListRolloutsRequest { service_id: name };
+    let list = client.rollouts().list_rollouts(request(message)).await.map_err(of_service)?;
     Ok(list.into_inner().rollouts)
 }
 
@@ -56,7 +56,7 @@ fn table(rollouts: &[v1::Rollout]) -> String {
             rollout.kind.clone(),
             rollout::way(rollout),
             rollout.strategy.clone(),
-            rollout::standing(rollout),
+            rollout::phase_summary(rollout),
             output::moment(rollout.started_unix_ms),
             rollout::span(rollout.duration_ms),
             rollout.started_by.clone(),

@@ -80,8 +80,9 @@ impl Run for Pause {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
-        let asked = v1::PauseRolloutRequest { service_id: self.name, reason };
-        let response = client.rollouts().pause_rollout(change(asked)?).await.map_err(of_service)?;
+        let message = v1::PauseRolloutRequest { service_id: self.name, reason };
+        let response =
+            client.rollouts().pause_rollout(change(message)?).await.map_err(of_service)?;
         print_state("paused", response.into_inner().rollout);
         Ok(())
     }
@@ -102,9 +103,9 @@ impl Run for Resume {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
-        let asked = v1::ResumeRolloutRequest { service_id: self.name, reason };
+        let message = v1::ResumeRolloutRequest { service_id: self.name, reason };
         let response =
-            client.rollouts().resume_rollout(change(asked)?).await.map_err(of_service)?;
+            client.rollouts().resume_rollout(change(message)?).await.map_err(of_service)?;
         print_state("resumed", response.into_inner().rollout);
         Ok(())
     }
@@ -137,7 +138,7 @@ impl Run for Promote {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         rollout::until_begun(&client, &self.name).await;
-        let asked = v1::PromoteRolloutRequest {
+        let message = v1::PromoteRolloutRequest {
             service_id: self.name,
             to_percent: self.to.map(|percent| percent.0.into()),
             full: self.full,
@@ -145,7 +146,7 @@ impl Run for Promote {
             step: None,
         };
         let response =
-            client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
+            client.rollouts().promote_rollout(change(message)?).await.map_err(of_service)?;
         print_state("promoted", response.into_inner().rollout);
         Ok(())
     }
@@ -169,8 +170,9 @@ impl Run for Retry {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
-        let asked = v1::RetryRolloutRequest { service_id: self.name, reason };
-        let response = client.rollouts().retry_rollout(change(asked)?).await.map_err(of_service)?;
+        let message = v1::RetryRolloutRequest { service_id: self.name, reason };
+        let response =
+            client.rollouts().retry_rollout(change(message)?).await.map_err(of_service)?;
         print_state("retried", response.into_inner().rollout);
         Ok(())
     }
@@ -194,9 +196,9 @@ impl Run for Approve {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let comment = self.comment.unwrap_or_default();
-        let asked = v1::ApproveRolloutRequest { service_id: self.name, comment, step: self.step };
+        let message = v1::ApproveRolloutRequest { service_id: self.name, comment, step: self.step };
         let response =
-            client.rollouts().approve_rollout(change(asked)?).await.map_err(of_service)?;
+            client.rollouts().approve_rollout(change(message)?).await.map_err(of_service)?;
         print_state("approved", response.into_inner().rollout);
         Ok(())
     }

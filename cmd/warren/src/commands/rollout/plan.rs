@@ -29,8 +29,8 @@ impl Run for Plan {
         let client = client.connect().await?;
         let service = client.service(&self.name).await?.service.unwrap_or_default();
         let update = Some(self.change.request(&service)?.0);
-        let asked = v1::PlanUpdateRequest { update };
-        let response = client.services().plan_update(request(asked)).await.map_err(of_service)?;
+        let message = v1::PlanUpdateRequest { update };
+        let response = client.services().plan_update(request(message)).await.map_err(of_service)?;
         let image = service.spec.map(|spec| spec.image).unwrap_or_default();
         output::print(self.output.output, &response.into_inner(), |plan| page(plan, &image))
     }

@@ -32,8 +32,8 @@ impl Run for Timeline {
         let rollout = match &self.id {
             None => rollout::one(&client, &self.name).await?,
             Some(id) => {
-                let asked = v1::ListRolloutsRequest { service_id: self.name.clone() };
-                let list = client.rollouts().list_rollouts(request(asked)).await;
+                let message = v1::ListRolloutsRequest { service_id: self.name.clone() };
+                let list = client.rollouts().list_rollouts(request(message)).await;
                 let list = list.map_err(of_service)?.into_inner().rollouts;
                 let found = list.into_iter().find(|rollout| rollout.id == *id);
                 found.ok_or_else(|| {

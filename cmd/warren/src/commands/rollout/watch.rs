@@ -49,7 +49,7 @@ impl Run for Watch {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let show = match self.output {
-            Lines::Text => Show::Data,
+            Lines::Text => Show::Stdout,
             Lines::Json => Show::Json,
         };
         let wait = WaitArgs {
@@ -57,7 +57,7 @@ impl Run for Watch {
             wait: true,
             wait_probation: false,
             wait_timeout: self.timeout,
-            begun: None,
+            started_at: None,
         };
 
         let current = rollout::one(&client, &self.name).await?;

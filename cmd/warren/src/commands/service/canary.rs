@@ -68,14 +68,14 @@ impl Run for Promote {
         let client = client.connect().await?;
         canary(&client, &self.name).await?;
         rollout::until_begun(&client, &self.name).await;
-        let asked = v1::PromoteRolloutRequest {
+        let message = v1::PromoteRolloutRequest {
             service_id: self.name,
             full: true,
             reason: self.reason.unwrap_or_default(),
             ..Default::default()
         };
         let response =
-            client.rollouts().promote_rollout(change(asked)?).await.map_err(of_service)?;
+            client.rollouts().promote_rollout(change(message)?).await.map_err(of_service)?;
         print_state("promoted to the end", response.into_inner().rollout);
         Ok(())
     }

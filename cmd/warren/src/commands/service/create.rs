@@ -37,12 +37,13 @@ impl Run for Create {
     async fn run(self, client: &ClientArgs) -> Result {
         let (spec, note) = self.spec()?;
         let client = client.connect().await?;
-        let asked = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
-        let response = client.services().create_service(change(asked)?).await?;
+        let message =
+            v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
+        let response = client.services().create_service(change(message)?).await?;
         let service = response.into_inner().service.unwrap_or_default();
 
         if !std::io::stdout().is_terminal() {
-            output::or_unread(output::line(&service.id))?;
+            output::ignore_broken_pipe(output::line(&service.id))?;
         }
         if let Some(note) = note {
             output::say(note);

@@ -51,9 +51,9 @@ impl Run for Diff {
 }
 
 async fn revision(client: &Client, name: &str, version: u32) -> Result<v1::Revision> {
-    let asked = v1::GetServiceVersionRequest { service_id: name.to_owned(), version };
+    let message = v1::GetServiceVersionRequest { service_id: name.to_owned(), version };
     let response =
-        client.services().get_service_version(request(asked)).await.map_err(of_service)?;
+        client.services().get_service_version(request(message)).await.map_err(of_service)?;
     Ok(response.into_inner().revision.unwrap_or_default())
 }
 

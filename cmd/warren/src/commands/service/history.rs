@@ -25,8 +25,8 @@ pub struct History {
 impl Run for History {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let asked = v1::ListRolloutsRequest { service_id: self.name };
-        let list = client.rollouts().list_rollouts(request(asked)).await.map_err(of_service)?;
+        let message = v1::ListRolloutsRequest { service_id: self.name };
+        let list = client.rollouts().list_rollouts(request(message)).await.map_err(of_service)?;
         let rollouts = list.into_inner().rollouts;
         output::print(self.output.output, &rollouts, |rollouts| table(rollouts))
     }

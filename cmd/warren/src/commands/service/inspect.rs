@@ -44,8 +44,8 @@ impl Run for Inspect {
         let mut details = client.service(&self.name).await?;
 
         if let Some(version) = self.version {
-            let asked = v1::GetServiceVersionRequest { service_id: self.name.clone(), version };
-            let response = client.services().get_service_version(request(asked)).await;
+            let message = v1::GetServiceVersionRequest { service_id: self.name.clone(), version };
+            let response = client.services().get_service_version(request(message)).await;
             let response = response.map_err(of_service)?;
             let revision = response.into_inner().revision.unwrap_or_default();
             if self.output.output == Format::Json {

@@ -60,8 +60,8 @@ fn since(text: &str) -> Result<u64, String> {
 impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = self.request();
-        let mut stream = client.tasks().logs(asked).await.map_err(of_service)?.into_inner();
+        let request = self.request();
+        let mut stream = client.tasks().logs(request).await.map_err(of_service)?.into_inner();
 
         let mut problems = 0_usize;
         while let Some(log) = output::while_read(stream.message()).await?? {

@@ -68,9 +68,9 @@ pub struct Restart {
 impl Run for Restart {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let asked = v1::RestartServiceRequest { service_id: self.name.clone() };
+        let message = v1::RestartServiceRequest { service_id: self.name.clone() };
         let response =
-            client.services().restart_service(change(asked)?).await.map_err(of_service)?;
+            client.services().restart_service(change(message)?).await.map_err(of_service)?;
         let service = response.into_inner().service.unwrap_or_default();
         progress::wait(&client, &self.name, Goal::of(&service), &self.wait).await
     }
@@ -102,11 +102,11 @@ impl Run for Rm {
         confirm(self.yes, &format!("Remove {} with all tasks?", self.names.join(", ")))?;
 
         for name in &self.names {
-            let asked = v1::DeleteServiceRequest { service_id: name.clone() };
-            client.services().delete_service(change(asked)?).await.map_err(of_service)?;
+            let message = v1::DeleteServiceRequest { service_id: name.clone() };
+            client.services().delete_service(change(message)?).await.map_err(of_service)?;
         }
 
-        let wait = self.wait.together();
+        let wait = self.wait.with_shared_timeout();
         for name in &self.names {
             progress::wait(&client, name, Goal::Gone, &wait).await?;
         }

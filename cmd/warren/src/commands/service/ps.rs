@@ -31,12 +31,12 @@ pub struct Ps {
 impl Run for Ps {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let asked = v1::ListTasksRequest {
+        let message = v1::ListTasksRequest {
             service_id: self.name.unwrap_or_default(),
             node_id: self.node.unwrap_or_default(),
             include_runs: true,
         };
-        let response = client.tasks().list_tasks(request(asked)).await.map_err(of_service)?;
+        let response = client.tasks().list_tasks(request(message)).await.map_err(of_service)?;
         let mut tasks = response.into_inner().tasks;
         if !self.all {
             tasks.retain(|task| !is_past(task));

@@ -53,7 +53,7 @@ impl Run for Rollback {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         confirm_interruption(&client, &self.name, self.yes).await?;
-        let asked = v1::RollbackServiceRequest {
+        let request = v1::RollbackServiceRequest {
             service_id: self.name,
             to_revision: self.to.unwrap_or_default(),
             careful: self.careful,
@@ -61,7 +61,7 @@ impl Run for Rollback {
             reason: self.reason.unwrap_or_default(),
             gradual: self.gradual,
         };
-        ask(&client, asked, &self.wait).await
+        ask(&client, request, &self.wait).await
     }
 }
 
@@ -69,9 +69,10 @@ impl Run for Rollback {
 ///
 /// # Errors
 /// The cluster refused the rollback, or waiting ended first.
-pub async fn ask(client: &Client, asked: v1::RollbackServiceRequest, wait: &WaitArgs) -> Result {
-    let name = asked.service_id.clone();
-    let response = client.rollouts().rollback_service(change(asked)?).await.map_err(of_service)?;
+pub async fn ask(client: &Client, message: v1::RollbackServiceRequest, wait: &WaitArgs) -> Result {
+    let name = message.service_id.clone();
+    let response =
+        client.rollouts().rollback_service(change(message)?).await.map_err(of_service)?;
     let response = response.into_inner();
     let rollout = response.rollout.unwrap_or_default();
 
@@ -84,5 +85,5 @@ pub async fn ask(client: &Client, asked: v1::RollbackServiceRequest, wait: &Wait
         let brief = rollout::brief(&rollout);
         output::say(format_args!("{}: rolling back; {brief}", rollout.service));
     }
-    rollout::follow(client, &name, &AwaitedRollout::of(&rollout), Show::Talk, wait).await
+    rollout::follow(client, &name, &AwaitedRollout::of(&rollout), Show::Stderr, wait).await
 }

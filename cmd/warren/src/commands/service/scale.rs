@@ -35,7 +35,7 @@ impl Run for Scale {
             goals.push((name, goal));
         }
 
-        let wait = self.wait.together();
+        let wait = self.wait.with_shared_timeout();
         for (name, goal) in goals {
             progress::wait(&client, name, goal, &wait).await?;
         }
@@ -44,13 +44,13 @@ impl Run for Scale {
 }
 
 async fn scale(client: &Client, name: &str, replicas: u32, for_ms: u64) -> Result<Goal> {
-    let asked = v1::ScaleServiceRequest {
+    let message = v1::ScaleServiceRequest {
         service_id: name.to_owned(),
         replicas,
         expect_generation: 0,
         for_ms,
     };
-    let response = client.services().scale_service(change(asked)?).await.map_err(of_service)?;
+    let response = client.services().scale_service(change(message)?).await.map_err(of_service)?;
     let service = response.into_inner().service.unwrap_or_default();
 
     if let Some(warning) = shared_volumes::warning(None, Some(&service)) {

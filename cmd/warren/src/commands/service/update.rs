@@ -55,9 +55,9 @@ impl Run for Update {
         let service = client.service(&self.name).await?.service.unwrap_or_default();
         let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
 
-        let (asked, note) = self.change.request(&service)?;
+        let (message, note) = self.change.request(&service)?;
         confirm_interruption(&client, &name, self.yes).await?;
-        let response = client.services().update_service(change(asked)?).await?.into_inner();
+        let response = client.services().update_service(change(message)?).await?.into_inner();
 
         if !response.changed {
             output::say(format_args!("{name}: no changes"));
@@ -128,10 +128,10 @@ impl AcceptedUpdate<'_> {
             return Ok(());
         }
 
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let result = Box::pin(self.await_outcome(client, wait)).await;
         if !wait.detach && result.is_ok() {
-            task_output::warn_of_kills(client, name, begun).await;
+            task_output::warn_of_kills(client, name, started_at).await;
         }
         result
     }
@@ -155,7 +155,7 @@ impl AcceptedUpdate<'_> {
                 awaited.id
             ));
         }
-        rollout::follow(client, name, &awaited, Show::Talk, wait).await?;
+        rollout::follow(client, name, &awaited, Show::Stderr, wait).await?;
 
         // The rollout of a one-off service is over when its tasks have started, not when they've succeeded.
         match response.service.filter(|service| progress::is_one_off(service) && !wait.detach) {

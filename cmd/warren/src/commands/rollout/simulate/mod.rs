@@ -124,7 +124,7 @@ impl Run for Simulate {
         notes.extend(unused(&simulation, &trace));
 
         let report = SimulationReport::new(&name, simulation.nodes, &trace, notes);
-        output::or_unread(output::print(self.output.output, &report, show::page))?;
+        output::ignore_broken_pipe(output::print(self.output.output, &report, show::page))?;
         verdict(&name, &trace)
     }
 }
@@ -163,13 +163,14 @@ impl Simulate {
         let name = self.name.clone().unwrap_or_default();
         let service = client.service(&name).await?.service.unwrap_or_default();
 
-        let asked = v1::ListVersionsRequest { service_id: name };
-        let response = client.services().list_versions(request(asked)).await.map_err(of_service)?;
+        let message = v1::ListVersionsRequest { service_id: name };
+        let response =
+            client.services().list_versions(request(message)).await.map_err(of_service)?;
         let revisions = response.into_inner().revisions;
         let last_revision = revisions.iter().map(|revision| revision.number).max().unwrap_or(1);
 
-        let asked = v1::ListNodesRequest {};
-        let nodes = client.nodes().list_nodes(request(asked)).await?.into_inner().nodes;
+        let message = v1::ListNodesRequest {};
+        let nodes = client.nodes().list_nodes(request(message)).await?.into_inner().nodes;
         let nodes = nodes.iter().filter(|node| node.status == "up").count();
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, NODES_MAX);
 
@@ -200,8 +201,8 @@ async fn templates_of(client: &Client, spec: &ServiceSpec) -> Result<Vec<Analysi
     if spec.update.analysis.metrics.templates.is_empty() {
         return Ok(Vec::new());
     }
-    let asked = request(v1::ListAnalysisTemplatesRequest {});
-    let response = client.analysis_templates().list_analysis_templates(asked).await?;
+    let request = request(v1::ListAnalysisTemplatesRequest {});
+    let response = client.analysis_templates().list_analysis_templates(request).await?;
     response.into_inner().templates.iter().map(read_template).collect()
 }
 
