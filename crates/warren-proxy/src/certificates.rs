@@ -42,11 +42,12 @@ impl Certificates {
     pub(crate) fn replace(&self, message: internal::Certificates) {
         let mut keys = HashMap::new();
         for certificate in &message.certificates {
-            match read(certificate).map(Arc::new) {
+            match parse(certificate).map(Arc::new) {
                 Ok(key) => {
-                    let hosts = certificate.hosts.iter();
-                    let names = hosts.map(|host| host.strip_prefix('*').unwrap_or(host).to_owned());
-                    keys.extend(names.map(|name| (name, Arc::clone(&key))));
+                    for host in &certificate.hosts {
+                        let name = host.strip_prefix('*').unwrap_or(host);
+                        keys.insert(name.to_owned(), Arc::clone(&key));
+                    }
                 }
                 Err(error) => {
                     let hosts = certificate.hosts.join(" ");
@@ -54,19 +55,20 @@ impl Certificates {
                 }
             }
         }
-        let challenges = message.challenges.iter();
-        let entry =
-            |one: &internal::AcmeChallenge| (one.token.clone(), one.key_authorization.clone());
-        let challenges = challenges.map(entry).collect();
-        let users = message.passwords.iter().map(|it| {
-            (it.secret.clone(), Arc::new(Users::new(&it.hashes, self.users(&it.secret).as_deref())))
-        });
-        self.0.store(Arc::new(Table {
-            keys,
-            challenges,
-            users: users.collect(),
-            message: Some(message),
-        }));
+
+        let mut challenges = HashMap::new();
+        for challenge in &message.challenges {
+            challenges.insert(challenge.token.clone(), challenge.key_authorization.clone());
+        }
+
+        let mut users = HashMap::new();
+        for passwords in &message.passwords {
+            let previous = self.users(&passwords.secret);
+            let current = Users::new(&passwords.hashes, previous.as_deref());
+            users.insert(passwords.secret.clone(), Arc::new(current));
+        }
+
+        self.0.store(Arc::new(Table { keys, challenges, users, message: Some(message) }));
     }
 
     /// The users in a secret, if the leader has sent them.
@@ -111,7 +113,7 @@ impl ResolvesServerCert for Certificates {
 }
 
 /// Parses a certificate chain and its private key, and checks that they match.
-fn read(certificate: &internal::Certificate) -> Result<CertifiedKey, FieldError> {
+fn parse(certificate: &internal::Certificate) -> Result<CertifiedKey, FieldError> {
     let chain = CertificateDer::pem_slice_iter(&certificate.chain_pem);
     let chain = chain.collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| FieldError::new("chain_pem", error))?;
@@ -121,22 +123,31 @@ fn read(certificate: &internal::Certificate) -> Result<CertifiedKey, FieldError>
         .map_err(|error| FieldError::new("key_pem", error))
 }
 
+/// The TLS connectors for tasks, one per ALPN protocol.
+#[derive(Clone)]
+pub(crate) struct Connectors {
+    pub(crate) http1: TlsConnector,
+    pub(crate) http2: TlsConnector,
+}
+
 /// Builds the TLS connectors for tasks that speak HTTP/1 and HTTP/2. Like nginx by default, they send no SNI and accept
 /// any certificate: tasks have self-signed ones, and the cluster's network already decides who has their address.
 ///
 /// # Errors
 /// The crypto provider supports no version of TLS.
-pub(crate) fn connectors() -> Result<[TlsConnector; 2], Error> {
+pub(crate) fn connectors() -> Result<Connectors, Error> {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(warren_wire::pki::any_server())
         .with_no_client_auth();
-    Ok([HTTP1, HTTP2].map(|protocol| {
+
+    let connector = |protocol: &[u8]| {
         let mut config = config.clone();
         config.alpn_protocols = vec![protocol.to_vec()];
         TlsConnector::from(Arc::new(config))
-    }))
+    };
+    Ok(Connectors { http1: connector(HTTP1), http2: connector(HTTP2) })
 }
 
 /// Builds a TLS acceptor that selects the certificate by SNI. Session tickets let clients that return within hours

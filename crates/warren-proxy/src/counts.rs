@@ -35,43 +35,55 @@ impl Totals {
         view: &TrafficView,
         wanted: &BTreeMap<ServiceName, u64>,
     ) -> BTreeMap<ServiceName, Vec<TaskRequests>> {
-        let mut news: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let unknown = Usage::default();
-        self.revisions.values_mut().for_each(|total| total.in_flight = 0);
+        // `in_flight` is a gauge, so it's summed afresh.
+        for total in self.revisions.values_mut() {
+            total.in_flight = 0;
+        }
+
+        let mut deltas: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut repeats = std::mem::take(&mut endpoints.repeats);
+        let zero = Usage::default();
         for (name, tasks) in &counted {
-            let (last, mut endpoints) = (self.last.get(name), endpoints.take(name));
+            let last = self.last.get(name);
+            let mut endpoints = endpoints.take(name);
             let stable = view.services.get(name).and_then(|service| service.stable);
+
             for (&task, report) in tasks {
+                let revision = report.revision;
                 let before = last.and_then(|tasks| tasks.get(&task));
-                let new = report.usage.since(before.map_or(&unknown, |before| &before.usage));
-                let (revision, in_flight, counts) = (report.revision, new.in_flight, new.counts());
-                self.revisions.entry((name.clone(), revision)).or_default().add(&new);
-                let is_news = counts != Counts::default();
+                let delta = report.usage.since(before.map_or(&zero, |before| &before.usage));
+                self.revisions.entry((name.clone(), revision)).or_default().add(&delta);
+
+                let counts = delta.counts();
+                let has_changed = counts != Counts::default();
                 let repeats = repeats.remove(&task).unwrap_or_default();
-                if is_news {
+                if has_changed {
                     let mut judged = counts.clone();
                     judged.subtract(&repeats);
                     self.histories.add(name, task, &judged, stable == Some(revision));
                 }
-                if wanted.contains_key(name) && (is_news || in_flight > 0) {
+
+                let in_flight = delta.in_flight;
+                if wanted.contains_key(name) && (has_changed || in_flight > 0) {
                     let endpoints = endpoints.remove(&task).unwrap_or_default();
                     let counts =
                         TaskCounts { task, revision, in_flight, counts, endpoints, repeats };
-                    news.entry(name.clone()).or_default().push(render(&counts));
+                    deltas.entry(name.clone()).or_default().push(render(&counts));
                 }
             }
         }
+
         let has_tasks = |name: &ServiceName, revision: RevisionNumber| {
             let tasks = counted.get(name);
             tasks.is_some_and(|tasks| tasks.values().any(|task| task.revision == revision))
         };
         self.revisions.retain(|(name, revision), _| {
-            serves(view, name, *revision) || has_tasks(name, *revision)
+            is_in_view(view, name, *revision) || has_tasks(name, *revision)
         });
+
         self.histories.end_cell(view);
         self.last = counted;
-        news
+        deltas
     }
 
     /// A service's request history, or `None` once the rollout's new revision has received requests, because the leader
@@ -79,16 +91,18 @@ impl Totals {
     pub(crate) fn history(&self, service: &ServiceName, view: &TrafficView) -> Option<&History> {
         let incoming = view.services.get(service).and_then(|traffic| traffic.incoming);
         let has_begun = incoming.is_some_and(|new| {
-            serves(view, service, new) && self.revisions.contains_key(&(service.clone(), new))
+            is_in_view(view, service, new) && self.revisions.contains_key(&(service.clone(), new))
         });
-        self.histories.get(service).filter(|_| !has_begun)
+        if has_begun { None } else { self.histories.get(service) }
     }
 }
 
 /// Whether a revision of a service is in the traffic data.
-fn serves(view: &TrafficView, name: &ServiceName, revision: RevisionNumber) -> bool {
+fn is_in_view(view: &TrafficView, name: &ServiceName, revision: RevisionNumber) -> bool {
     let service = view.services.get(name);
-    service.is_some_and(|service| service.endpoints.iter().any(|one| one.revision == revision))
+    service.is_some_and(|service| {
+        service.endpoints.iter().any(|endpoint| endpoint.revision == revision)
+    })
 }
 
 #[cfg(test)]
@@ -132,8 +146,8 @@ mod tests {
     fn leader_gets_deltas_and_prometheus_gets_totals() {
         let mut totals = Totals::default();
         let (view, wanted) = (view(&[1, 2]), [(web(), 0)].into());
-        let new = |news: &BTreeMap<ServiceName, Vec<TaskRequests>>| -> Vec<(u64, u64, u32)> {
-            let tasks = news.values().flatten();
+        let new = |deltas: &BTreeMap<ServiceName, Vec<TaskRequests>>| -> Vec<(u64, u64, u32)> {
+            let tasks = deltas.values().flatten();
             tasks.map(|one| (one.task, one.outcomes[0], one.counts.iter().sum())).collect()
         };
         let first = totals.update(counted(&[(1, 5), (2, 1)]), Endpoints::default(), &view, &wanted);

@@ -12,7 +12,7 @@ use warren_core::traffic::TrafficView;
 pub(crate) const REPORTED_MAX: usize = 1_000;
 /// How long a task is remembered beyond its drain time. The leader will have stopped it by then: it first waits for
 /// every node's data plane, which takes no longer than detecting that one is down.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const RETENTION: Duration = Duration::from_secs(60);
 
 /// Marks a task whose DNS history is unknown: any answer since epoch 0 may have included it.
 const UNKNOWN: u64 = 0;
@@ -24,15 +24,15 @@ pub(crate) struct Tasks {
     /// The epoch in which each task first appeared in the view. No earlier DNS answer can have included it.
     appeared: BTreeMap<TaskId, u64>,
     /// Oldest first.
-    left: VecDeque<Left>,
+    departed: VecDeque<DepartedTask>,
 }
 
 /// A task that has left the traffic data.
-struct Left {
+struct DepartedTask {
     task: TaskId,
     service: ServiceName,
     appeared: u64,
-    forgotten_at: Instant,
+    expires_at: Instant,
 }
 
 impl Tasks {
@@ -42,6 +42,7 @@ impl Tasks {
             // The epoch went backwards, so this view is from another cluster.
             *self = Self::default();
         }
+
         // A freshly started process doesn't know which answers its predecessor gave.
         let epoch = if self.view.is_some() { view.epoch } else { UNKNOWN };
         let before = std::mem::take(&mut self.appeared);
@@ -49,28 +50,33 @@ impl Tasks {
             let known = before.get(&endpoint.task).copied();
             self.appeared.insert(endpoint.task, known.unwrap_or(epoch));
         }
-        for (name, service) in self.view.iter().flat_map(|known| &known.services) {
-            for endpoint in &service.endpoints {
-                let task = endpoint.task;
-                if !self.appeared.contains_key(&task) {
-                    self.left.push_back(Left {
-                        task,
-                        service: name.clone(),
-                        appeared: before.get(&task).copied().unwrap_or(UNKNOWN),
-                        forgotten_at: now + service.drain + REMEMBERED,
-                    });
+
+        if let Some(previous) = &self.view {
+            for (name, service) in &previous.services {
+                for endpoint in &service.endpoints {
+                    let task = endpoint.task;
+                    if !self.appeared.contains_key(&task) {
+                        self.departed.push_back(DepartedTask {
+                            task,
+                            service: name.clone(),
+                            appeared: before.get(&task).copied().unwrap_or(UNKNOWN),
+                            expires_at: now + service.drain + RETENTION,
+                        });
+                    }
                 }
             }
         }
+
         let appeared = &mut self.appeared;
-        self.left.retain(|left| match appeared.get_mut(&left.task) {
+        self.departed.retain(|departed| match appeared.get_mut(&departed.task) {
             // The task is back, and clients may still have its address cached.
             Some(epoch) => {
-                *epoch = left.appeared;
+                *epoch = departed.appeared;
                 false
             }
-            None => left.forgotten_at > now,
+            None => departed.expires_at > now,
         });
+
         self.view = Some(view.clone());
     }
 
@@ -81,12 +87,13 @@ impl Tasks {
         is_busy: impl Fn(&ServiceName, TaskId) -> bool,
         last_named: impl Fn(&ServiceName) -> u64,
     ) -> Vec<TaskId> {
-        let is_drained = |left: &&Left| {
-            left.appeared > last_named(&left.service) && !is_busy(&left.service, left.task)
+        let is_drained = |departed: &&DepartedTask| {
+            departed.appeared > last_named(&departed.service)
+                && !is_busy(&departed.service, departed.task)
         };
         // Prefer the newest: the oldest have already been reported.
-        let newest = self.left.iter().rev().filter(is_drained).take(REPORTED_MAX);
-        let mut tasks: Vec<_> = newest.map(|left| left.task).collect();
+        let newest = self.departed.iter().rev().filter(is_drained).take(REPORTED_MAX);
+        let mut tasks: Vec<_> = newest.map(|departed| departed.task).collect();
         tasks.sort_unstable();
         tasks
     }
@@ -169,8 +176,8 @@ mod tests {
         let drained = tasks.drained(|_, _| false, |_| 0);
         assert_eq!(drained, (5..many).map(TaskId).collect::<Vec<_>>(), "the newest");
         tasks.update(&view(4, []), now + Duration::from_secs(69));
-        assert_eq!(tasks.left.len(), REPORTED_MAX + 5);
+        assert_eq!(tasks.departed.len(), REPORTED_MAX + 5);
         tasks.update(&view(5, []), now + Duration::from_secs(70));
-        assert!(tasks.left.is_empty());
+        assert!(tasks.departed.is_empty());
     }
 }

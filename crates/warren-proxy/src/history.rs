@@ -29,7 +29,10 @@ impl Histories {
 
     /// Closes the current cell for every service, and drops services that are no longer in the traffic data.
     pub(crate) fn end_cell(&mut self, view: &TrafficView) {
-        self.0.values_mut().for_each(Recorder::end_cell);
+        for recorder in self.0.values_mut() {
+            recorder.end_cell();
+        }
+
         let is_used = |service: &ServiceName, recorder: &mut Recorder| {
             view.services.contains_key(service) && recorder.size() > 0
         };
@@ -46,7 +49,11 @@ impl Histories {
     fn limit(&mut self, size_max: usize) {
         let sizes = self.0.iter().map(|(service, recorder)| (recorder.size(), service));
         let total: usize = sizes.clone().map(|(size, _)| size).sum();
-        let largest = sizes.max().filter(|_| total > size_max).map(|(_, service)| service.clone());
+        if total <= size_max {
+            return;
+        }
+
+        let largest = sizes.max().map(|(_, service)| service.clone());
         if let Some(service) = largest {
             tracing::debug!(%service, "too many requests to remember all services");
             self.0.remove(&service);

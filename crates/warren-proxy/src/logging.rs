@@ -31,9 +31,11 @@ impl Logging {
             // Reporting those would panic if stderr is a broken pipe.
             .log_internal_errors(false)
             .with_ansi(self.colors);
-        let started = match self.json {
-            true => builder.json().flatten_event(true).with_ansi(false).try_init(),
-            false => builder.fmt_fields(fields()).try_init(),
+
+        let started = if self.json {
+            builder.json().flatten_event(true).with_ansi(false).try_init()
+        } else {
+            builder.fmt_fields(fields()).try_init()
         };
         started.map_err(|error| error.to_string())
     }
@@ -42,7 +44,7 @@ impl Logging {
 /// Formats fields as `name=value`. Values can come from users and other machines, so non-printing characters are
 /// escaped to prevent log injection.
 fn fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync + 'static {
-    let one = debug_fn(|writer, field, value| {
+    let format_field = debug_fn(|writer, field, value| {
         let value = format!("{value:?}");
         let value = safe_text::line(&value);
         match field.name() {
@@ -50,7 +52,7 @@ fn fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync + 'static {
             name => write!(writer, "{name}={value}"),
         }
     });
-    one.delimited(" ")
+    format_field.delimited(" ")
 }
 
 #[cfg(test)]

@@ -102,6 +102,7 @@ pub(crate) fn page(
     for metric in ALL {
         let MetricDescriptor { name, kind, help, .. } = metric;
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+
         match *name {
             "warren_client_connections" => {
                 let _ = writeln!(text, "{name} {connections}");
@@ -109,36 +110,42 @@ pub(crate) fn page(
             "warren_mirrored_requests_total" => write_mirrored(&mut text, name, mirrored),
             "warren_requests_refused_total" => write_refused(&mut text, name, refused),
             "warren_traffic_weight" => write_weights(&mut text, name, view),
-            _ if metric.labels.contains(&"route") => {
-                for ((service, route), usage) in routes {
-                    if text.len() > PAGE_BYTES_MAX {
-                        break;
-                    }
-                    // Paths may contain backslashes.
-                    let route = route.replace('\\', "\\\\");
-                    let labels = format!("service=\"{service}\",route=\"{route}\"");
-                    write_usage(&mut text, name, &labels, usage);
-                }
-            }
-            _ => {
-                for ((service, revision), usage) in &totals.revisions {
-                    if text.len() > PAGE_BYTES_MAX {
-                        break;
-                    }
-                    let labels = format!("service=\"{service}\",version=\"{revision}\"");
-                    write_usage(&mut text, name, &labels, usage);
-                }
-            }
+            _ if metric.labels.contains(&"route") => write_routes(&mut text, name, routes),
+            _ => write_revisions(&mut text, name, totals),
         }
         text.push('\n');
     }
     text
 }
 
+fn write_routes(text: &mut String, name: &str, routes: &RouteUsage) {
+    for ((service, route), usage) in routes {
+        if text.len() > PAGE_BYTES_MAX {
+            break;
+        }
+
+        // Paths may contain backslashes.
+        let route = route.replace('\\', "\\\\");
+        let labels = format!("service=\"{service}\",route=\"{route}\"");
+        write_usage(text, name, &labels, usage);
+    }
+}
+
+fn write_revisions(text: &mut String, name: &str, totals: &Totals) {
+    for ((service, revision), usage) in &totals.revisions {
+        if text.len() > PAGE_BYTES_MAX {
+            break;
+        }
+
+        let labels = format!("service=\"{service}\",version=\"{revision}\"");
+        write_usage(text, name, &labels, usage);
+    }
+}
+
 fn write_mirrored(text: &mut String, name: &str, mirrored: &BTreeMap<ServiceName, Mirrored>) {
     for (service, Mirrored { answered, failed, dropped }) in mirrored {
-        for (outcome, count) in [("completed", answered), ("failed", failed), ("dropped", dropped)]
-        {
+        let outcomes = [("completed", answered), ("failed", failed), ("dropped", dropped)];
+        for (outcome, count) in outcomes {
             let labels = format!("service=\"{service}\",outcome=\"{outcome}\"");
             let _ = writeln!(text, "{name}{{{labels}}} {count}");
         }
@@ -203,6 +210,7 @@ fn write_histogram(text: &mut String, name: &str, labels: &str, durations: &Dura
         let count = count(Duration::from_secs_f64(seconds));
         let _ = writeln!(text, "{name}_bucket{{{labels},le=\"{seconds}\"}} {count}");
     }
+
     let all: u64 = durations.buckets().sum();
     let _ = writeln!(text, "{name}_bucket{{{labels},le=\"+Inf\"}} {all}");
     let _ = writeln!(text, "{name}_sum{{{labels}}} {sum}\n{name}_count{{{labels}}} {all}");

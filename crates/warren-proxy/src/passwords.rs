@@ -58,42 +58,61 @@ impl Default for Verifier {
     }
 }
 
+/// The result of checking a password.
+pub(crate) enum Verification {
+    Accepted,
+    Rejected,
+    /// The password wasn't checked, because its turn didn't come in time.
+    Busy,
+}
+
 impl Verifier {
-    /// Whether the value of an `Authorization` header names a user and their password. `None` if there was no turn in
-    /// time.
+    /// Checks whether the value of an `Authorization` header names a user and their password.
     pub(crate) async fn verify(
         &self,
         users: &Users,
         header: &[u8],
         client: IpAddr,
-    ) -> Option<bool> {
-        let Some((name, password)) = credentials(header) else { return Some(false) };
+    ) -> Verification {
+        let Some((name, password)) = credentials(header) else { return Verification::Rejected };
         let user = users.0.get(&name);
         // An unknown user costs as much as a known one, so that timing doesn't reveal names.
-        let Some(hash) = user.or_else(|| users.0.values().next()).map(|user| user.hash.clone())
-        else {
-            return Some(false);
+        let Some(user_or_decoy) = user.or_else(|| users.0.values().next()) else {
+            return Verification::Rejected;
         };
-        let digest =
-            Some(Sha256::new().chain_update(&hash).chain_update(&password).finalize().into());
-        let is_verified = || user.is_some_and(|user| *lock(&user.verified) == digest);
+        let hash = user_or_decoy.hash.clone();
+
+        let digest: [u8; 32] =
+            Sha256::new().chain_update(&hash).chain_update(&password).finalize().into();
+        let is_verified = || user.is_some_and(|user| *lock(&user.verified) == Some(digest));
         if is_verified() {
-            return Some(true);
+            return Verification::Accepted;
         }
-        let turns = async {
-            let own = self.queue_of(client).acquire_owned().await.ok()?;
-            Some((own, Arc::clone(&self.turn).acquire_owned().await.ok()?))
+
+        let acquire = async {
+            let client_permit = self.queue_of(client).acquire_owned().await.ok()?;
+            let shared_permit = Arc::clone(&self.turn).acquire_owned().await.ok()?;
+            Some((client_permit, shared_permit))
         };
-        let turns = timeout(QUEUE_TIMEOUT, turns).await.ok()??;
+        let Ok(Some(permits)) = timeout(QUEUE_TIMEOUT, acquire).await else {
+            return Verification::Busy;
+        };
         // A browser sends many requests with the same password at once.
         if is_verified() {
-            return Some(true);
+            return Verification::Accepted;
         }
-        // The turn ends with the work, even if the client hangs up before that.
-        let hashed = tokio::task::spawn_blocking(move || (bcrypt::verify(password, &hash), turns));
-        let (matches, _turns) = hashed.await.ok()?;
-        let user = user.filter(|_| matches.unwrap_or(false));
-        Some(user.inspect(|user| *lock(&user.verified) = digest).is_some())
+
+        // The permits are held until the work is done, even if the client hangs up before that.
+        let hashed =
+            tokio::task::spawn_blocking(move || (bcrypt::verify(password, &hash), permits));
+        let Ok((matches, _permits)) = hashed.await else { return Verification::Busy };
+        match (user, matches) {
+            (Some(user), Ok(true)) => {
+                *lock(&user.verified) = Some(digest);
+                Verification::Accepted
+            }
+            _ => Verification::Rejected,
+        }
     }
 
     fn queue_of(&self, client: IpAddr) -> Arc<Semaphore> {
@@ -102,6 +121,7 @@ impl Verifier {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64).into(),
             IpAddr::V4(_) => client,
         };
+
         let mut clients = lock(&self.clients);
         if clients.len() == clients.capacity() {
             clients.retain(|_, queue| Arc::strong_count(queue) > 1);
@@ -112,12 +132,15 @@ impl Verifier {
 
 fn credentials(header: &[u8]) -> Option<(String, Vec<u8>)> {
     let (scheme, encoded) = header.split_at_checked("Basic ".len())?;
-    let decoded = scheme
-        .eq_ignore_ascii_case(b"Basic ")
-        .then(|| BASE64_STANDARD.decode(encoded.trim_ascii()))?
-        .ok()?;
+    if !scheme.eq_ignore_ascii_case(b"Basic ") {
+        return None;
+    }
+
+    let decoded = BASE64_STANDARD.decode(encoded.trim_ascii()).ok()?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
-    Some((String::from_utf8(decoded[..colon].to_vec()).ok()?, decoded[colon + 1..].to_vec()))
+    let name = String::from_utf8(decoded[..colon].to_vec()).ok()?;
+    let password = decoded[colon + 1..].to_vec();
+    Some((name, password))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -31,10 +31,22 @@ const OK: &str = "ok";
 pub(crate) struct Problems {
     /// The counters of the last report. A service's refusals have no task.
     counted: BTreeMap<(ServiceName, Option<TaskId>, &'static str), u64>,
-    recent: BTreeMap<ServiceName, VecDeque<(Instant, Outcomes)>>,
+    recent: BTreeMap<ServiceName, VecDeque<Sample>>,
     shed: u64,
-    /// When the proxy last shed a connection, and which client it belonged to.
-    overloaded: Option<(Instant, IpAddr)>,
+    overloaded: Option<Overload>,
+}
+
+/// A service's requests between two reports.
+struct Sample {
+    at: Instant,
+    outcomes: Outcomes,
+}
+
+/// When the proxy last shed a connection, and which client it belonged to.
+#[derive(Clone, Copy)]
+struct Overload {
+    at: Instant,
+    client: IpAddr,
 }
 
 impl Problems {
@@ -42,10 +54,13 @@ impl Problems {
     /// avoid exact figures so that they rarely change.
     pub(crate) fn update(&mut self, report: &Report, now: Instant) -> Vec<String> {
         self.count(report, now);
-        if report.shed > std::mem::replace(&mut self.shed, report.shed) {
-            self.overloaded = report.heaviest.map(|client| (now, client));
+        if report.shed > self.shed {
+            self.overloaded = report.heaviest.map(|client| Overload { at: now, client });
         }
-        let overloaded = self.overloaded.filter(|(at, _)| now - *at < WINDOW).map(|(_, client)| {
+        self.shed = report.shed;
+
+        let overload = self.overloaded.filter(|overload| now - overload.at < WINDOW);
+        let overloaded = overload.map(|Overload { client, .. }| {
             format!(
                 "the proxy is overloaded, and closes connections of its heaviest client, {client}"
             )
@@ -58,33 +73,44 @@ impl Problems {
                 )
             })
         });
+
         overloaded.into_iter().chain(failing).chain(ejected).take(PROBLEMS_MAX).collect()
     }
 
     fn count(&mut self, report: &Report, now: Instant) {
         let before = std::mem::take(&mut self.counted);
-        let mut news: BTreeMap<&ServiceName, Outcomes> = BTreeMap::new();
-        let refused =
-            report.refused.iter().map(|((service, why), count)| (service, None, *why, *count));
-        let tried = report.services.iter().flat_map(|(service, tasks)| {
-            tasks.iter().flat_map(move |(id, task)| {
-                let outcomes = OUTCOMES.iter().zip(task.usage.outcomes);
-                outcomes.map(move |((label, _), count)| (service, Some(*id), *label, count))
-            })
-        });
-        for (service, task, label, count) in refused.chain(tried).filter(|one| one.3 > 0) {
-            let key = (service.clone(), task, label);
-            let new = count.saturating_sub(before.get(&key).copied().unwrap_or_default());
-            self.counted.insert(key, count);
-            if let Some(label) = class(label).filter(|_| new > 0) {
-                *news.entry(service).or_default().entry(label).or_default() += new;
+        let mut deltas: BTreeMap<ServiceName, Outcomes> = BTreeMap::new();
+        let mut add =
+            |service: &ServiceName, task: Option<TaskId>, label: &'static str, count: u64| {
+                if count == 0 {
+                    return;
+                }
+                let key = (service.clone(), task, label);
+                let delta = count.saturating_sub(before.get(&key).copied().unwrap_or_default());
+                self.counted.insert(key, count);
+                if delta > 0
+                    && let Some(label) = class(label)
+                {
+                    *deltas.entry(service.clone()).or_default().entry(label).or_default() += delta;
+                }
+            };
+
+        for (&(ref service, reason), &count) in &report.refused {
+            add(service, None, reason, count);
+        }
+        for (service, tasks) in &report.services {
+            for (id, task) in tasks {
+                for ((label, _), count) in OUTCOMES.into_iter().zip(task.usage.outcomes) {
+                    add(service, Some(*id), label, count);
+                }
             }
         }
-        for (service, outcomes) in news {
-            self.recent.entry(service.clone()).or_default().push_back((now, outcomes));
+
+        for (service, outcomes) in deltas {
+            self.recent.entry(service).or_default().push_back(Sample { at: now, outcomes });
         }
         self.recent.retain(|_, recent| {
-            recent.retain(|(at, _)| now - *at < WINDOW);
+            recent.retain(|sample| now - sample.at < WINDOW);
             !recent.is_empty()
         });
     }
@@ -104,23 +130,29 @@ fn class(label: &'static str) -> Option<&'static str> {
     }
 }
 
-fn failing(service: &ServiceName, recent: &VecDeque<(Instant, Outcomes)>) -> Option<String> {
-    let clean = recent.iter().rev().take_while(|(_, one)| one.keys().eq([&OK]));
-    let since_failure: u64 = clean.map(|(_, one)| one[OK]).sum();
+fn failing(service: &ServiceName, recent: &VecDeque<Sample>) -> Option<String> {
+    let clean = recent.iter().rev().take_while(|sample| sample.outcomes.keys().eq([&OK]));
+    let since_failure: u64 = clean.map(|sample| sample.outcomes[OK]).sum();
+
     let mut sums = Outcomes::new();
-    for (label, count) in recent.iter().flat_map(|(_, outcomes)| outcomes) {
+    for (label, count) in recent.iter().flat_map(|sample| &sample.outcomes) {
         *sums.entry(label).or_default() += count;
     }
     let handled = sums.remove(OK).unwrap_or_default();
     let failed: u64 = sums.values().sum();
     let (mostly, _) = sums.into_iter().max_by_key(|(_, count)| *count)?;
-    let percent = (failed * 10 + (failed + handled) / 2) / (failed + handled) * 10;
-    (failed >= FAILURES_MIN && percent >= PERCENT_MIN && since_failure < RECOVERED_AFTER).then(|| {
-        format!(
-            "service {service}: about {percent}% of its requests failed in the last minute, mostly with `{mostly}`; \
-             see `warren service logs {service}`"
-        )
-    })
+
+    // Rounded to the nearest 10%.
+    let total = failed + handled;
+    let percent = (failed * 10 + total / 2) / total * 10;
+    if failed < FAILURES_MIN || percent < PERCENT_MIN || since_failure >= RECOVERED_AFTER {
+        return None;
+    }
+
+    Some(format!(
+        "service {service}: about {percent}% of its requests failed in the last minute, \
+         mostly with `{mostly}`; see `warren service logs {service}`"
+    ))
 }
 
 #[cfg(test)]

@@ -129,8 +129,9 @@ fn forbid_files() -> Result<RulesetStatus, RulesetError> {
 /// attacker could live on in a child process after the node kills this one, or read the traffic of others.
 fn forbid_syscalls() -> Result<(), seccompiler::Error> {
     let thread = libc::CLONE_THREAD as u64;
-    let (flags, is_thread) = (SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(thread));
-    let is_process = SeccompCondition::new(0, flags, is_thread, 0)?;
+    let thread_flag = SeccompCmpOp::MaskedEq(thread);
+    let is_process = SeccompCondition::new(0, SeccompCmpArgLen::Dword, thread_flag, 0)?;
+
     let mut calls: BTreeMap<_, _> = FORKS.iter().map(|call| (*call, Vec::new())).collect();
     calls.insert(libc::SYS_clone, vec![SeccompRule::new(vec![is_process])?]);
     calls.extend(OTHER_SOCKET_CALLS.iter().map(|call| (*call, Vec::new())));

@@ -33,7 +33,7 @@ pub(crate) struct Reports {
     counted_at: Instant,
     problems: Problems,
     /// The problems last reported to the node process, or `None` if it hasn't been told yet.
-    told: Option<Vec<String>>,
+    reported_problems: Option<Vec<String>>,
 }
 
 impl Reports {
@@ -49,7 +49,7 @@ impl Reports {
             wanted: BTreeMap::new(),
             counted_at: now,
             problems: Problems::default(),
-            told: Some(Vec::new()),
+            reported_problems: Some(Vec::new()),
         }
     }
 
@@ -67,7 +67,10 @@ impl Reports {
     /// Resets for a new node process, which hasn't asked for any counts yet.
     pub(crate) fn reconnected(&mut self) {
         self.wanted.clear();
-        self.told = self.told.take().filter(Vec::is_empty);
+        // It knows of no problems yet, so any current ones must be reported again.
+        if self.reported_problems.as_ref().is_some_and(|problems| !problems.is_empty()) {
+            self.reported_problems = None;
+        }
     }
 
     /// Sets the services to report on. Returns a history message for each one whose number is new, and not 0.
@@ -82,21 +85,26 @@ impl Reports {
             let problem = format!("more than {SERVICES_MAX} services");
             return Err(FieldError::new("count_requests.services", problem));
         }
+
         let mut names = BTreeMap::new();
         for (name, number) in &wanted.services {
             names.insert(text::<ServiceName>("count_requests.services", name)?, *number);
         }
-        let asked = names.iter().filter(|&(it, new)| *new != 0 && self.wanted.get(it) != Some(new));
-        let histories = asked.map(|(service, _)| {
+
+        let mut histories = Vec::new();
+        for (service, number) in &names {
+            if *number == 0 || self.wanted.get(service) == Some(number) {
+                continue;
+            }
             let history = self.totals.history(service, &self.view);
-            Message::Counts(internal::RequestCounts {
+            histories.push(Message::Counts(internal::RequestCounts {
                 service: service.to_string(),
                 span_ms: 1,
                 history: Some(history.map(request_counts::render_history).unwrap_or_default()),
                 ..internal::RequestCounts::default()
-            })
-        });
-        let histories = histories.collect();
+            }));
+        }
+
         self.wanted = names;
         Ok(histories)
     }
@@ -120,8 +128,12 @@ impl Reports {
     /// Reports the current problems, if they have changed.
     pub(crate) fn problems(&mut self, report: &Report, now: Instant) -> Option<Message> {
         let texts = self.problems.update(report, now);
-        let is_new = self.told.replace(texts.clone()).as_ref() != Some(&texts);
-        is_new.then_some(Message::Problems(internal::DataPlaneProblems { texts }))
+        if self.reported_problems.as_ref() == Some(&texts) {
+            return None;
+        }
+
+        self.reported_problems = Some(texts.clone());
+        Some(Message::Problems(internal::DataPlaneProblems { texts }))
     }
 
     /// Reports the requests since the last call, for each wanted service that had some. If none had, there's an empty
@@ -132,15 +144,21 @@ impl Reports {
         endpoints: Endpoints,
         now: Instant,
     ) -> Vec<Message> {
-        let span = now.saturating_duration_since(std::mem::replace(&mut self.counted_at, now));
+        let span = now.saturating_duration_since(self.counted_at);
         let span_ms = u32::try_from(millis(span)).unwrap_or(u32::MAX);
+        self.counted_at = now;
+
         (self.connections, self.mirrored) = (report.connections, report.mirrored);
         (self.routes, self.refused) = (report.routes, report.refused);
-        let mut news = self.totals.update(report.services, endpoints, &self.view, &self.wanted);
-        if let Some(service) = self.wanted.keys().next().filter(|_| news.is_empty()) {
-            news.insert(service.clone(), Vec::new());
+
+        let mut deltas = self.totals.update(report.services, endpoints, &self.view, &self.wanted);
+        if deltas.is_empty()
+            && let Some(service) = self.wanted.keys().next()
+        {
+            deltas.insert(service.clone(), Vec::new());
         }
-        let messages = news.into_iter().flat_map(|(service, tasks)| {
+
+        let messages = deltas.into_iter().flat_map(|(service, tasks)| {
             let traffic = self.view.services.get(&service);
             request_counts::split(internal::RequestCounts {
                 split_epoch: traffic.map_or(0, |traffic| traffic.split_epoch),
@@ -155,8 +173,14 @@ impl Reports {
 
     /// The metrics of published ports, in the Prometheus text format.
     pub(crate) fn metrics(&self) -> String {
-        let (totals, routes, view) = (&self.totals, &self.routes, &self.view);
-        metrics::page(totals, routes, self.connections, &self.mirrored, &self.refused, view)
+        metrics::page(
+            &self.totals,
+            &self.routes,
+            self.connections,
+            &self.mirrored,
+            &self.refused,
+            &self.view,
+        )
     }
 }
 
@@ -222,8 +246,8 @@ mod tests {
         assert_eq!(asked_with(&mut reports, 9), [5, 2, 0]);
         assert_eq!(asked(&mut reports), [5, 2, 0], "a rollout starts while somebody watches");
         assert_eq!(asked(&mut reports), [0_u32; 0], "it has been sent");
-        let news = reports.counted(report(1, 10), Endpoints::default(), now);
-        let [Message::Counts(counts)] = &news[..] else { panic!("{news:?}") };
+        let deltas = reports.counted(report(1, 10), Endpoints::default(), now);
+        let [Message::Counts(counts)] = &deltas[..] else { panic!("{deltas:?}") };
         assert_eq!(counts.tasks[0].outcomes[0], 3, "no request is in both");
 
         let another_leader = |reports: &mut Reports| {

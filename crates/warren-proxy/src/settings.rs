@@ -32,13 +32,23 @@ impl Settings {
             let problem = format!("longer than {PROGRAM_BYTES_MAX} bytes");
             return Err(FieldError::new("settings.program", problem));
         }
+
         let dns = settings.dns.unwrap_or_default();
         let workers = usize::try_from(dns.workers).ok().filter(|workers| *workers <= WORKERS_MAX);
         let workers = workers.and_then(NonZeroUsize::new).ok_or_else(|| {
             FieldError::new("settings.dns.workers", format!("not a number from 1 to {WORKERS_MAX}"))
         })?;
-        let upstreams = dns.upstreams.iter();
-        let networks = dns.local_networks.iter();
+        let upstreams = dns
+            .upstreams
+            .iter()
+            .map(|address| text("settings.dns.upstreams", address))
+            .collect::<Result<_, _>>()?;
+        let local = dns
+            .local_networks
+            .iter()
+            .map(|network| text("settings.dns.local_networks", network))
+            .collect::<Result<_, _>>()?;
+
         Ok(Self {
             node: NodeId(settings.node_id),
             program: settings.program,
@@ -48,13 +58,9 @@ impl Settings {
                 colors: settings.log_colors,
             },
             dns: Options {
-                upstreams: upstreams
-                    .map(|address| text("settings.dns.upstreams", address))
-                    .collect::<Result<_, _>>()?,
+                upstreams,
                 workers,
-                local: networks
-                    .map(|network| text("settings.dns.local_networks", network))
-                    .collect::<Result<_, _>>()?,
+                local,
                 foreign_answers_per_second: dns.foreign_answers_per_second,
             },
         })

@@ -12,9 +12,9 @@ use warren_wire::internal::DataPlaneSocket;
 
 /// The sockets that the data plane serves.
 #[derive(Default)]
-pub(crate) struct Sockets(BTreeMap<SocketName, Open>);
+pub(crate) struct Sockets(BTreeMap<SocketName, OpenSocket>);
 
-struct Open {
+struct OpenSocket {
     copy: Arc<OwnedFd>,
     /// Serves a published port or routes until dropped. `None` for DNS, whose server tracks its own sockets.
     _serving: Option<Serving>,
@@ -36,25 +36,28 @@ impl Sockets {
             let problem = format!("{} names came with {} sockets", names.len(), sockets.len());
             return Err(FieldError::new("sockets.add", problem));
         }
-        let refuse = |address: &dyn Display, problem: &dyn Display| {
+        let invalid = |address: &dyn Display, problem: &dyn Display| {
             FieldError::new("sockets.add", format!("{address}: {problem}"))
         };
-        let mut of_dns: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (said, socket) in names.iter().zip(sockets) {
-            let name = SocketName::of(said, &socket)
-                .ok_or_else(|| refuse(&said.address, &"not the named socket"))?;
+
+        // The DNS server takes all sockets of an address at once.
+        let mut dns_sockets: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (wire_name, socket) in names.iter().zip(sockets) {
+            let name = SocketName::of(wire_name, &socket)
+                .ok_or_else(|| invalid(&wire_name.address, &"not the named socket"))?;
             if self.0.contains_key(&name) {
                 continue;
             }
             if name.is_dns() {
-                of_dns.entry(name.address).or_default().push((name, socket));
+                dns_sockets.entry(name.address).or_default().push((name, socket));
             } else {
                 let open = serve_published(name, socket, threads);
-                self.0.insert(name, open.map_err(|error| refuse(&name.address, &error))?);
+                self.0.insert(name, open.map_err(|error| invalid(&name.address, &error))?);
             }
         }
-        for (address, sockets) in of_dns {
-            self.serve_dns(sockets, dns).map_err(|error| refuse(&address, &error))?;
+
+        for (address, sockets) in dns_sockets {
+            self.serve_dns(sockets, dns).map_err(|error| invalid(&address, &error))?;
         }
         Ok(())
     }
@@ -67,7 +70,8 @@ impl Sockets {
     ) -> io::Result<()> {
         let mut copies = Vec::with_capacity(sockets.len());
         for (name, socket) in &sockets {
-            copies.push((*name, Open { copy: Arc::new(socket.try_clone()?), _serving: None }));
+            copies
+                .push((*name, OpenSocket { copy: Arc::new(socket.try_clone()?), _serving: None }));
         }
         dns.add(warren_dns::Sockets::from_fds(sockets.into_iter().map(|(_, socket)| socket))?)?;
         self.0.extend(copies);
@@ -83,8 +87,8 @@ impl Sockets {
         names: &[DataPlaneSocket],
         dns: &mut warren_dns::Server,
     ) -> Result<(), FieldError> {
-        for said in names {
-            let name = SocketName::parse(said)
+        for wire_name in names {
+            let name = SocketName::parse(wire_name)
                 .ok_or_else(|| FieldError::new("sockets.close", "not the name of a socket"))?;
             if name.is_dns() {
                 dns.remove(name.address);
@@ -98,7 +102,9 @@ impl Sockets {
 
     /// Closes all sockets.
     pub(crate) fn close_all(&mut self, dns: &mut warren_dns::Server) {
-        self.0.keys().filter(|name| name.is_dns()).for_each(|name| dns.remove(name.address));
+        for name in self.0.keys().filter(|name| name.is_dns()) {
+            dns.remove(name.address);
+        }
         self.0.clear();
     }
 
@@ -108,11 +114,11 @@ impl Sockets {
     }
 }
 
-fn serve_published(name: SocketName, socket: OwnedFd, threads: &Threads) -> io::Result<Open> {
+fn serve_published(name: SocketName, socket: OwnedFd, threads: &Threads) -> io::Result<OpenSocket> {
     let copy = Arc::new(socket.try_clone()?);
     let serving = match name.protocol {
         Protocol::Tcp => threads.serve_tcp(socket.into(), name.address, name.purpose)?,
         Protocol::Udp => threads.serve_udp(socket.into())?,
     };
-    Ok(Open { copy, _serving: Some(serving) })
+    Ok(OpenSocket { copy, _serving: Some(serving) })
 }

@@ -58,7 +58,7 @@ impl TrafficData {
     /// Sets the node's ID, which changes when it joins a cluster.
     pub(crate) fn set_node(&mut self, node: NodeId) {
         if std::mem::replace(&mut self.node, node) != node {
-            self.route(&self.views.borrow());
+            self.update_routes(&self.views.borrow());
         }
     }
 
@@ -67,24 +67,27 @@ impl TrafficData {
     /// # Errors
     /// The part can't be decoded, or the result doesn't match the node process's digest.
     pub(crate) fn add_part(&mut self, part: &[u8]) -> Result<(), FieldError> {
-        let mut news = traffic::decode(part)?;
-        if std::mem::take(&mut self.needs_full) && !news.full {
+        let mut update = traffic::decode(part)?;
+        if std::mem::take(&mut self.needs_full) && !update.full {
             return Err(FieldError::new("traffic.full", "the first data must be complete"));
         }
-        let known = || TrafficView::clone(&self.views.borrow());
-        let mut view = self.incomplete.take().unwrap_or_else(known);
-        let (more, digest) = (news.more, std::mem::take(&mut news.digest));
-        traffic::merge_into(&mut view, news)?;
+
+        let current = || TrafficView::clone(&self.views.borrow());
+        let mut view = self.incomplete.take().unwrap_or_else(current);
+        let (more, digest) = (update.more, std::mem::take(&mut update.digest));
+        traffic::merge_into(&mut view, update)?;
         if more {
             self.incomplete = Some(view);
             return Ok(());
         }
+
         // A node process of another version may have traffic fields that this one doesn't know, so it omits the digest.
         if !digest.is_empty() && digest != view.digest() {
             return Err(FieldError::new("traffic.digest", "not that of the resulting data"));
         }
+
         // The threads get it first, so `track_applied` only waits for them after DNS has acknowledged the view.
-        self.route(&view);
+        self.update_routes(&view);
         self.views.send_replace(Arc::new(view));
         Ok(())
     }
@@ -93,7 +96,7 @@ impl TrafficData {
     pub(crate) fn set_readiness(&mut self, readiness: &internal::Readiness) {
         let unready = readiness.unready.iter().map(|task| (TaskId(*task), false));
         self.readiness.send_replace(Arc::new(unready.collect()));
-        self.route(&self.views.borrow());
+        self.update_routes(&self.views.borrow());
     }
 
     /// Sets how long the traffic data is valid.
@@ -110,7 +113,7 @@ impl TrafficData {
         Ok(())
     }
 
-    fn route(&self, view: &TrafficView) {
+    fn update_routes(&self, view: &TrafficView) {
         let unready: BTreeSet<TaskId> = self.readiness.borrow().keys().copied().collect();
         let routes = |view: &TrafficView| Routes::new(view, self.node, &unready);
         self.routing.store(routes(view), routes(&view.cut_off()));

@@ -34,9 +34,9 @@ const PACKET_BYTES_MAX: usize = 64 << 10;
 /// The listen backlog. Only the node process connects.
 const BACKLOG: i32 = 8;
 /// Delay before retrying a connect when the backlog is full.
-const CONNECT_PAUSE: Duration = Duration::from_millis(20);
+const CONNECT_BACKOFF: Duration = Duration::from_millis(20);
 /// Backoff after a failed accept, which means the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The first byte of the last packet of a message.
 const LAST: u8 = 0;
@@ -75,7 +75,7 @@ impl Channel {
             if error != rustix::io::Errno::AGAIN {
                 return Err(error.into());
             }
-            tokio::time::sleep(CONNECT_PAUSE).await;
+            tokio::time::sleep(CONNECT_BACKOFF).await;
         }
         Self::from_fd(socket)
     }
@@ -119,16 +119,21 @@ impl Channel {
             let sizes = format!("{} bytes and {} sockets", message.len(), sockets.len());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, sizes + " are too many"));
         }
+
+        // The flag stays set if this future is dropped, or fails, before the last packet.
         let mut torn = self.torn.lock().await;
-        if std::mem::replace(&mut *torn, true) {
+        if *torn {
             let problem = "an earlier message was sent only in part";
             return Err(io::Error::new(io::ErrorKind::BrokenPipe, problem));
         }
-        let (mut rest, mut sockets) = (message.as_slice(), sockets);
+        *torn = true;
+
+        let mut rest = message.as_slice();
+        let mut sockets = sockets;
         loop {
             let (part, more) = rest.split_at(rest.len().min(PACKET_BYTES_MAX));
-            let first = if more.is_empty() { LAST } else { MORE };
-            let send = || send_packet(&self.socket, first, part, sockets);
+            let marker = if more.is_empty() { LAST } else { MORE };
+            let send = || send_packet(&self.socket, marker, part, sockets);
             self.socket.async_io(Interest::WRITABLE, send).await?;
             if more.is_empty() {
                 break;
@@ -136,6 +141,7 @@ impl Channel {
             rest = more;
             sockets = &[];
         }
+
         *torn = false;
         Ok(())
     }
@@ -151,9 +157,10 @@ impl Channel {
             let receive = || receive_packet(&self.socket, packet);
             let (length, sockets) = self.socket.async_io(Interest::READABLE, receive).await?;
             if length == 0 {
-                let is_between = incoming.message.is_empty() && sockets.is_empty();
-                return if is_between { Ok(None) } else { Err(invalid("half a message")) };
+                let is_at_boundary = incoming.message.is_empty() && sockets.is_empty();
+                return if is_at_boundary { Ok(None) } else { Err(invalid("half a message")) };
             }
+
             if incoming.add(length, sockets)? {
                 let message = std::mem::take(&mut incoming.message);
                 let message = M::decode(message.as_slice()).map_err(|e| invalid(&e.to_string()))?;
@@ -166,9 +173,9 @@ impl Channel {
 impl Incoming {
     /// Adds the packet in the buffer to the message. Returns whether the message is complete.
     fn add(&mut self, length: usize, sockets: Vec<OwnedFd>) -> io::Result<bool> {
-        let (first, part) = (self.packet[0], &self.packet[1..length]);
+        let (marker, part) = (self.packet[0], &self.packet[1..length]);
         let is_first = self.message.is_empty();
-        match first {
+        match marker {
             LAST => {}
             MORE if !part.is_empty() => {}
             _ => return Err(invalid("a packet that is not part of a message")),
@@ -179,9 +186,10 @@ impl Incoming {
         if self.message.len() + part.len() > MESSAGE_BYTES_MAX {
             return Err(invalid("a message that is too long"));
         }
+
         self.message.extend_from_slice(part);
         self.sockets.extend(sockets);
-        Ok(first == LAST)
+        Ok(marker == LAST)
     }
 }
 
@@ -191,7 +199,7 @@ fn invalid(what: &str) -> io::Error {
 
 fn send_packet(
     socket: &UnixStream,
-    first: u8,
+    marker: u8,
     part: &[u8],
     sockets: &[BorrowedFd<'_>],
 ) -> io::Result<()> {
@@ -200,8 +208,9 @@ fn send_packet(
     if !sockets.is_empty() {
         control.push(SendAncillaryMessage::ScmRights(sockets));
     }
-    let first = [first];
-    let packet = [IoSlice::new(&first), IoSlice::new(part)];
+
+    let marker = [marker];
+    let packet = [IoSlice::new(&marker), IoSlice::new(part)];
     rustix::net::sendmsg(socket, &packet, &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }
@@ -212,12 +221,14 @@ fn receive_packet(socket: &UnixStream, packet: &mut [u8]) -> io::Result<(usize, 
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let buffers = &mut [IoSliceMut::new(packet)];
     let received = rustix::net::recvmsg(socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+
     let mut sockets = Vec::new();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(rights) = message {
             sockets.extend(rights);
         }
     }
+
     if received.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) {
         return Err(invalid("a packet that is too long, or too many sockets"));
     }
@@ -266,17 +277,17 @@ impl Listener {
 
     /// Waits for a connection from root or from this process's own user, closing all others.
     pub async fn accept(&self) -> Channel {
-        let own = rustix::process::geteuid().as_raw();
+        let own_uid = rustix::process::geteuid().as_raw();
         loop {
             let accepted = self.0.accept().await;
             match accepted.and_then(|(socket, _)| Ok((socket.peer_cred()?.uid(), socket))) {
-                Ok((peer, socket)) if peer == 0 || peer == own => return Channel::new(socket),
+                Ok((peer, socket)) if peer == 0 || peer == own_uid => return Channel::new(socket),
                 Ok((user, _)) => {
                     tracing::warn!(user, "refused a control connection of another user")
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a control connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }

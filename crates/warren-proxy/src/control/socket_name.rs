@@ -53,20 +53,20 @@ impl SocketName {
 
     /// Parses a socket name, returning `None` if it's invalid.
     #[must_use]
-    pub fn parse(said: &internal::DataPlaneSocket) -> Option<Self> {
+    pub fn parse(wire: &internal::DataPlaneSocket) -> Option<Self> {
         Some(Self {
-            purpose: internal::SocketUse::try_from(said.r#use).ok()?,
-            address: said.address.parse().ok()?,
-            protocol: said.protocol.parse().ok()?,
-            index: said.index,
+            purpose: internal::SocketUse::try_from(wire.r#use).ok()?,
+            address: wire.address.parse().ok()?,
+            protocol: wire.protocol.parse().ok()?,
+            index: wire.index,
         })
     }
 
     /// Parses the name that the peer sent with a socket. Returns `None` if the socket doesn't match it, since neither
     /// process trusts the other.
     #[must_use]
-    pub fn of(said: &internal::DataPlaneSocket, socket: &OwnedFd) -> Option<Self> {
-        Self::parse(said).filter(|name| name.fits(socket).is_ok_and(|fits| fits))
+    pub fn of(wire: &internal::DataPlaneSocket, socket: &OwnedFd) -> Option<Self> {
+        Self::parse(wire).filter(|name| name.fits(socket).is_ok_and(|fits| fits))
     }
 
     fn fits(&self, socket: &OwnedFd) -> io::Result<bool> {
@@ -75,10 +75,10 @@ impl SocketName {
             Protocol::Tcp => socket.r#type()? == socket2::Type::STREAM && socket.is_listener()?,
             Protocol::Udp => socket.r#type()? == socket2::Type::DGRAM,
         };
-        let is_right = |bound: SocketAddr| {
+        let is_right_address = |bound: SocketAddr| {
             bound == self.address || self.is_redirected() && bound.ip() == self.address.ip()
         };
-        Ok(is_right_type && socket.local_addr()?.as_socket().is_some_and(is_right))
+        Ok(is_right_type && socket.local_addr()?.as_socket().is_some_and(is_right_address))
     }
 }
 

@@ -32,7 +32,7 @@ use warren_wire::internal::{CertificatesApplied, DataPlaneHello, DataPlaneSettin
 /// stays silent for too long.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 /// How long a new data plane waits for its settings. The node process that spawned it connects immediately.
-const SETTINGS_MAX: Duration = Duration::from_secs(60);
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long connections may stay open after another data plane has taken over.
 const RETIRE_MAX: Duration = Duration::from_secs(600);
 /// Minimum time a data plane keeps running after another has taken over, since DNS queries may still be in flight.
@@ -52,10 +52,11 @@ pub(crate) async fn serve(
     is_confined: bool,
 ) -> Result<(), StartError> {
     let listener = Listener::from_fd(control).map_err(StartError::Control)?;
-    let first = timeout(SETTINGS_MAX, first_settings(&listener)).await;
+    let first = timeout(SETTINGS_TIMEOUT, first_settings(&listener)).await;
     let Some((connection, settings, data_dir)) = first.map_err(|_| StartError::NoSettings)?? else {
         return Ok(());
     };
+
     settings.logging.start().map_err(StartError::Logging)?;
     let recorder = metrics::install().map_err(|error| StartError::Metrics(error.to_string()))?;
     let data_plane = DataPlane::new(connection, settings, data_dir, recorder, cores)?;
@@ -73,7 +74,8 @@ async fn first_settings(
         tokio::select! {
             channel = listener.accept() => {
                 let next = Connection::new(channel);
-                connection = next.send(ToNode::Hello(hello()), Vec::new()).then_some(next);
+                let is_open = next.send(ToNode::Hello(hello()), Vec::new());
+                connection = is_open.then_some(next);
             }
             received = receive(connection.as_ref()) => match received {
                 Ok(Some((message, sockets))) => break (message.message, sockets),
@@ -82,6 +84,7 @@ async fn first_settings(
             },
         }
     };
+
     match (message, connection) {
         (Some(Message::Settings(settings)), Some(connection)) => {
             let (settings, data_dir) = read_settings(settings, sockets)?;
@@ -139,12 +142,15 @@ impl DataPlane {
         let (routing, certificates) = (Arc::new(Routing::default()), Arc::default());
         let threads = Threads::start(cores, &routing, &certificates);
         let threads = Arc::new(threads.map_err(StartError::Threads)?);
+
         let traffic = TrafficData::new(settings.node, routing);
         let (views, readiness, lease) = traffic.for_dns();
         let dns = warren_dns::Server::new(settings.dns, views.clone(), readiness, lease);
+
         let (applied_sender, applied_view) = watch::channel(Arc::default());
         let mut loops = JoinSet::new();
         loops.spawn(track_applied(views, dns.acked(), threads.clone(), applied_sender));
+
         Ok(Self {
             program: settings.program,
             data_dir,
@@ -188,13 +194,14 @@ impl DataPlane {
         self.traffic.reconnected();
         self.reports.reconnected();
         let connection = Connection::new(channel);
-        self.connection = self.greet(&connection).then_some(connection);
+        let is_open = self.send_hello(&connection);
+        self.connection = is_open.then_some(connection);
         ControlFlow::Continue(())
     }
 
     /// Sends the node process the certificates and all sockets, split across as many messages as needed. Returns false
     /// if it has already gone away.
-    fn greet(&self, connection: &Connection) -> bool {
+    fn send_hello(&self, connection: &Connection) -> bool {
         let sockets: Vec<_> = self.sockets.iter().collect();
         let mut rest = sockets.as_slice();
         let mut certificates = self.certificates.message();
@@ -213,6 +220,7 @@ impl DataPlane {
             if !connection.send(ToNode::Hello(hello), copies) {
                 return false;
             }
+
             if more.is_empty() {
                 return true;
             }
@@ -247,6 +255,8 @@ impl DataPlane {
                 self.has_settings = true;
             }
             Some(Message::Exit(_)) => return Ok(ControlFlow::Break(())),
+
+            // Everything below needs the settings.
             _ if !self.has_settings => return Err(FieldError::new("message", SETTINGS_FIRST)),
             Some(Message::Sockets(change)) => {
                 self.sockets.close(&change.close, &mut self.dns)?;
@@ -282,17 +292,22 @@ impl DataPlane {
 
     fn send(&mut self, messages: impl IntoIterator<Item = ToNode>) {
         let Some(connection) = &self.connection else { return };
-        if !messages.into_iter().all(|message| connection.send(message, Vec::new())) {
-            tracing::warn!("the node process does not read, closing the connection");
-            self.connection = None;
+        for message in messages {
+            if !connection.send(message, Vec::new()) {
+                tracing::warn!("the node process does not read, closing the connection");
+                self.connection = None;
+                return;
+            }
         }
     }
 
     /// Drains open connections after another data plane has taken over the sockets.
     fn retire(&mut self) {
-        if std::mem::replace(&mut self.is_retiring, true) {
+        if self.is_retiring {
             return;
         }
+        self.is_retiring = true;
+
         self.sockets.close_all(&mut self.dns);
         let threads = self.threads.clone();
         self.loops.spawn(async move {
@@ -313,11 +328,13 @@ impl DataPlane {
     /// Sends the periodic reports. Exits if the data directory has been deleted and no node process is connected.
     async fn tick(&mut self) -> ControlFlow<()> {
         self.recorder.run_upkeep();
+
         let (report, endpoints) = self.threads.report_with_endpoints().await;
         let applied = self.reports.applied(&report, |service| self.dns.last_named(service));
         let problems = self.reports.problems(&report, Instant::now());
         let counted = self.reports.counted(report, endpoints, Instant::now());
         self.send(std::iter::once(applied).chain(problems).chain(counted));
+
         let data_dir = rustix::fs::fstat(&self.data_dir);
         if self.connection.is_none() && data_dir.is_ok_and(|data_dir| data_dir.st_nlink == 0) {
             tracing::info!("the node's data directory was deleted");

@@ -10,7 +10,7 @@ use super::port::Port;
 use super::reason::Reason;
 use super::report::{Refusals, Report, RouteUsage};
 use super::task::{Attempt, Task};
-use crate::certificates::Certificates;
+use crate::certificates::{Certificates, Connectors};
 use crate::routing::Routing;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, interval, timeout};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use warren_core::analysis::request_counts::{Histogram, PATIENCE, RepeatFilter, Request};
@@ -46,7 +46,7 @@ pub(super) struct Shared {
     /// Accepts TLS connections with these certificates.
     pub(super) tls: TlsAcceptor,
     /// Connect to tasks that speak HTTPS, with HTTP/1 and with HTTP/2.
-    pub(super) upstream_tls: [TlsConnector; 2],
+    pub(super) upstream_tls: Connectors,
     pub(super) verifier: Arc<crate::passwords::Verifier>,
     pub(super) repeats: Arc<RepeatFilter>,
 }

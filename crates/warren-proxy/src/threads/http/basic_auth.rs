@@ -1,6 +1,7 @@
 //! Asks for a password on routes with `basic_auth`.
 
 use super::exchange::Exchange;
+use crate::passwords::Verification;
 use crate::threads::reason::Reason;
 use hyper::header::{self, HeaderMap};
 use warren_core::spec::FileName;
@@ -18,6 +19,10 @@ pub(super) async fn authenticate(
     let (Some(header), None) = (given.next(), given.next()) else {
         return Err(Reason::Unauthorized);
     };
-    let verified = shared.verifier.verify(&users, header.as_bytes(), exchange.address).await;
-    if verified.ok_or(Reason::TooManyLogins)? { Ok(()) } else { Err(Reason::Unauthorized) }
+
+    match shared.verifier.verify(&users, header.as_bytes(), exchange.address).await {
+        Verification::Accepted => Ok(()),
+        Verification::Rejected => Err(Reason::Unauthorized),
+        Verification::Busy => Err(Reason::TooManyLogins),
+    }
 }

@@ -146,7 +146,8 @@ pub(super) async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::R
         SockRef::from(&stream).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
     }
     let stream = if target.is_tls {
-        let connector = &worker.shared.upstream_tls[usize::from(target.is_http2)];
+        let connectors = &worker.shared.upstream_tls;
+        let connector = if target.is_http2 { &connectors.http2 } else { &connectors.http1 };
         let handshake = connector.connect(IpAddr::from(*target.address.ip()).into(), stream);
         TaskTransport::Right(Box::new(
             tokio::time::timeout(worker.limits.request_head, handshake).await??,
