@@ -26,9 +26,21 @@ pub(super) struct Clients {
     next_id: Cell<u64>,
     /// In-flight requests, not counting the first on each connection.
     surplus: Cell<usize>,
-    heaviest: RefCell<Option<(Instant, Weak<Seat>)>>,
-    /// How many connections have been shed, and the address of the last one.
-    shed: Cell<(u64, Option<IpAddr>)>,
+    heaviest: RefCell<Option<CachedSearch>>,
+    shed: Cell<Shed>,
+}
+
+/// The result of the last search for the heaviest connection.
+struct CachedSearch {
+    at: Instant,
+    seat: Weak<Seat>,
+}
+
+/// The connections that were closed to make room for others.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Shed {
+    pub(super) count: u64,
+    pub(super) last_client: Option<IpAddr>,
 }
 
 /// What one client address holds: its connections plus its requests.
@@ -53,15 +65,18 @@ pub(super) struct Seat {
 
 impl Clients {
     /// Registers a connection.
-    pub(super) fn seat(self: &Rc<Self>, address: IpAddr) -> Rc<Seat> {
+    pub(super) fn register(self: &Rc<Self>, address: IpAddr) -> Rc<Seat> {
         let source = self.source(address).unwrap_or_else(|| {
             let new = Rc::new(Source { address: network(address), held: Cell::new(0) });
             self.sources.borrow_mut().insert(new.address, Rc::downgrade(&new));
             new
         });
         source.held.set(source.held.get() + 1);
+
+        let id = self.next_id.get();
+        self.next_id.set(id + 1);
         let seat = Rc::new(Seat {
-            id: self.next_id.replace(self.next_id.get() + 1),
+            id,
             clients: Rc::clone(self),
             source,
             requests: Cell::new(0),
@@ -80,7 +95,7 @@ impl Clients {
     }
 
     /// How many connections have been shed, and the address of the last one.
-    pub(super) fn shed(&self) -> (u64, Option<IpAddr>) {
+    pub(super) fn shed(&self) -> Shed {
         self.shed.get()
     }
 
@@ -97,17 +112,18 @@ impl Clients {
     ) -> bool {
         let Some(heaviest) = self.heaviest(stalled) else { return false };
         let own = self.source(address).map_or(0, |source| source.held.get());
-        let is_hoarding = match heaviest.source.address == network(address) {
-            true => {
-                heaviest.requests.get() > 2 * (own_requests + 1)
-                    && heaviest.progress.last().elapsed() >= stalled
-            }
-            false => heaviest.is_stalled(stalled) || heaviest.source.held.get() > 2 * (own + 1),
+        let is_hoarding = if heaviest.source.address == network(address) {
+            heaviest.requests.get() > 2 * (own_requests + 1)
+                && heaviest.progress.last().elapsed() >= stalled
+        } else {
+            heaviest.is_stalled(stalled) || heaviest.source.held.get() > 2 * (own + 1)
         };
+
         if is_hoarding {
             heaviest.evict();
             self.heaviest.take();
-            self.shed.set((self.shed.get().0 + 1, Some(heaviest.source.address)));
+            let count = self.shed.get().count + 1;
+            self.shed.set(Shed { count, last_client: Some(heaviest.source.address) });
         }
         is_hoarding
     }
@@ -116,10 +132,12 @@ impl Clients {
     /// client with a zero window never fills it.
     pub(super) fn close_unread(&self, limit: Duration) {
         let is_stuck =
-            |one: &Rc<Seat>| one.unread.get() > 0 && one.progress.last().elapsed() > limit;
+            |seat: &Rc<Seat>| seat.unread.get() > 0 && seat.progress.last().elapsed() > limit;
         let stuck: Vec<_> =
             self.seats.borrow().values().filter_map(Weak::upgrade).filter(is_stuck).collect();
-        stuck.iter().for_each(|seat| seat.evict());
+        for seat in &stuck {
+            seat.evict();
+        }
     }
 
     fn source(&self, address: IpAddr) -> Option<Rc<Source>> {
@@ -129,15 +147,20 @@ impl Clients {
     /// The connection with the most requests among those of the address that holds the most. Stalled ones come first,
     /// or an attacker with many addresses would outrank nobody.
     fn heaviest(&self, stalled: Duration) -> Option<Rc<Seat>> {
-        let cached = self.heaviest.borrow().clone().filter(|(at, _)| at.elapsed() < SEARCH_CACHED);
-        cached.and_then(|(_, seat)| seat.upgrade()).or_else(|| {
-            let load = |seat: &Rc<Seat>| {
-                (seat.is_stalled(stalled), seat.source.held.get(), seat.requests.get())
-            };
-            let found = self.seats.borrow().values().filter_map(Weak::upgrade).max_by_key(load)?;
-            self.heaviest.replace(Some((Instant::now(), Rc::downgrade(&found))));
-            Some(found)
-        })
+        if let Some(cached) = &*self.heaviest.borrow()
+            && cached.at.elapsed() < SEARCH_CACHED
+            && let Some(seat) = cached.seat.upgrade()
+        {
+            return Some(seat);
+        }
+
+        let load = |seat: &Rc<Seat>| {
+            (seat.is_stalled(stalled), seat.source.held.get(), seat.requests.get())
+        };
+        let found = self.seats.borrow().values().filter_map(Weak::upgrade).max_by_key(load)?;
+        self.heaviest
+            .replace(Some(CachedSearch { at: Instant::now(), seat: Rc::downgrade(&found) }));
+        Some(found)
     }
 }
 
@@ -190,20 +213,23 @@ impl Seat {
         if self.is_evicted.get() {
             return;
         }
+
         let before = self.requests.replace(requests);
         let (held, surplus) = (&self.source.held, &self.clients.surplus);
         held.set(held.get() + requests - before);
         surplus.set(surplus.get() + requests.saturating_sub(1) - before.saturating_sub(1));
     }
 
-    /// Frees the seat right away. The connection's futures only end when the runtime gets to them.
+    /// Frees the slot right away. The connection's futures only end when the runtime gets to them.
     fn evict(&self) {
         if self.clients.seats.borrow_mut().remove(&self.id).is_none() {
             return;
         }
+
         self.set_requests(0);
         self.is_evicted.set(true);
         self.evicted.cancel();
+
         self.source.held.set(self.source.held.get() - 1);
         if self.source.held.get() == 0 {
             self.clients.sources.borrow_mut().remove(&self.source.address);

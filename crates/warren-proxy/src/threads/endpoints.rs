@@ -31,18 +31,21 @@ impl Endpoints {
         &mut self,
         service: &ServiceName,
         task: TaskId,
-        (method, path): (&str, &str),
+        method: &str,
+        path: &str,
     ) -> Option<&mut EndpointCounts> {
         HttpEndpoint::write(&mut self.name, method, path);
         if !self.services.contains_key(service) {
             self.services.insert(service.clone(), BTreeMap::new());
         }
+
         let (slots, name) = (self.services.get_mut(service)?, self.name.as_str());
         let endpoint = match slots.get_key_value(name) {
             Some((known, _)) => known.clone(),
             None if slots.len() < ENDPOINTS_MAX => HttpEndpoint::parse(name)?,
             None => return None,
         };
+
         let tasks = slots.entry(endpoint.clone()).or_default();
         let empty = || EndpointCounts { endpoint, counts: Counts::default(), status: 0 };
         Some(tasks.entry(task).or_insert_with(empty))
@@ -71,15 +74,18 @@ impl Endpoints {
     pub(crate) fn take(&mut self, service: &ServiceName) -> BTreeMap<TaskId, Vec<EndpointCounts>> {
         let mut slots: Vec<Tasks> =
             self.services.remove(service).unwrap_or_default().into_values().collect();
-        let requests = |tasks: &Tasks| tasks.values().map(|one| one.counts.total()).sum::<u64>();
+        let requests = |tasks: &Tasks| tasks.values().map(|task| task.counts.total()).sum::<u64>();
         slots.sort_by_cached_key(|tasks| std::cmp::Reverse(requests(tasks)));
-        let (mut by_task, mut pairs) = (BTreeMap::<_, Vec<_>>::new(), 0);
+
+        let mut by_task: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut pairs = 0;
         for tasks in slots.into_iter().take(ENDPOINTS_MAX) {
             pairs += tasks.len();
-            if pairs <= REPORTED_MAX {
-                tasks
-                    .into_iter()
-                    .for_each(|(task, one)| by_task.entry(task).or_default().push(one));
+            if pairs > REPORTED_MAX {
+                break;
+            }
+            for (task, counts) in tasks {
+                by_task.entry(task).or_default().push(counts);
             }
         }
         by_task
@@ -98,7 +104,7 @@ mod tests {
             let word =
                 number.to_string().bytes().map(|digit| char::from(digit + 49)).collect::<String>();
             let path = if number % 20 == 0 { "checkout" } else { &word };
-            if let Some(slot) = endpoints.slot(&web, TaskId(1), ("GET", path)) {
+            if let Some(slot) = endpoints.slot(&web, TaskId(1), "GET", path) {
                 slot.counts.record(RequestOutcome::Ok);
             }
         }

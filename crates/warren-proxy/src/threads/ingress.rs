@@ -26,6 +26,7 @@ pub(super) async fn serve(
 ) {
     let Ok(mut stream) = TcpStream::from_std(stream) else { return };
     let port = worker.port(address, Protocol::Tcp);
+
     if worker.routes().expects_proxy_header(client.ip()) {
         match timeout(worker.limits.request_head, super::proxy_protocol::read(&mut stream)).await {
             Ok(Ok(source)) => client = source.unwrap_or(client),
@@ -34,10 +35,12 @@ pub(super) async fn serve(
             }
         }
     }
+
     if socket_use == SocketUse::IngressHttp {
         return http::serve(worker, seat, port, client, Either::Left(stream), false, socket_use)
             .await;
     }
+
     let accepted = timeout(worker.limits.request_head, worker.shared.tls.accept(stream)).await;
     let Ok(Ok(stream)) = accepted else {
         // Usually this means that no certificate matches the client's SNI.

@@ -18,7 +18,7 @@ use warren_core::spec::{AppProtocol, Protocol, ProxyProtocol};
 use warren_wire::internal::SocketUse;
 
 /// Backoff after a failed accept, which means the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections on one socket and distributes them round-robin. If each thread accepted its own, one could end
 /// up with most of them.
@@ -32,12 +32,14 @@ pub(super) async fn accept(
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, %address, "cannot watch a published port"),
     };
+
     for thread in threads.iter().cycle() {
         let accepted = listener.accept().await;
         match accepted.and_then(|(stream, client)| Ok((stream.into_std()?, client))) {
             Ok((stream, client)) => {
-                let job: Job =
-                    Box::new(move |worker| begin(worker, stream, client, address, socket_use));
+                let job: Job = Box::new(move |worker| {
+                    spawn_connection(worker, stream, client, address, socket_use)
+                });
                 if thread.try_send(job).is_err() {
                     tracing::debug!(%client, %address, "a thread is too busy for a connection");
                 }
@@ -45,14 +47,14 @@ pub(super) async fn accept(
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(%error, %address, "cannot accept a connection");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 /// Starts serving a connection on the thread it was assigned to.
-fn begin(
+fn spawn_connection(
     worker: &Rc<Worker>,
     stream: std::net::TcpStream,
     client: SocketAddr,
@@ -61,33 +63,52 @@ fn begin(
 ) {
     let is_full = worker.clients.connections() >= worker.limits.connections;
     if is_full {
-        worker.make_room();
+        worker.close_idle_clients();
     }
     if is_full && !worker.clients.make_room(client.ip(), 0, worker.limits.long_wait) {
-        let port = worker.port(address, Protocol::Tcp);
-        worker.log(&port, &Entry::closed(client, Reason::Overload));
-        worker.count_refusal(&port, Reason::Overload);
-        let routes = worker.routes();
-        let route = routes.find(address, Protocol::Tcp);
-        let is_http = route.is_some_and(|route| route.app == AppProtocol::Http);
-        if is_http || socket_use == SocketUse::IngressHttp {
-            refuse(stream);
-        }
-        return;
+        return reject(worker, stream, client, address, socket_use);
     }
-    let (own, seat) = (Rc::clone(worker), worker.clients.seat(client.ip()));
+
+    let seat = worker.clients.register(client.ip());
     if matches!(socket_use, SocketUse::IngressHttp | SocketUse::IngressHttps) {
-        let serving = ingress::serve(own, Rc::clone(&seat), stream, client, address, socket_use);
+        let serving = ingress::serve(
+            Rc::clone(worker),
+            Rc::clone(&seat),
+            stream,
+            client,
+            address,
+            socket_use,
+        );
         worker.connections.spawn_local(seat.occupy(Box::pin(serving)));
     } else {
-        let serving = serve(own, Rc::clone(&seat), stream, client, address);
+        let serving = serve(Rc::clone(worker), Rc::clone(&seat), stream, client, address);
         worker.connections.spawn_local(seat.occupy(Box::pin(serving)));
+    }
+}
+
+/// Closes a connection for which the thread has no room.
+fn reject(
+    worker: &Worker,
+    stream: std::net::TcpStream,
+    client: SocketAddr,
+    address: SocketAddr,
+    socket_use: SocketUse,
+) {
+    let port = worker.port(address, Protocol::Tcp);
+    worker.log(&port, &Entry::closed(client, Reason::Overload));
+    worker.count_refusal(&port, Reason::Overload);
+
+    let routes = worker.routes();
+    let route = routes.find(address, Protocol::Tcp);
+    let is_http = route.is_some_and(|route| route.app == AppProtocol::Http);
+    if is_http || socket_use == SocketUse::IngressHttp {
+        respond_overloaded(stream);
     }
 }
 
 /// Tells an HTTP client that there are too many connections, and closes this one. It doesn't wait for the request, so
 /// the client may miss the response.
-fn refuse(mut stream: std::net::TcpStream) {
+fn respond_overloaded(mut stream: std::net::TcpStream) {
     let reason = Reason::Overload;
     let (status, word, text) = (reason.status(), reason.word(), reason.text());
     let length = text.len();
@@ -109,22 +130,25 @@ async fn serve(
 ) {
     let Ok(mut stream) = TcpStream::from_std(stream) else { return };
     let port = worker.port(address, Protocol::Tcp);
+
     let routes = worker.routes();
     let Some(route) = routes.find(address, Protocol::Tcp) else {
         return worker.log(&port, &Entry::closed(peer, Reason::NotPublished));
     };
-    let (app, header) = (route.app, route.port.options.proxy_protocol);
+    let (app, proxy_mode) = (route.app, route.port.options.proxy_protocol);
     let is_trusted = route.trusts(peer.ip());
     // The connection may long outlive these routes.
     drop(routes);
+
     let mut client = peer;
-    if matches!(header, ProxyProtocol::Accept | ProxyProtocol::Both) {
+    if matches!(proxy_mode, ProxyProtocol::Accept | ProxyProtocol::Both) {
         let source = proxy_protocol::read(&mut stream);
         match timeout(worker.limits.request_head, source).await {
             Ok(Ok(source)) if is_trusted => client = source.unwrap_or(peer),
             _ => return worker.log(&port, &Entry::closed(peer, Reason::BadRequest)),
         }
     }
+
     match app {
         AppProtocol::Http | AppProtocol::Http2 => {
             let (stream, is_http2) = (Either::Left(stream), app == AppProtocol::Http2);
@@ -134,7 +158,7 @@ async fn serve(
             if port.route(&worker.routes()).is_some_and(|route| !route.allows(client.ip())) {
                 return worker.log(&port, &Entry::closed(client, Reason::Forbidden));
             }
-            let sends_header = matches!(header, ProxyProtocol::Send | ProxyProtocol::Both);
+            let sends_header = matches!(proxy_mode, ProxyProtocol::Send | ProxyProtocol::Both);
             tcp::serve(&worker, &port, client, stream, sends_header).await;
         }
     }

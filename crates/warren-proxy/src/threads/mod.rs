@@ -108,7 +108,9 @@ impl Threads {
             repeats: Arc::new(RepeatFilter::new(RandomState::new().hash_one(0))),
         };
         let closing = CancellationToken::new();
-        let jobs = (1..=count.get()).map(|number| {
+
+        let mut senders = Vec::new();
+        for number in 1..=count.get() {
             let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
             let (sender, jobs) = mpsc::channel(JOBS_MAX);
             let (shared, limits) = (shared.clone(), limits.clone());
@@ -117,10 +119,10 @@ impl Threads {
             thread.spawn(move || {
                 worker::run(&runtime, jobs, Worker::new(shared, limits, closing));
             })?;
-            Ok(sender)
-        });
-        let jobs = jobs.collect::<io::Result<Vec<_>>>()?.into();
-        Ok(Self { jobs, next: AtomicUsize::new(0), closing })
+            senders.push(sender);
+        }
+
+        Ok(Self { jobs: senders.into(), next: AtomicUsize::new(0), closing })
     }
 
     /// Serves a listening TCP socket until the returned guard is dropped. `address` is the address that clients connect
@@ -162,6 +164,7 @@ impl Threads {
             let serving = stopped.run_until_cancelled_owned(serve(Rc::clone(worker)));
             worker.background.spawn_local(serving);
         });
+
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.jobs.len();
         let busy = |_| io::Error::new(io::ErrorKind::ResourceBusy, "the proxy is overloaded");
         self.jobs[thread].try_send(job).map_err(busy)?;

@@ -58,9 +58,9 @@ impl Port {
 
     /// Takes one retry from the budget, if there's one left.
     pub(super) fn may_retry(&self) -> bool {
-        let left = self.retries.get().spend();
-        self.retries.set(left.unwrap_or_else(|| self.retries.get()));
-        left.is_some()
+        let Some(left) = self.retries.get().spend() else { return false };
+        self.retries.set(left);
+        true
     }
 }
 

@@ -13,17 +13,25 @@ const LINE_MAX: usize = 107;
 /// Maximum length of a v2 header after its first 16 bytes: two addresses, plus the TLVs that cloud providers add.
 const REST_MAX: usize = 4096;
 
+/// The v2 command for a load balancer's own connections, such as health checks.
+const COMMAND_LOCAL: u8 = 0x20;
+/// The v2 command for a connection on behalf of a client.
+const COMMAND_PROXY: u8 = 0x21;
+const TCP_OVER_IPV4: u8 = 0x11;
+const TCP_OVER_IPV6: u8 = 0x21;
+
 /// Reads a connection's header without consuming anything beyond it. Returns the client's address, or `None` if the
 /// load balancer is connecting on its own behalf.
 ///
 /// # Errors
 /// The connection closes, or doesn't start with a header.
 pub(super) async fn read(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-    let mut begin = [0; SIGNATURE.len()];
-    stream.read_exact(&mut begin).await?;
-    if begin != SIGNATURE {
-        return read_line(stream, begin.to_vec()).await;
+    let mut prefix = [0; SIGNATURE.len()];
+    stream.read_exact(&mut prefix).await?;
+    if prefix != SIGNATURE {
+        return read_line(stream, prefix.to_vec()).await;
     }
+
     let mut head = [0; 4];
     stream.read_exact(&mut head).await?;
     let [command, family, length @ ..] = head;
@@ -31,9 +39,10 @@ pub(super) async fn read(stream: &mut TcpStream) -> io::Result<Option<SocketAddr
     if length > REST_MAX {
         return Err(malformed());
     }
+
     let mut rest = vec![0; length];
     stream.read_exact(&mut rest).await?;
-    parse_addresses(command, family, &rest).ok_or_else(malformed)
+    parse_addresses(command, family, &rest).map_err(|_| malformed())
 }
 
 /// Reads the rest of a v1 header, which is a line of text.
@@ -49,58 +58,68 @@ async fn read_line(stream: &mut TcpStream, mut line: Vec<u8>) -> io::Result<Opti
         stream.read_exact(&mut next[..length]).await?;
         line.extend_from_slice(&next[..length]);
     }
-    parse_line(&line).ok_or_else(malformed)
+    parse_line(&line).map_err(|_| malformed())
 }
 
 fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "no header of the PROXY protocol")
 }
 
-/// The client address in a header, which is optional. The outer `None` means that the header is malformed.
-type ParsedClient = Option<Option<SocketAddr>>;
+/// The bytes aren't a valid header.
+#[derive(PartialEq, Eq, Debug)]
+struct Malformed;
+
+/// The client address in a header, which is optional.
+type ParsedClient = Result<Option<SocketAddr>, Malformed>;
 
 fn parse_line(line: &[u8]) -> ParsedClient {
-    let line = std::str::from_utf8(line).ok()?.strip_suffix("\r\n")?;
-    let words: Vec<&str> = line.split(' ').collect();
-    match words[..] {
-        ["PROXY", "UNKNOWN", ..] => Some(None),
+    let line = std::str::from_utf8(line).map_err(|_| Malformed)?;
+    let line = line.strip_suffix("\r\n").ok_or(Malformed)?;
+
+    let fields: Vec<&str> = line.split(' ').collect();
+    match fields[..] {
+        ["PROXY", "UNKNOWN", ..] => Ok(None),
         ["PROXY", family @ ("TCP4" | "TCP6"), client, _, port, _] => {
-            let client: IpAddr = client.parse().ok()?;
-            let client = SocketAddr::new(client, port.parse().ok()?);
-            (client.is_ipv4() == (family == "TCP4")).then_some(Some(client))
+            let client: IpAddr = client.parse().map_err(|_| Malformed)?;
+            let port: u16 = port.parse().map_err(|_| Malformed)?;
+            if client.is_ipv4() != (family == "TCP4") {
+                return Err(Malformed);
+            }
+            Ok(Some(SocketAddr::new(client, port)))
         }
-        _ => None,
+        _ => Err(Malformed),
     }
 }
 
 fn parse_addresses(command: u8, family: u8, rest: &[u8]) -> ParsedClient {
+    // The source port follows the source and destination addresses.
     let port = |at: usize| Some(u16::from_be_bytes(*rest.get(at..)?.first_chunk()?));
     match (command, family) {
-        // The `LOCAL` command: the load balancer's own health check.
-        (0x20, _) => Some(None),
-        (0x21, 0x11) => {
-            let client = Ipv4Addr::from(*rest.first_chunk::<4>()?);
-            Some(Some(SocketAddr::new(client.into(), port(8)?)))
+        (COMMAND_LOCAL, _) => Ok(None),
+        (COMMAND_PROXY, TCP_OVER_IPV4) => {
+            let client = Ipv4Addr::from(*rest.first_chunk::<4>().ok_or(Malformed)?);
+            Ok(Some(SocketAddr::new(client.into(), port(8).ok_or(Malformed)?)))
         }
-        (0x21, 0x21) => {
-            let client = Ipv6Addr::from(*rest.first_chunk::<16>()?);
-            Some(Some(SocketAddr::new(client.into(), port(32)?)))
+        (COMMAND_PROXY, TCP_OVER_IPV6) => {
+            let client = Ipv6Addr::from(*rest.first_chunk::<16>().ok_or(Malformed)?);
+            Ok(Some(SocketAddr::new(client.into(), port(32).ok_or(Malformed)?)))
         }
-        (0x21, _) => Some(None),
-        _ => None,
+        (COMMAND_PROXY, _) => Ok(None),
+        _ => Err(Malformed),
     }
 }
 
 /// Encodes a v2 header, which tells a task the client's address and the address that the client connected to.
-pub(super) fn header(client: SocketAddr, arrived: SocketAddr) -> Vec<u8> {
+pub(super) fn header(client: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut header = SIGNATURE.to_vec();
-    let (from, to) = (client.ip().to_canonical(), arrived.ip().to_canonical());
+
+    let (from, to) = (client.ip().to_canonical(), destination.ip().to_canonical());
     if let (IpAddr::V4(from), IpAddr::V4(to)) = (from, to) {
-        header.extend_from_slice(&[0x21, 0x11, 0, 12]);
+        header.extend_from_slice(&[COMMAND_PROXY, TCP_OVER_IPV4, 0, 12]);
         header.extend_from_slice(&from.octets());
         header.extend_from_slice(&to.octets());
     } else {
-        header.extend_from_slice(&[0x21, 0x21, 0, 36]);
+        header.extend_from_slice(&[COMMAND_PROXY, TCP_OVER_IPV6, 0, 36]);
         for address in [from, to] {
             let address = match address {
                 IpAddr::V4(v4) => v4.to_ipv6_mapped(),
@@ -109,8 +128,9 @@ pub(super) fn header(client: SocketAddr, arrived: SocketAddr) -> Vec<u8> {
             header.extend_from_slice(&address.octets());
         }
     }
+
     header.extend_from_slice(&client.port().to_be_bytes());
-    header.extend_from_slice(&arrived.port().to_be_bytes());
+    header.extend_from_slice(&destination.port().to_be_bytes());
     header
 }
 
@@ -127,36 +147,36 @@ mod tests {
 
     proptest! {
         #[test]
-        fn header_round_trips(client in address(), arrived in address()) {
-            let header = header(client, arrived);
-            let (begin, rest) = header.split_at(16);
-            prop_assert_eq!(&begin[..12], SIGNATURE);
-            prop_assert_eq!(usize::from(begin[15]), rest.len());
-            let parsed = parse_addresses(begin[12], begin[13], rest).unwrap().unwrap();
+        fn header_round_trips(client in address(), destination in address()) {
+            let header = header(client, destination);
+            let (prefix, rest) = header.split_at(16);
+            prop_assert_eq!(&prefix[..12], SIGNATURE);
+            prop_assert_eq!(usize::from(prefix[15]), rest.len());
+            let parsed = parse_addresses(prefix[12], prefix[13], rest).unwrap().unwrap();
             prop_assert_eq!((parsed.ip().to_canonical(), parsed.port()), (client.ip(), client.port()));
         }
 
         #[test]
         fn random_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
-            parse_line(&bytes);
+            let _ = parse_line(&bytes);
             for family in [0x11, 0x21, 0x31] {
-                parse_addresses(0x21, family, &bytes);
+                let _ = parse_addresses(0x21, family, &bytes);
             }
         }
     }
 
     #[test]
     fn parses_v1_headers() {
-        let client = |text: &str| Some(Some(text.parse().unwrap()));
+        let client = |text: &str| Ok(Some(text.parse().unwrap()));
         for (line, parsed) in [
             ("PROXY TCP4 192.0.2.1 198.51.100.1 56324 443\r\n", client("192.0.2.1:56324")),
             ("PROXY TCP6 2001:db8::1 2001:db8::2 1 2\r\n", client("[2001:db8::1]:1")),
-            ("PROXY UNKNOWN\r\n", Some(None)),
-            ("PROXY UNKNOWN whatever follows\r\n", Some(None)),
-            ("PROXY TCP4 2001:db8::1 2001:db8::2 1 2\r\n", None),
-            ("PROXY TCP4 192.0.2.1 198.51.100.1 99999 443\r\n", None),
-            ("PROXY TCP4 192.0.2.1 198.51.100.1 56324 443\n", None),
-            ("GET / HTTP/1.1\r\n", None),
+            ("PROXY UNKNOWN\r\n", Ok(None)),
+            ("PROXY UNKNOWN whatever follows\r\n", Ok(None)),
+            ("PROXY TCP4 2001:db8::1 2001:db8::2 1 2\r\n", Err(Malformed)),
+            ("PROXY TCP4 192.0.2.1 198.51.100.1 99999 443\r\n", Err(Malformed)),
+            ("PROXY TCP4 192.0.2.1 198.51.100.1 56324 443\n", Err(Malformed)),
+            ("GET / HTTP/1.1\r\n", Err(Malformed)),
         ] {
             assert_eq!(parse_line(line.as_bytes()), parsed, "{line}");
         }
@@ -170,7 +190,7 @@ mod tests {
         server.set_zero_linger().unwrap();
         client.write_all(input).await.unwrap();
         client.shutdown().await.unwrap();
-        let (parsed, mut rest) = (read(&mut server).await.ok(), Vec::new());
+        let (parsed, mut rest) = (read(&mut server).await.map_err(|_| Malformed), Vec::new());
         server.read_to_end(&mut rest).await.unwrap();
         (parsed, rest)
     }
@@ -180,7 +200,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         warren_fuzz::check("proxy_header", |input| {
-            let (Some(client), rest) = runtime.block_on(receive(&listener, input)) else {
+            let (Ok(client), rest) = runtime.block_on(receive(&listener, input)) else {
                 return false;
             };
             // Whatever follows the header belongs to the client, so it must arrive untouched.

@@ -30,6 +30,7 @@ pub(super) async fn relay(
         }
         inspect(side, bytes);
     };
+
     tokio::select! {
         () = copy(client, task, &timer, limits.half_closed, on_read) => {}
         () = attempt.end_of_stream(Rc::clone(&timer), limits.idle) => {}
@@ -47,11 +48,16 @@ async fn copy(
     let has_responded = Notify::new();
     let (from_client, to_client) = split(client);
     let (from_task, to_task) = split(task);
+
     let request = pump(from_client, to_task, timer, |bytes| on_read(Side::Client, bytes));
     let response = async {
         let result = pump(from_task, to_client, timer, |bytes| on_read(Side::Task, bytes)).await;
-        result.inspect(|()| has_responded.notify_one())
+        if result.is_ok() {
+            has_responded.notify_one();
+        }
+        result
     };
+
     tokio::select! {
         _ = async { tokio::try_join!(request, response) } => {}
         () = async {

@@ -160,7 +160,9 @@ impl Durations {
 
     fn merge(&mut self, other: &Self) {
         self.0.resize(self.0.len().max(other.0.len()), 0);
-        self.0.iter_mut().zip(&other.0).for_each(|(known, more)| *known += more);
+        for (count, more) in self.0.iter_mut().zip(&other.0) {
+            *count += more;
+        }
     }
 
     fn subtract(&mut self, other: &Self) {
@@ -197,18 +199,21 @@ impl Report {
         self.connections += other.connections;
         self.shed += other.shed;
         self.heaviest = self.heaviest.or(other.heaviest);
+
         for (service, more) in other.mirrored {
             let known = self.mirrored.entry(service).or_default();
             known.answered += more.answered;
             known.failed += more.failed;
             known.dropped += more.dropped;
         }
+
         for (route, more) in other.routes {
             self.routes.entry(route).or_default().add(&more);
         }
         for (refusal, count) in other.refused {
             *self.refused.entry(refusal).or_default() += count;
         }
+
         for (service, tasks) in other.services {
             let known = self.services.entry(service).or_default();
             for (task, report) in tasks {

@@ -19,7 +19,7 @@ use warren_core::traffic::route::{Backend, Route, is_fingerprinted};
 
 /// How long a task is remembered beyond its drain time after leaving the traffic view. By then its last requests have
 /// finished and been reported.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const RETENTION: Duration = Duration::from_secs(60);
 
 /// Per-thread state for a task.
 pub(super) struct Task {
@@ -109,7 +109,7 @@ impl Task {
     /// Whether this state can be dropped, because the task's last requests have been reported. All threads drop it at
     /// the same time: if one did so while another still had a stream, the sum of their counters would go backwards.
     pub(super) fn is_forgotten(&self) -> bool {
-        let is_over = |left: Departure| left.at.elapsed() > left.drain + REMEMBERED;
+        let is_over = |left: Departure| left.at.elapsed() > left.drain + RETENTION;
         self.in_flight() == 0 && self.departure.borrow().is_some_and(is_over)
     }
 
@@ -142,7 +142,7 @@ pub(super) struct Attempt {
     /// Where the task listens. A task with several published ports has several addresses.
     pub(super) backend: Backend,
     /// The route's counters, or `None` for a published address.
-    of_route: Option<Rc<RefCell<Usage>>>,
+    route_usage: Option<Rc<RefCell<Usage>>>,
     pub(super) begun: Instant,
     /// The outcome to record if the attempt ended now.
     outcome: RequestOutcome,
@@ -176,14 +176,14 @@ impl Attempt {
         task: Rc<Task>,
         backend: Backend,
         route: &Route,
-        of_route: Option<Rc<RefCell<Usage>>>,
+        route_usage: Option<Rc<RefCell<Usage>>>,
         random: u64,
     ) -> Self {
         task.follow(route);
         let attempt = Self {
             task,
             backend,
-            of_route,
+            route_usage,
             begun: Instant::now(),
             outcome: RequestOutcome::Canceled,
             status: None,
@@ -194,7 +194,7 @@ impl Attempt {
             role: Cell::new(Role::Whole),
             random,
         };
-        attempt.change(|usage| usage.in_flight += 1);
+        attempt.update_usage(|usage| usage.in_flight += 1);
         attempt
     }
 
@@ -203,7 +203,7 @@ impl Attempt {
         self.role.set(Role::Carrier);
         Self {
             task: Rc::clone(&self.task),
-            of_route: None,
+            route_usage: None,
             begun: Instant::now(),
             outcome: RequestOutcome::Canceled,
             hangs: Cell::default(),
@@ -215,10 +215,10 @@ impl Attempt {
     }
 
     /// Updates the task's counters, and the route's if there is one.
-    fn change(&self, change: impl Fn(&mut Usage)) {
-        change(&mut self.task.usage.borrow_mut());
-        if let Some(of_route) = &self.of_route {
-            change(&mut of_route.borrow_mut());
+    fn update_usage(&self, update: impl Fn(&mut Usage)) {
+        update(&mut self.task.usage.borrow_mut());
+        if let Some(route_usage) = &self.route_usage {
+            update(&mut route_usage.borrow_mut());
         }
     }
 
@@ -244,7 +244,7 @@ impl Attempt {
     /// Records that the task has taken far too long to respond. From now on, the attempt counts as slow.
     pub(super) fn note_hanging(&self) {
         if !self.hangs.replace(true) {
-            self.change(|usage| usage.hanging += 1);
+            self.update_usage(|usage| usage.hanging += 1);
         }
     }
 
@@ -261,7 +261,7 @@ impl Attempt {
     fn record_latency(&self, latency: Duration) {
         let (bucket, hanging) = (Histogram::bucket(latency), i64::from(self.hangs.take()));
         self.latency.set(Some(bucket));
-        self.change(|usage| {
+        self.update_usage(|usage| {
             usage.latency.add(bucket, 1);
             usage.hanging -= hanging;
         });
@@ -273,7 +273,7 @@ impl Attempt {
     }
 
     /// Records that the client hung up while it waited for the task. A wait of at least `limits.give_up` counts as
-    /// latency, and as a timeout if it's also `unusual` for the service. `uploaded` is the same as for
+    /// latency, and as a timeout if it reaches the `slow_threshold`. `uploaded` is the same as for
     /// [`Self::responded`].
     pub(super) fn client_hung_up(
         &mut self,
@@ -284,7 +284,7 @@ impl Attempt {
         let waited = self.waited(uploaded);
         if waited >= limits.give_up.min(limits.long_wait) {
             self.record_latency(waited);
-            if unusual(self).is_some_and(|unusual| waited >= unusual) {
+            if unusual(self).is_some_and(|threshold| waited >= threshold) {
                 self.outcome = RequestOutcome::Timeout;
             }
         }
@@ -305,7 +305,7 @@ impl Attempt {
 
     /// Counts bytes received from the client and sent to it.
     pub(super) fn moved(&self, received: u64, sent: u64) {
-        self.change(|usage| {
+        self.update_usage(|usage| {
             usage.received += received;
             usage.sent += sent;
         });
@@ -328,14 +328,17 @@ impl Attempt {
             return;
         }
 
-        let endpoint = (request.method, request.path());
-        let Some(slot) = endpoints.slot(&self.task.service, self.backend.task, endpoint) else {
-            return;
-        };
+        let service = &self.task.service;
+        let slot = endpoints.slot(service, self.backend.task, request.method, request.path());
+        let Some(slot) = slot else { return };
+
         self.add_to(&mut slot.counts);
-        let status = self.status.map(|status| status.as_u16());
-        slot.status =
-            status.filter(|status| *status >= 300 && *status != 304).unwrap_or(slot.status);
+        if let Some(status) = self.status
+            && status.as_u16() >= 300
+            && status != StatusCode::NOT_MODIFIED
+        {
+            slot.status = status.as_u16();
+        }
     }
 
     /// Passes the outcome to the filter, and returns its verdict.
@@ -372,12 +375,12 @@ impl Attempt {
 
     /// Counts a finished attempt.
     fn count(&self, outcome: RequestOutcome) {
-        let took = self.begun.elapsed();
-        let (index, bucket) = (outcome_index(outcome, self.status), Histogram::bucket(took));
-        self.change(|usage| {
+        let duration = self.begun.elapsed();
+        let (index, bucket) = (outcome_index(outcome, self.status), Histogram::bucket(duration));
+        self.update_usage(|usage| {
             usage.outcomes[index] += 1;
             usage.durations.add(bucket, 1);
-            usage.time += took;
+            usage.time += duration;
         });
     }
 
@@ -422,7 +425,7 @@ async fn end_of_drain(
 impl Drop for Attempt {
     fn drop(&mut self) {
         if self.role.get() != Role::Carried {
-            self.change(|usage| usage.in_flight -= 1);
+            self.update_usage(|usage| usage.in_flight -= 1);
         }
         if self.role.get() != Role::Carrier {
             self.count(self.outcome);
@@ -461,7 +464,7 @@ mod tests {
         task.set_listed(false);
         tokio::time::advance(drain).await;
         assert!(!task.is_forgotten());
-        tokio::time::advance(REMEMBERED * 2).await;
+        tokio::time::advance(RETENTION * 2).await;
         assert!(task.is_forgotten());
     }
 

@@ -30,6 +30,7 @@ pub(super) async fn serve(
     let mut failed: Vec<Backend> = Vec::new();
     let choice = worker.choose(port, &Caller::at(client.ip())).await;
     let mut next = choice.map(|choice| choice.attempt);
+
     while let Some(mut attempt) = next {
         let address = attempt.backend.address;
         let source = worker.routes().transparent_source(client.ip(), &attempt.backend);
@@ -49,11 +50,13 @@ pub(super) async fn serve(
             }
             return;
         }
+
         attempt.ends_as(RequestOutcome::Connect);
         worker.connection_failed(port, &attempt, true);
         failed.push(attempt.backend);
         next = worker.choose_again(port, &failed);
     }
+
     let reason = if failed.is_empty() { Reason::NoReadyTask } else { Reason::Connect };
     if failed.is_empty() {
         worker.count_refusal(port, reason);

@@ -31,8 +31,14 @@ struct Published {
     buffer: RefCell<Vec<u8>>,
 }
 
-/// A port's sessions by client, each with its abort handle.
-type Sessions = HashMap<SocketAddr, (Rc<Session>, AbortHandle)>;
+/// A port's sessions by client.
+type Sessions = HashMap<SocketAddr, RunningSession>;
+
+/// A session, and the tokio task that relays its replies.
+struct RunningSession {
+    session: Rc<Session>,
+    relay: AbortHandle,
+}
 
 /// A client and its task.
 struct Session {
@@ -46,6 +52,18 @@ struct Session {
 }
 
 impl Session {
+    /// Forwards a packet from the client to the task.
+    fn send(&self, packet: &[u8]) {
+        self.timer.reset();
+        if self.unanswered.get().is_none() {
+            self.unanswered.set(Some(Instant::now()));
+        }
+        self.task.usage.borrow_mut().received += packet.len() as u64;
+
+        // UDP is allowed to drop packets, and the receive side detects a task that's gone.
+        let _ = SockRef::from(&self.socket).send(packet);
+    }
+
     /// Completes when the task has left the traffic view and hasn't replied for `limit`. Polls every `limit`.
     async fn lost(&self, limit: Duration) {
         let is_late = || self.unanswered.get().is_some_and(|since| since.elapsed() >= limit);
@@ -63,6 +81,7 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
     };
     let port = worker.port(address, Protocol::Udp);
     let published = Rc::new(Published { socket, buffer: RefCell::new(vec![0; PACKET_MAX]) });
+
     let mut sessions = Sessions::new();
     let mut tasks = JoinSet::new();
     let mut packet = vec![0; PACKET_MAX];
@@ -71,7 +90,7 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
             Some(ended) = tasks.join_next_with_id() => {
                 // The client may have a newer session already.
                 if let Ok((id, client)) = ended
-                    && sessions.get(&client).is_some_and(|(_, end)| end.id() == id)
+                    && sessions.get(&client).is_some_and(|running| running.relay.id() == id)
                 {
                     sessions.remove(&client);
                 }
@@ -83,47 +102,56 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
                 Err(_) => continue,
             },
         };
+
         let session = match sessions.get(&client) {
-            Some((session, _)) => Rc::clone(session),
+            Some(running) => Rc::clone(&running.session),
             None => {
                 if sessions.len() >= worker.limits.udp_clients {
-                    make_room(&mut sessions);
+                    evict_idle(&mut sessions);
                 }
-                let Some((session, attempt)) = begin(&worker, &port, client) else { continue };
-                let (worker, port) = (Rc::clone(&worker), Rc::clone(&port));
-                let (published, known) = (Rc::clone(&published), Rc::clone(&session));
-                let end =
-                    tasks.spawn_local(run_session(worker, port, published, known, client, attempt));
-                sessions.insert(client, (Rc::clone(&session), end));
+                let Some((session, attempt)) = open_session(&worker, &port, client) else {
+                    continue;
+                };
+                let relay = tasks.spawn_local(run_session(
+                    Rc::clone(&worker),
+                    Rc::clone(&port),
+                    Rc::clone(&published),
+                    Rc::clone(&session),
+                    client,
+                    attempt,
+                ));
+                sessions.insert(client, RunningSession { session: Rc::clone(&session), relay });
                 session
             }
         };
-        session.timer.reset();
-        if session.unanswered.get().is_none() {
-            session.unanswered.set(Some(Instant::now()));
-        }
-        session.task.usage.borrow_mut().received += length as u64;
-        // UDP is allowed to drop packets, and the receive side detects a task that's gone.
-        let _ = SockRef::from(&session.socket).send(&packet[..length]);
+        session.send(&packet[..length]);
     }
 }
 
 /// Evicts the least recently active tenth of the clients. DNS clients use a new port for each query, so 200 queries per
 /// second fill the table, and evicting only one would cost a scan per query.
-fn make_room(sessions: &mut Sessions) {
-    let silent = sessions.iter().map(|(client, (session, _))| (session.timer.last(), *client));
-    let mut silent: Vec<_> = silent.collect();
-    silent.sort_unstable();
-    for (_, client) in &silent[..silent.len().div_ceil(10)] {
-        if let Some((_, end)) = sessions.remove(client) {
-            end.abort();
+fn evict_idle(sessions: &mut Sessions) {
+    let by_activity =
+        sessions.iter().map(|(client, running)| (running.session.timer.last(), *client));
+    let mut by_activity: Vec<_> = by_activity.collect();
+    by_activity.sort_unstable();
+    for (_, client) in &by_activity[..by_activity.len().div_ceil(10)] {
+        if let Some(running) = sessions.remove(client) {
+            running.relay.abort();
         }
     }
 }
 
 /// Chooses a task for a new client.
-fn begin(worker: &Worker, port: &Port, client: SocketAddr) -> Option<(Rc<Session>, Attempt)> {
-    port.route(&worker.routes()).filter(|route| route.allows(client.ip()))?;
+fn open_session(
+    worker: &Worker,
+    port: &Port,
+    client: SocketAddr,
+) -> Option<(Rc<Session>, Attempt)> {
+    if !port.route(&worker.routes())?.allows(client.ip()) {
+        return None;
+    }
+
     let mut attempt = worker.choose_now(port, &Caller::at(client.ip()))?.attempt;
     let connect = || {
         let socket = std::net::UdpSocket::from(Socket::new(Domain::IPV4, Type::DGRAM, None)?);
@@ -135,6 +163,7 @@ fn begin(worker: &Worker, port: &Port, client: SocketAddr) -> Option<(Rc<Session
         UdpSocket::from_std(socket)
     };
     let socket = connect().ok()?;
+
     // Many protocols never reply, so a client counts as a success as soon as it has a task.
     attempt.ends_as(RequestOutcome::Connected);
     let (timer, task) = (Rc::new(IdleTimer::new()), Rc::clone(&attempt.task));
@@ -171,6 +200,7 @@ async fn relay_replies(published: &Published, session: &Session, client: SocketA
         if let Err(error) = poll_fn(|context| session.socket.poll_recv_ready(context)).await {
             return error;
         }
+
         let mut buffer = published.buffer.borrow_mut();
         match session.socket.try_recv(&mut buffer) {
             Ok(length) => {

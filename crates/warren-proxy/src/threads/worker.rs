@@ -93,7 +93,7 @@ pub(super) struct Worker {
     /// The requests per endpoint since the last report.
     pub(super) endpoints: RefCell<Endpoints>,
     version: Cell<u64>,
-    routes: RefCell<OwnRoutes>,
+    routes: RefCell<LocalRoutes>,
     ports: RefCell<BTreeMap<(SocketAddr, Protocol), Rc<Port>>>,
     /// Keyed by listen address, then by hostname and path.
     pub(super) ports_of_routes: RefCell<BTreeMap<(SocketAddr, String), Rc<Port>>>,
@@ -108,7 +108,7 @@ pub(super) struct Worker {
 
 /// The thread's own copy of the routes. Sharing one copy would make the threads contend on its reference count.
 #[derive(Default)]
-struct OwnRoutes {
+struct LocalRoutes {
     normal: Rc<Routes>,
     cut_off: Rc<Routes>,
 }
@@ -124,13 +124,7 @@ pub(super) fn run(runtime: &Runtime, mut jobs: mpsc::Receiver<Job>, worker: Work
                     Some(job) => job(&worker),
                     None => return,
                 },
-                _ = seconds.tick() => {
-                    worker.pool.close_idle();
-                    worker.mirrors.close_idle();
-                    worker.clients.close_unread(worker.limits.unread);
-                    worker.tasks.borrow_mut().retain(|_, task| !task.is_forgotten());
-                    worker.nodes.borrow_mut().retain(|_, health| Rc::strong_count(health) > 1);
-                }
+                _ = seconds.tick() => worker.sweep(),
             }
         }
     });
@@ -163,13 +157,23 @@ impl Worker {
         }
     }
 
+    /// Closes idle and stuck connections, and drops the state of tasks and nodes that are gone.
+    fn sweep(&self) {
+        self.pool.close_idle();
+        self.mirrors.close_idle();
+        self.clients.close_unread(self.limits.unread);
+
+        self.tasks.borrow_mut().retain(|_, task| !task.is_forgotten());
+        self.nodes.borrow_mut().retain(|_, health| Rc::strong_count(health) > 1);
+    }
+
     /// Canceled when there are too many clients, to tell idle HTTP connections to close.
     pub(super) fn crowded(&self) -> CancellationToken {
         self.crowded.borrow().clone()
     }
 
     /// Closes idle HTTP connections because there are too many. Otherwise an attacker could lock everyone else out.
-    pub(super) fn make_room(&self) {
+    pub(super) fn close_idle_clients(&self) {
         self.crowded.replace(self.closing.child_token()).cancel();
     }
 
@@ -187,10 +191,13 @@ impl Worker {
         if self.version.replace(version) == version {
             return;
         }
+
         let tables = self.shared.routing.tables();
         if !self.closing.is_cancelled() {
             let tasks = self.tasks.borrow();
-            tasks.values().for_each(|task| task.set_listed(tables.normal.lists(task.backend.task)));
+            for task in tasks.values() {
+                task.set_listed(tables.normal.lists(task.backend.task));
+            }
         }
 
         // A TCP connection outlives the route that it began with, and its requests are counted by the current one.
@@ -211,8 +218,12 @@ impl Worker {
             let found = found.and_then(|route| route.ingress.as_ref());
             found.is_some_and(|ingress| ingress.place() == *place)
         });
-        let own = |routes: &Arc<Routes>| Rc::new(Routes::clone(routes));
-        let routes = OwnRoutes { normal: own(&tables.normal), cut_off: own(&tables.cut_off) };
+
+        let local_copy = |routes: &Arc<Routes>| Rc::new(Routes::clone(routes));
+        let routes = LocalRoutes {
+            normal: local_copy(&tables.normal),
+            cut_off: local_copy(&tables.cut_off),
+        };
         self.routes.replace(routes);
     }
 
@@ -242,6 +253,7 @@ impl Worker {
         if chosen.is_some() {
             return chosen;
         }
+
         let mut changes = self.shared.routing.changes();
         let chosen = async {
             loop {
@@ -262,12 +274,17 @@ impl Worker {
         let routes = self.routes();
         let route = port.route(&routes)?;
         let draw = Draw { turn: port.turn(route), random: self.random() };
+
         // Fast path: usually no task is ejected, so there's no need to check each one.
-        let ejecting = self.ejected_until.get().map(|until| (Instant::now(), until));
-        let ejecting = ejecting.filter(|(now, until)| now < until);
+        let ejecting_at = self.ejected_until.get().and_then(|until| {
+            let now = Instant::now();
+            (now < until).then_some(now)
+        });
         let is_usable =
-            |backend: &Backend| ejecting.is_none_or(|(now, _)| !self.is_ejected(backend, now));
+            |backend: &Backend| ejecting_at.is_none_or(|now| !self.is_ejected(backend, now));
         let load = |backend: &Backend| self.in_flight(backend);
+
+        // Cookies take precedence over the traffic split.
         let pinned = route.pinned(caller).filter(|backend| is_usable(backend));
         let by_cookie =
             pinned.or_else(|| route.choose_for_browser(caller, draw.random, is_usable, load));
@@ -285,7 +302,6 @@ impl Worker {
             },
             is_by_rule: bound == Some(RoutingReason::Rule),
             is_pinned: pinned.is_some(),
-
             mirror: route.mirror(backend, self.random(), load).copied(),
         })
     }
@@ -321,6 +337,7 @@ impl Worker {
             let node = Rc::clone(self.nodes.borrow_mut().entry(backend.node).or_default());
             Rc::new(Task::new(route.service.clone(), backend, node))
         });
+
         let attempt =
             Attempt::new(Rc::clone(task), backend, route, port.usage.clone(), self.random());
         for health in [&task.health, &*task.node_health] {
@@ -334,8 +351,9 @@ impl Worker {
     pub(super) fn unusual(&self, attempt: &Attempt) -> Option<Duration> {
         let mut latency = Histogram::default();
         let tasks = self.tasks.borrow();
-        let tasks = tasks.values().filter(|task| task.service == attempt.task.service);
-        tasks.for_each(|task| task.add_stable_latency(&mut latency));
+        for task in tasks.values().filter(|task| task.service == attempt.task.service) {
+            task.add_stable_latency(&mut latency);
+        }
         Some(latency.quantile(0.99)? * PATIENCE)
     }
 
@@ -390,6 +408,7 @@ impl Worker {
         let ejected = tasks.clone().filter(|backend| self.is_ejected(backend, now)).count();
         let may_eject = outlier::may_eject(ejected, tasks.count());
         self.change_health(&attempt.task.health, |health| health.failed(now, may_eject));
+
         // A reachable machine would have refused the connection immediately, so blame the node for a timeout.
         if is_connect && !attempt.backend.is_local && now - attempt.begun >= self.limits.connect {
             self.change_health(&attempt.task.node_health, |health| health.failed(now, true));
@@ -424,11 +443,17 @@ impl Worker {
             let tasks = services.entry(task.service.clone()).or_default();
             tasks.insert(*id, task.report());
         }
-        let connections = self.connections.len() as u64;
-        let (mirrored, routes) = (self.mirrors.counts(), self.usage_of_routes());
-        let refused = self.refused.borrow().clone();
-        let (shed, heaviest) = self.clients.shed();
-        Report { services, connections, mirrored, routes, refused, shed, heaviest }
+
+        let shed = self.clients.shed();
+        Report {
+            services,
+            connections: self.connections.len() as u64,
+            mirrored: self.mirrors.counts(),
+            routes: self.usage_of_routes(),
+            refused: self.refused.borrow().clone(),
+            shed: shed.count,
+            heaviest: shed.last_client,
+        }
     }
 
     /// Usage per route, summed over all listen addresses.
@@ -445,7 +470,9 @@ impl Worker {
 
     /// Closes all streams by the end of `within`. Returns the connection tracker, so that the caller can wait on it.
     pub(super) fn retire(&self, within: Duration) -> TaskTracker {
-        self.tasks.borrow().values().for_each(|task| task.leave(within));
+        for task in self.tasks.borrow().values() {
+            task.leave(within);
+        }
         self.connections.close();
         self.connections.clone()
     }

@@ -144,7 +144,8 @@ impl Pipeline<'_> {
     }
 
     fn note_progress(&mut self) {
-        if let Some(exchange) = self.open.front_mut().filter(|exchange| exchange.response.is_some())
+        if let Some(exchange) = self.open.front_mut()
+            && exchange.response.is_some()
         {
             exchange.waiting_since = Some(Instant::now());
         }
@@ -156,13 +157,13 @@ impl Pipeline<'_> {
         let Some(exchange) = self.open.front_mut() else { return true };
         let Some(since) = exchange.waiting_since else { return true };
 
-        let patience = match exchange.response {
+        let threshold = match exchange.response {
             None => worker.limits.give_up,
             Some(Framing::Length(_)) => worker.limits.stall,
             // An event stream may be silent for as long as it likes.
             Some(Framing::Chunked | Framing::UntilClose) => return true,
         };
-        if since.elapsed() >= patience {
+        if since.elapsed() >= threshold {
             exchange.attempt.client_hung_up(
                 &worker.limits,
                 |attempt| worker.unusual(attempt),
