@@ -63,7 +63,7 @@ impl Signals {
 
     /// The number of in-flight requests on the connection.
     pub(super) fn requests(self: &Arc<Self>) -> usize {
-        Arc::strong_count(self).saturating_sub(OTHERS)
+        Arc::strong_count(self).saturating_sub(NON_REQUEST_REFS)
     }
 }
 
@@ -86,9 +86,9 @@ pub(super) struct ClientStream {
     signals: Arc<Signals>,
     phase: Phase,
     /// When the client stopped reading.
-    full_since: Option<Instant>,
+    blocked_since: Option<Instant>,
     /// Whether the write side has been shut down.
-    has_ended: bool,
+    is_shut_down: bool,
     timer: Pin<Box<Sleep>>,
     /// The request head timeout. `None` for HTTP/2, where idle clients send frames too.
     head: Option<Duration>,
@@ -97,7 +97,7 @@ pub(super) struct ClientStream {
 }
 
 /// References to `signals` that aren't held by a request: the stream's and the client's.
-const OTHERS: usize = 2;
+const NON_REQUEST_REFS: usize = 2;
 
 impl ClientStream {
     /// Wraps a client connection.
@@ -111,8 +111,8 @@ impl ClientStream {
             stream,
             signals,
             phase: Phase::Head(Instant::now()),
-            full_since: None,
-            has_ended: false,
+            blocked_since: None,
+            is_shut_down: false,
             timer: Box::pin(sleep(limits.idle)),
             head: (!is_http2).then_some(limits.request_head),
             idle: limits.idle,
@@ -131,7 +131,7 @@ impl ClientStream {
     }
 
     /// Fails with a timeout at `end`.
-    fn poll_late<T>(&mut self, context: &mut Context<'_>, end: Instant) -> Poll<io::Result<T>> {
+    fn poll_timeout<T>(&mut self, context: &mut Context<'_>, end: Instant) -> Poll<io::Result<T>> {
         self.timer.as_mut().reset(end);
         ready!(self.timer.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
@@ -143,29 +143,36 @@ impl ClientStream {
         written: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if written.is_ready() {
-            (self.phase, self.full_since) = (Phase::Response, None);
+            self.phase = Phase::Response;
+            self.blocked_since = None;
             return written;
         }
-        self.poll_full(context, self.idle)
+        self.poll_blocked(context, self.idle)
     }
 
     /// Fails once writes have been blocked for `limit`, which means the client has stopped reading.
-    fn poll_full<T>(&mut self, context: &mut Context<'_>, limit: Duration) -> Poll<io::Result<T>> {
-        let since = *self.full_since.get_or_insert_with(Instant::now);
-        self.poll_late(context, since + limit)
+    fn poll_blocked<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        limit: Duration,
+    ) -> Poll<io::Result<T>> {
+        let since = *self.blocked_since.get_or_insert_with(Instant::now);
+        self.poll_timeout(context, since + limit)
     }
 }
 
 /// Adds an explanation to the empty response with which hyper rejects a request that it can't parse. hyper has no hook
 /// for that.
-fn explained(response: &[u8]) -> Option<Vec<u8>> {
+fn explain_rejection(response: &[u8]) -> Option<Vec<u8>> {
     let status = str::from_utf8(response).ok()?.lines().next()?.strip_prefix("HTTP/1.1 ")?;
     let text = match status.get(..3)? {
         "400" => [Reason::BadRequest.text(), Reason::BadUrl.text()].concat(),
         "414" | "431" => "The URL and the headers exceed 64 KiB or 100 fields.\n".to_owned(),
         _ => return None,
     };
-    let (length, word) = (text.len(), Reason::BadRequest.word());
+
+    let length = text.len();
+    let word = Reason::BadRequest.word();
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\
          x-warren-reason: {word}\r\nconnection: close\r\n\r\n{text}"
@@ -183,18 +190,21 @@ impl AsyncRead for ClientStream {
         if this.signals.is_banned.load(Ordering::Relaxed) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
+
         let read = Pin::new(&mut this.stream).poll_read(context, buffer);
-        let (now, has_request) = (Instant::now(), this.signals.requests() > 0);
+        let now = Instant::now();
+        let has_request = this.signals.requests() > 0;
         this.phase = match this.phase {
-            _ if has_request || this.full_since.is_some() => Phase::Response,
+            _ if has_request || this.blocked_since.is_some() => Phase::Response,
             head @ Phase::Head(_) => head,
             _ if read.is_ready() => Phase::Head(now),
             Phase::Response => Phase::Idle(now),
             idle @ Phase::Idle(_) => idle,
         };
+
         if read.is_pending() {
             let end = this.deadline(now);
-            return this.poll_late(context, end);
+            return this.poll_timeout(context, end);
         }
         if !has_request {
             this.signals.set_sending(true);
@@ -210,10 +220,14 @@ impl AsyncWrite for ClientStream {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let is_unasked = this.head.is_some() && !this.signals.owes_response.load(Ordering::Relaxed);
-        let written = match is_unasked.then(|| explained(data)).flatten() {
-            Some(own) => {
-                Pin::new(&mut this.stream).poll_write(context, &own).map_ok(|_| data.len())
+        // An HTTP/1 write without an accepted request is hyper rejecting one.
+        let is_unsolicited =
+            this.head.is_some() && !this.signals.owes_response.load(Ordering::Relaxed);
+        let replacement = if is_unsolicited { explain_rejection(data) } else { None };
+
+        let written = match replacement {
+            Some(response) => {
+                Pin::new(&mut this.stream).poll_write(context, &response).map_ok(|_| data.len())
             }
             None => Pin::new(&mut this.stream).poll_write(context, data),
         };
@@ -239,9 +253,10 @@ impl AsyncWrite for ClientStream {
         let flushed = Pin::new(&mut this.stream).poll_flush(context);
         if flushed.is_pending() {
             // TLS has its own write buffer.
-            return this.poll_full(context, this.idle);
+            return this.poll_blocked(context, this.idle);
         }
-        this.full_since = None;
+
+        this.blocked_since = None;
         if this.signals.requests() == 0 {
             this.signals.owes_response.store(false, Ordering::Relaxed);
         }
@@ -250,18 +265,20 @@ impl AsyncWrite for ClientStream {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if !this.has_ended {
+        if !this.is_shut_down {
             let Poll::Ready(ended) = Pin::new(&mut this.stream).poll_shutdown(context) else {
                 // The client isn't reading, so the TLS `close_notify` can't be sent.
-                return this.poll_full(context, LINGER);
+                return this.poll_blocked(context, LINGER);
             };
             ended?;
-            this.has_ended = true;
+            this.is_shut_down = true;
             this.timer.as_mut().reset(Instant::now() + LINGER);
         }
+
+        // Lingering close: discard what the client is still sending.
         while this.signals.is_sending() && this.timer.as_mut().poll(context).is_pending() {
-            let mut waste = [0; 4096];
-            let mut buffer = ReadBuf::new(&mut waste);
+            let mut discarded = [0; 4096];
+            let mut buffer = ReadBuf::new(&mut discarded);
             let read = ready!(Pin::new(&mut this.stream).poll_read(context, &mut buffer));
             if read.is_err() || buffer.filled().is_empty() {
                 break;

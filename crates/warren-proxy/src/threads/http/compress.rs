@@ -27,36 +27,51 @@ pub(super) fn is_accepted(request: &HeaderMap) -> bool {
 
 /// Decides whether to compress a response, and adapts its headers.
 pub(super) fn negotiate(headers: &mut HeaderMap, is_accepted: bool) -> bool {
-    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    let kind =
-        text(header::CONTENT_TYPE).and_then(|kind| kind.split(';').next()).unwrap_or_default();
-    let is_small = text(header::CONTENT_LENGTH)
-        .and_then(|length| length.parse().ok())
-        .is_some_and(|n: u64| n < BYTES_MIN);
-    let is_final = [header::CONTENT_ENCODING, header::CONTENT_RANGE]
-        .iter()
-        .any(|name| headers.contains_key(name))
-        || list(headers, &header::CACHE_CONTROL)
-            .any(|one| one.eq_ignore_ascii_case("no-transform"));
-    if is_small || is_final || !is_text(&kind.trim().to_ascii_lowercase()) {
+    if !is_compressible(headers) {
         return false;
     }
+
     if !list(headers, &header::VARY).any(|name| name.eq_ignore_ascii_case("accept-encoding")) {
         headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     }
-    if is_accepted {
-        headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-        headers.remove(header::CONTENT_LENGTH);
-        headers.remove(header::ACCEPT_RANGES);
-        // A strong validator promises identical bytes (RFC 9110, section 8.8.1).
-        let strong = headers.get(header::ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
-        if let Some(Ok(weak)) =
-            strong.map(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()))
-        {
-            headers.insert(header::ETAG, weak);
-        }
+    if !is_accepted {
+        return false;
     }
-    is_accepted
+
+    headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    headers.remove(header::CONTENT_LENGTH);
+    headers.remove(header::ACCEPT_RANGES);
+
+    // A strong validator promises identical bytes (RFC 9110, section 8.8.1).
+    if let Some(tag) = headers.get(header::ETAG)
+        && tag.as_bytes().starts_with(b"\"")
+        && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())
+    {
+        headers.insert(header::ETAG, weak);
+    }
+    true
+}
+
+/// Whether a response may be compressed, and is worth it.
+fn is_compressible(headers: &HeaderMap) -> bool {
+    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+
+    let length = text(header::CONTENT_LENGTH).and_then(|length| length.parse::<u64>().ok());
+    if length.is_some_and(|length| length < BYTES_MIN) {
+        return false;
+    }
+
+    let mut directives = list(headers, &header::CACHE_CONTROL);
+    if headers.contains_key(header::CONTENT_ENCODING)
+        || headers.contains_key(header::CONTENT_RANGE)
+        || directives.any(|directive| directive.eq_ignore_ascii_case("no-transform"))
+    {
+        return false;
+    }
+
+    let content_type = text(header::CONTENT_TYPE).unwrap_or_default();
+    let media_type = content_type.split(';').next().unwrap_or_default();
+    is_text(&media_type.trim().to_ascii_lowercase())
 }
 
 /// Whether a media type compresses well. Event streams are left alone: they last for hours, and an encoder takes 300
@@ -100,20 +115,25 @@ impl<B: Body<Data = Bytes, Error = Box<dyn Error + Send + Sync>> + Unpin> Body f
         let Some(encoder) = &mut this.encoder else {
             return Poll::Ready(this.trailers.take().map(Ok));
         };
+
         let frame = ready!(Pin::new(&mut this.body).poll_frame(context)).transpose()?;
         match frame.map(Frame::into_data) {
             Some(Ok(data)) => encoder.write_all(&data)?,
             Some(Err(trailers)) => this.trailers = Some(trailers),
             None => {}
         }
+
         let is_last = this.body.is_end_stream();
         if is_last {
             encoder.try_finish()?
         } else {
             encoder.flush()?
         }
+
         let data = std::mem::take(encoder.get_mut());
-        this.encoder.take_if(|_| is_last);
+        if is_last {
+            this.encoder = None;
+        }
         Poll::Ready(Some(Ok(Frame::data(data.into()))))
     }
 

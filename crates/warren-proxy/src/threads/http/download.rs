@@ -13,7 +13,7 @@ use hyper::header::HeaderValue;
 use std::error::Error;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A response body that is streamed to the client without buffering.
@@ -29,15 +29,27 @@ pub(super) struct Download {
     connection: Option<Connection>,
     /// Ends the stream if it's idle or its task is about to stop. Created lazily, since most responses complete without
     /// it.
-    end: Option<(Rc<IdleTimer>, End)>,
+    cutoff: Option<Cutoff>,
     /// Whether the task owes data now. A stream of unknown length may fall silent once it has sent something.
     owes_data: bool,
-    /// When the task started owing data, and the timer after which the response counts as hanging.
-    stall: Option<(Instant, Pin<Box<Sleep>>)>,
+    stall: Option<Stall>,
 }
 
-type End = Pin<Box<dyn Future<Output = ()>>>;
-type Next = Option<Result<Frame<Bytes>, Box<dyn Error + Send + Sync>>>;
+/// Decides when a stream is cut off.
+struct Cutoff {
+    /// Reset by every frame.
+    idle_timer: Rc<IdleTimer>,
+    reached: Pin<Box<dyn Future<Output = ()>>>,
+}
+
+/// A wait for data that the task owes.
+struct Stall {
+    since: Instant,
+    /// Fires when the response may count as hanging.
+    timer: Pin<Box<Sleep>>,
+}
+
+type NextFrame = Option<Result<Frame<Bytes>, Box<dyn Error + Send + Sync>>>;
 
 impl Download {
     pub(super) fn new(
@@ -47,7 +59,8 @@ impl Download {
         exchange: Box<Exchange>,
         connection: Connection,
     ) -> Self {
-        let (is_complete, connection) = (body.is_end_stream(), Some(connection));
+        let is_complete = body.is_end_stream();
+        let connection = Some(connection);
         exchange.client.seat.set_unread(false, true);
         Self {
             body,
@@ -56,7 +69,7 @@ impl Download {
             awaits_status,
             exchange,
             connection,
-            end: None,
+            cutoff: None,
             owes_data: !awaits_status && !is_event_stream,
             stall: None,
         }
@@ -68,16 +81,19 @@ impl Download {
     }
 
     /// Waits for the next frame, or until the stream has to be cut off.
-    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<Next> {
+    fn poll_cutoff(&mut self, context: &mut Context<'_>) -> Poll<NextFrame> {
         let Some(attempt) = &self.exchange.attempt else { return Poll::Pending };
         let worker = &self.exchange.client.worker;
-        let (idle, stall) = (worker.limits.idle, worker.limits.stall);
+        let limits = &worker.limits;
+
         // Until it has the whole request, the task may be waiting for the client.
         if self.owes_data && self.exchange.progress.is_taken() {
-            let (since, timer) =
-                self.stall.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(stall))));
+            let Stall { since, timer } = self.stall.get_or_insert_with(|| Stall {
+                since: Instant::now(),
+                timer: Box::pin(sleep(limits.stall)),
+            });
             if timer.as_mut().poll(context).is_ready() {
-                match worker.patience(attempt).map(|patience| *since + patience) {
+                match worker.patience(attempt).map(|threshold| *since + threshold) {
                     Some(at) if at > Instant::now() => {
                         timer.as_mut().reset(at);
                         context.waker().wake_by_ref();
@@ -87,16 +103,18 @@ impl Download {
                 }
             }
         }
-        let (_, end) = self.end.get_or_insert_with(|| {
-            let timer = Rc::new(IdleTimer::new());
-            let end: End = Box::pin(attempt.end_of_stream(Rc::clone(&timer), idle));
-            (timer, end)
+
+        let cutoff = self.cutoff.get_or_insert_with(|| {
+            let idle_timer = Rc::new(IdleTimer::new());
+            let reached = Box::pin(attempt.end_of_stream(Rc::clone(&idle_timer), limits.idle));
+            Cutoff { idle_timer, reached }
         });
-        end.as_mut().poll(context).map(|()| self.cut())
+        ready!(cutoff.reached.as_mut().poll(context));
+        Poll::Ready(self.abort())
     }
 
     /// Aborts the stream. gRPC clients get `UNAVAILABLE`, which makes them retry.
-    fn cut(&mut self) -> Next {
+    fn abort(&mut self) -> NextFrame {
         if !std::mem::take(&mut self.awaits_status) {
             return Some(Err(Reason::Drain.text().into()));
         }
@@ -107,18 +125,22 @@ impl Download {
     }
 
     /// Updates the attempt's outcome from the next frame.
-    fn note(&mut self, next: &Next) {
-        if let Some(((since, _), attempt)) = self.stall.take().zip(self.exchange.attempt.as_ref()) {
-            attempt.resumed(since.elapsed());
+    fn record_frame(&mut self, next: &NextFrame) {
+        if let Some(stall) = self.stall.take()
+            && let Some(attempt) = &self.exchange.attempt
+        {
+            attempt.resumed(stall.since.elapsed());
         }
         self.owes_data &= self.body.size_hint().exact().is_some();
+
         match next {
             Some(Ok(frame)) => {
                 let sent = frame.data_ref().map_or(0, Bytes::len) as u64;
                 self.exchange.moved(sent);
-                let trailers = frame.trailers_ref().filter(|_| self.awaits_status);
-                let status = trailers.and_then(outcome::of_grpc);
-                if let (Some(status), Some(attempt)) = (status, &mut self.exchange.attempt) {
+                if self.awaits_status
+                    && let Some(status) = frame.trailers_ref().and_then(outcome::of_grpc)
+                    && let Some(attempt) = &mut self.exchange.attempt
+                {
                     attempt.ends_as(status);
                     self.awaits_status = false;
                 }
@@ -127,6 +149,7 @@ impl Download {
             None => self.is_complete = true,
             Some(Err(_)) => self.exchange.aborted(Reason::Reset),
         }
+
         if self.is_complete && self.awaits_status {
             self.exchange.aborted(Reason::Reset);
         }
@@ -137,27 +160,30 @@ impl Body for Download {
     type Data = Bytes;
     type Error = Box<dyn Error + Send + Sync>;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
         let this = self.get_mut();
         if this.is_complete {
             return Poll::Ready(None);
         }
+
         let next = Pin::new(&mut this.body).poll_frame(context);
         this.set_unread(next.is_ready());
         let Poll::Ready(mut next) = next else {
-            return this.poll_end(context);
+            return this.poll_cutoff(context);
         };
-        if let Some((timer, _)) = &this.end {
-            timer.reset();
+
+        if let Some(cutoff) = &this.cutoff {
+            cutoff.idle_timer.reset();
         }
         if let Some(Ok(frame)) = &mut next
             && let Some(trailers) = frame.trailers_mut()
         {
             clean_response_trailers(trailers);
         }
-        this.note(&next);
+
+        this.record_frame(&next);
         Poll::Ready(match next {
-            Some(Err(_)) if this.awaits_status => this.cut(),
+            Some(Err(_)) if this.awaits_status => this.abort(),
             next => next,
         })
     }
@@ -175,17 +201,25 @@ impl Drop for Download {
     fn drop(&mut self) {
         self.set_unread(false);
         let Exchange { attempt, client, progress, .. } = &mut *self.exchange;
-        if let Some(((since, _), attempt)) = self.stall.take().zip(attempt.as_mut()) {
+        if let Some(stall) = self.stall.take()
+            && let Some(attempt) = attempt.as_mut()
+        {
             let worker = &client.worker;
-            attempt.client_hung_up(&worker.limits, |it| worker.unusual(it), Some(since));
+            attempt.client_hung_up(
+                &worker.limits,
+                |attempt| worker.unusual(attempt),
+                Some(stall.since),
+            );
         }
-        if let (true, Some(connection), Some(attempt)) =
-            (self.is_complete, self.connection.take(), attempt)
+
+        if let Some(connection) = self.connection.take()
+            && self.is_complete
+            && let Some(attempt) = attempt
         {
             match connection {
-                _ if !progress.is_taken() => connection.give_up(),
-                Connection::Http1(own) if own.is_logged_in => {
-                    client.logged_in.set(Some((attempt.backend, own)));
+                _ if !progress.is_taken() => connection.abort(),
+                Connection::Http1(exclusive) if exclusive.is_logged_in => {
+                    client.logged_in.set(Some((attempt.backend, exclusive)));
                 }
                 _ => client.worker.pool.put(attempt.backend.address, connection),
             }

@@ -147,6 +147,7 @@ impl Exchange {
         // Over HTTP/2, clients also send frames while they wait.
         let is_http2 = request.version() == Version::HTTP_2;
         client.signals.set_sending(is_http2 || !request.body().is_end_stream());
+
         Self {
             port: Rc::clone(&client.port),
             address: client.address.ip().to_canonical(),
@@ -175,7 +176,8 @@ impl Exchange {
 
     /// Records the task's response head. Returns whether it determines the outcome.
     pub(super) fn responded(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
-        (self.status, self.time) = (Some(status), Some(self.begun.elapsed()));
+        self.status = Some(status);
+        self.time = Some(self.begun.elapsed());
         let outcome = outcome::of_head(status, headers);
         if let Some(attempt) = &mut self.attempt {
             // A gRPC call that never gets a status was canceled by the client.
@@ -191,6 +193,7 @@ impl Exchange {
         if self.attempt.is_none() && reason.status().is_server_error() {
             self.client.worker.count_refusal(&self.port, reason);
         }
+
         let mut response = self.respond(reason.status(), reason.text());
         let headers = response.headers_mut();
         headers.insert(&REASON, HeaderValue::from_static(reason.word()));
@@ -211,11 +214,14 @@ impl Exchange {
         status: StatusCode,
         text: impl Into<Bytes>,
     ) -> Response<Full<Bytes>> {
-        (self.status, self.time) = (Some(status), Some(self.begun.elapsed()));
+        self.status = Some(status);
+        self.time = Some(self.begun.elapsed());
+
         // Over HTTP/2, hyper would send the body even for a `HEAD` request.
         let text = if self.method == Method::HEAD { Bytes::new() } else { text.into() };
         let mut response = Response::new(Full::new(text));
         *response.status_mut() = status;
+
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         headers.insert(&REQUEST_ID, self.id.clone());
@@ -243,34 +249,46 @@ impl Exchange {
             attempt.ends_as(reason.outcome());
         }
     }
+
+    /// Records that the client gave up before the response head.
+    fn canceled(&mut self) {
+        let client = &*self.client;
+        client.canceled.set(client.canceled.get().saturating_add(1));
+        if client.is_attacker() {
+            client.signals.ban();
+        }
+
+        // The task isn't to blame if it was waiting for the client.
+        let Some(attempt) = &mut self.attempt else { return };
+        if !self.progress.is_with_task() {
+            return;
+        }
+
+        // Beyond the silence threshold, the wait has already counted against the task.
+        let worker = &client.worker;
+        let waited = attempt.begun.elapsed();
+        if waited >= worker.limits.long_wait
+            && worker.patience(attempt).is_none_or(|threshold| waited < threshold)
+        {
+            worker.no_response(attempt);
+        }
+        attempt.client_hung_up(
+            &worker.limits,
+            |attempt| worker.unusual(attempt),
+            self.progress.uploaded(),
+        );
+    }
 }
 
 impl Drop for Exchange {
     fn drop(&mut self) {
         self.moved(0);
-        let client = &*self.client;
-        client.seat.end_request();
+        self.client.seat.end_request();
         if self.status.is_none() {
-            client.canceled.set(client.canceled.get().saturating_add(1));
-            if client.is_attacker() {
-                client.signals.ban();
-            }
-            if let Some(attempt) = self.attempt.as_mut().filter(|_| self.progress.is_with_task()) {
-                let long_wait = client.worker.limits.long_wait;
-                let waited = attempt.begun.elapsed();
-                // After `patience`, the wait has already counted against the task.
-                if waited >= long_wait
-                    && client.worker.patience(attempt).is_none_or(|usual| waited < usual)
-                {
-                    client.worker.no_response(attempt);
-                }
-                attempt.client_hung_up(
-                    &client.worker.limits,
-                    |it| client.worker.unusual(it),
-                    self.progress.uploaded(),
-                );
-            }
+            self.canceled();
         }
+
+        let client = &*self.client;
         if let Some(attempt) = &self.attempt {
             let request = request_counts::Request {
                 client: self.address,
@@ -279,6 +297,7 @@ impl Drop for Exchange {
             };
             client.worker.count_endpoint(attempt, &request);
         }
+
         let entry = Entry {
             client: self.address,
             method: self.method.as_str(),

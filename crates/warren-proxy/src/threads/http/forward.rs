@@ -9,14 +9,16 @@ use super::headers::{self, REQUEST_ID};
 use super::mirror;
 use super::options::{self, Shape};
 use super::outcome;
-use super::pool::{Connection, Exclusive};
+use super::pool::Exclusive;
 use super::route_lookup::find_route;
 use super::upload::{Progress, Upload, await_continue};
-use super::upstream::{self, Target, TaskBody};
+use super::upstream::{self, Target, TaskBody, UpstreamResponse};
+use crate::threads::port::Port;
 use crate::threads::proxy_protocol;
 use crate::threads::reason::Reason;
 use crate::threads::relay::relay;
-use crate::threads::worker::{Choice, Cookies};
+use crate::threads::task::Attempt;
+use crate::threads::worker::{Choice, Cookies, Worker};
 use http_body_util::{Either, Full};
 use hyper::body::{Body as _, Bytes};
 use hyper::header::{self, HeaderMap, HeaderValue};
@@ -49,7 +51,7 @@ struct Plan {
     /// The PROXY protocol header, if the task expects one.
     proxy_header: Option<Vec<u8>>,
     /// The response timeout.
-    limit: Duration,
+    timeout: Duration,
 }
 
 impl Plan {
@@ -62,14 +64,14 @@ impl Plan {
             client: self.client,
             is_fresh,
             proxy_header: self.proxy_header.clone(),
-            limit: self.limit,
+            timeout: self.timeout,
         }
     }
 }
 
-/// A task's response, and the connection that its body comes from.
+/// A task's response, and what [`finish`] needs to know about its request.
 struct TaskResponse {
-    found: (Response<TaskBody>, Connection),
+    found: UpstreamResponse,
     /// The client side of a protocol upgrade.
     upgrade: Option<OnUpgrade>,
     cookies: Cookies,
@@ -86,13 +88,15 @@ pub(super) async fn handle(
 ) -> Result<Response<Body>, Infallible> {
     let client = Rc::clone(&exchange.client);
     let is_shared = client.socket_use != SocketUse::Published;
-    let mut response = match is_shared.then(|| find_route(&mut exchange, &request)).flatten() {
-        Some(own) => own.map(Either::Left),
+    let local_response = if is_shared { find_route(&mut exchange, &request) } else { None };
+    let mut response = match local_response {
+        Some(response) => response.map(Either::Left),
         None => match forward(&mut exchange, request).await {
             Ok(from_task) => finish(exchange, from_task),
             Err(reason) => exchange.refuse(reason).map(Either::Left),
         },
     };
+
     if client.should_leave() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
@@ -106,15 +110,18 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
     if exchange.is_surplus {
         return Err(Reason::Overload);
     }
+
     let routes = client.worker.routes();
     let Some(route) = exchange.port.route(&routes) else {
         client.dismiss();
         return Err(Reason::NotPublished);
     };
     let is_trusted = admit(exchange, route, request.headers())?;
-    let (options, ingress) = (&route.port.options, route.ingress.as_deref());
-    let (is_http2, from_http2) =
-        (route.app == AppProtocol::Http2, request.version() == Version::HTTP_2);
+    let options = &route.port.options;
+    let ingress = route.ingress.as_deref();
+
+    let is_http2 = route.app == AppProtocol::Http2;
+    let from_http2 = request.version() == Version::HTTP_2;
     // HTTP/2 forbids hop-by-hop headers except for `te: trailers`, which gRPC needs end to end.
     if !is_http2 || !from_http2 {
         headers::remove_hop_by_hop(request.headers_mut(), !is_http2);
@@ -122,32 +129,37 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
     if !headers::is_unambiguous(request) {
         return Err(Reason::BadRequest);
     }
-    let body_max = options.max_body.map_or(u64::MAX, |most| most.0);
+
+    let body_max = options.max_body.map_or(u64::MAX, |bytes| bytes.0);
     if request.body().size_hint().lower() > body_max {
         return Err(Reason::TooLarge);
     }
     request.body_mut().limit_to(body_max);
+
     headers::to_origin_form(request, client.port.address);
     let is_internal =
         matches!(route.port.address, Some(IpAddr::V4(to)) if VIRTUAL_POOL.contains(&to));
-    describe_client(exchange, request.headers_mut(), is_trusted, is_internal);
+    set_forwarding_headers(exchange, request.headers_mut(), is_trusted, is_internal);
     if let Some(ingress) = ingress.filter(|ingress| ingress.rules.strip) {
         options::strip(request, &ingress.path)?;
     }
+
     if is_http2 {
         headers::to_http2_form(request, options.upstream_tls).map_err(|_| Reason::BadRequest)?;
     } else if from_http2 {
         headers::to_http1_form(request);
     }
+    pass_expectation(request, is_http2 || from_http2);
+    *request.version_mut() = Version::HTTP_11;
+
     // A gRPC server only sends its headers with its first message, and gRPC clients set their own deadlines.
     // Service-to-service calls have no timeout under Compose either.
-    let limit = if is_internal || outcome::is_grpc(request.headers()) {
+    let timeout = if is_internal || outcome::is_grpc(request.headers()) {
         limits.idle
     } else {
         limits.response
     };
-    pass_expectation(request, is_http2 || from_http2);
-    *request.version_mut() = Version::HTTP_11;
+
     let protocol = options.proxy_protocol;
     let sends_header = matches!(protocol, ProxyProtocol::Send | ProxyProtocol::Both);
     Ok(Plan {
@@ -160,7 +172,7 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
         retries: options.retry == RetryPolicy::Idempotent,
         proxy_header: sends_header
             .then(|| proxy_protocol::header(client.address, client.port.address)),
-        limit: options.timeout.unwrap_or(limit),
+        timeout: options.timeout.unwrap_or(timeout),
     })
 }
 
@@ -174,14 +186,16 @@ fn admit(exchange: &mut Exchange, route: &Route, headers: &HeaderMap) -> Result<
             exchange.id = id;
         }
     }
+
     let is_tls = exchange.client.socket_use == SocketUse::IngressHttps;
     exchange.shape =
         Shape::of(route, headers, || is_tls || (is_trusted && headers::says_https(headers)));
+
     if route.allows(exchange.address) { Ok(is_trusted) } else { Err(Reason::Forbidden) }
 }
 
 /// Sets the headers that tell the task about the client and the request. `is_internal` means that the peer is a task.
-fn describe_client(
+fn set_forwarding_headers(
     exchange: &Exchange,
     headers: &mut HeaderMap,
     is_trusted: bool,
@@ -191,14 +205,19 @@ fn describe_client(
     let scheme = if client.socket_use == SocketUse::IngressHttps { "https" } else { "http" };
     let host = headers.get(header::HOST).cloned();
     headers::forward(headers, &client.name, scheme, host, is_trusted);
+
     // A task's own reverse proxy decides about these, as it would without Warren in between.
     if !is_internal {
         headers::forward_port(headers);
         // Even a trusted proxy may pass on what its client has put here.
-        let behind =
-            is_trusted.then(|| HeaderValue::try_from(exchange.address.to_string()).ok()).flatten();
-        headers.insert(&headers::REAL_IP, behind.unwrap_or_else(|| client.name.clone()));
+        let real_ip = if is_trusted {
+            HeaderValue::try_from(exchange.address.to_string()).ok()
+        } else {
+            None
+        };
+        headers.insert(&headers::REAL_IP, real_ip.unwrap_or_else(|| client.name.clone()));
     }
+
     let mut id = exchange.id.clone();
     // Request IDs are unique, so keep them out of the HPACK table, where they would evict reusable headers.
     id.set_sensitive(true);
@@ -227,31 +246,34 @@ async fn forward(
     if let Some(secret) = plan.basic_auth.take() {
         Box::pin(authenticate(exchange, request.headers(), secret)).await?;
     }
-    let (client, progress) = (Rc::clone(&exchange.client), Rc::clone(&exchange.progress));
-    let (worker, port) = (&client.worker, Rc::clone(&exchange.port));
+
+    let worker = Rc::clone(&exchange.client.worker);
+    let progress = Rc::clone(&exchange.progress);
+    let port = Rc::clone(&exchange.port);
     let wants_upgrade = request.headers().contains_key(header::UPGRADE);
     let upgrade = wants_upgrade.then(|| hyper::upgrade::on(&mut *request));
-    let mut failed: Vec<Backend> = Vec::new();
-    let (choice, mut own) = match resume_login(exchange).await {
-        Some((choice, own)) => (choice, Some(own)),
+
+    let (choice, mut login) = match resume_login(exchange).await {
+        Some((choice, login)) => (choice, Some(login)),
         None => (choose(exchange, request.headers()).await?, None),
     };
-    if let Some(other) = choice.mirror.filter(|_| plan.is_safe && !wants_upgrade) {
-        let (copy, task) = (repeat(&request, &Rc::new(Progress::new())), &choice.attempt.task);
-        mirror::send(worker, &task.service, plan.target(other.address, false), copy);
+    if plan.is_safe && !wants_upgrade {
+        send_to_mirror(&worker, &choice, &plan, &request);
     }
+
     let Choice { cookies, is_by_rule, is_pinned, .. } = choice;
+    let mut failed: Vec<Backend> = Vec::new();
     let mut attempt = exchange.try_at(choice.attempt);
     let mut is_fresh = false;
     loop {
         let target = plan.target(attempt.backend.address, is_fresh);
-        let copy = plan.is_safe.then(|| repeat(&request, &progress));
-        let sent = upstream::send(worker, attempt, &target, request, &progress, own.take()).await;
-        let Failure { reason, unsent, is_stale, is_rejected } = match sent {
-            Ok((response, connection)) if is_expected(&response, wants_upgrade) => {
-                let asset = copy.filter(|copy| is_missing_asset(copy, &response));
+        let copy = plan.is_safe.then(|| clone_request(&request, &progress));
+        let sent =
+            upstream::send(&worker, attempt, &target, request, &progress, login.take()).await;
+        let failure = match sent {
+            Ok(mut found) if is_expected(&found.response, wants_upgrade) => {
+                let asset = copy.filter(|copy| is_missing_asset(copy, &found.response));
                 let keeps_pin = asset.is_some() || (is_pinned && failed.is_empty());
-                let mut found = (response, connection);
                 if let Some(copy) = asset {
                     // Boxed, because few requests need this large future.
                     found = Box::pin(find_asset(exchange, &plan, &copy)).await.unwrap_or(found);
@@ -261,35 +283,61 @@ async fn forward(
             Ok(_) => Failure::new(Reason::Reset),
             Err(failure) => failure,
         };
-        let has_left = attempt.task.has_left();
-        if is_stale
-            && !has_left
+
+        if failure.is_stale
+            && !attempt.task.has_left()
             && let Some(copy) = copy
         {
             // RFC 9112, section 9.3.1, allows this retry. It still counts as an error, because the task may have
             // crashed.
             attempt.begin_again();
-            (request, is_fresh) = (copy, true);
+            request = copy;
+            is_fresh = true;
             continue;
         }
-        let reason = match progress.blame(reason) {
-            Reason::Reset if has_left => Reason::Drain,
-            reason => reason,
-        };
-        attempt.ends_as(reason.outcome());
-        if matches!(reason, Reason::Connect | Reason::Reset) && !is_rejected {
-            worker.connection_failed(&port, attempt, reason == Reason::Connect);
-        }
+
+        let reason = record_failure(&worker, &port, attempt, &progress, &failure);
         failed.push(attempt.backend);
-        // After failing on a second connection, the request itself may be what crashes tasks.
-        let unsent = unsent.filter(|_| !is_fresh);
+
         // A task that Warren is stopping cuts off its long polls. That's no fault of theirs, so safe ones start over.
         let may_repeat = || reason == Reason::Drain || (plan.retries && port.may_retry());
-        let again = unsent.or_else(|| copy.filter(|_| may_repeat()));
-        (request, is_fresh) = (again.ok_or(reason)?, false);
+        request = match (failure.unsent, copy) {
+            // After failing on a second connection, the request itself may be what crashes tasks.
+            (Some(unsent), _) if !is_fresh => unsent,
+            (_, Some(copy)) if may_repeat() => copy,
+            _ => return Err(reason),
+        };
+        is_fresh = false;
         let next = worker.choose_again(&port, &failed).ok_or(reason)?;
         attempt = exchange.try_at(next);
     }
+}
+
+/// Mirrors a bodyless request to the new revision, if the rollout asks for that.
+fn send_to_mirror(worker: &Rc<Worker>, choice: &Choice, plan: &Plan, request: &Request<Upload>) {
+    let Some(backend) = choice.mirror else { return };
+    let copy = clone_request(request, &Rc::new(Progress::new()));
+    mirror::send(worker, &choice.attempt.task.service, plan.target(backend.address, false), copy);
+}
+
+/// Sets the outcome of a failed attempt, and counts it towards ejection if it's the task's fault. Returns the cause.
+fn record_failure(
+    worker: &Worker,
+    port: &Port,
+    attempt: &mut Attempt,
+    progress: &Progress,
+    failure: &Failure,
+) -> Reason {
+    let reason = match progress.blame(failure.reason) {
+        Reason::Reset if attempt.task.has_left() => Reason::Drain,
+        reason => reason,
+    };
+    attempt.ends_as(reason.outcome());
+
+    if matches!(reason, Reason::Connect | Reason::Reset) && !failure.is_rejected {
+        worker.connection_failed(port, attempt, reason == Reason::Connect);
+    }
+    reason
 }
 
 fn is_missing_asset(request: &Request<Upload>, response: &Response<TaskBody>) -> bool {
@@ -302,16 +350,19 @@ async fn find_asset(
     exchange: &mut Exchange,
     plan: &Plan,
     request: &Request<Upload>,
-) -> Option<(Response<TaskBody>, Connection)> {
-    let (worker, progress) = (Rc::clone(&exchange.client.worker), Rc::clone(&exchange.progress));
+) -> Option<UpstreamResponse> {
+    let worker = Rc::clone(&exchange.client.worker);
+    let progress = Rc::clone(&exchange.progress);
+    let has_asset = |status: StatusCode| status.is_success() || status.is_redirection();
+
     let mut lacking = vec![exchange.attempt.as_ref()?.backend.revision];
     loop {
         let pick = |route: &Route| route.asset_fallback(&lacking, worker.random()).copied();
         let attempt = worker.attempt_at(&exchange.port, pick)?;
-        let (target, copy) =
-            (plan.target(attempt.backend.address, false), repeat(request, &progress));
+        let target = plan.target(attempt.backend.address, false);
+        let copy = clone_request(request, &progress);
         match upstream::send(&worker, &attempt, &target, copy, &progress, None).await {
-            Ok(found) if found.0.status().is_success() || found.0.status().is_redirection() => {
+            Ok(found) if has_asset(found.response.status()) => {
                 exchange.try_at(attempt);
                 return Some(found);
             }
@@ -322,21 +373,20 @@ async fn find_asset(
 
 /// The task and the connection that the client has logged in on, if the request's route still sends traffic there.
 async fn resume_login(exchange: &Exchange) -> Option<(Choice, Exclusive)> {
-    let (backend, mut own) = exchange.client.logged_in.take()?;
-    own.sender.ready().await.ok()?;
+    let (backend, mut login) = exchange.client.logged_in.take()?;
+    login.sender.ready().await.ok()?;
     let attempt = exchange.client.worker.attempt_at(&exchange.port, |route| {
-        route.backends().find(|one| **one == backend).copied()
+        route.backends().find(|listed| **listed == backend).copied()
     })?;
-    Some((
-        Choice {
-            attempt,
-            is_by_rule: false,
-            is_pinned: true,
-            cookies: Cookies::default(),
-            mirror: None,
-        },
-        own,
-    ))
+
+    let choice = Choice {
+        attempt,
+        is_by_rule: false,
+        is_pinned: true,
+        cookies: Cookies::default(),
+        mirror: None,
+    };
+    Some((choice, login))
 }
 
 /// Chooses the first task to try. During a rollout, the client's address or headers may determine the revision.
@@ -349,13 +399,14 @@ async fn choose(exchange: &Exchange, headers: &HeaderMap) -> Result<Choice, Reas
         let parts = values.flat_map(|value| value.split(is_separator));
         parts.filter_map(|part| str::from_utf8(part).ok()).collect()
     };
-    let (address, new_id) = (exchange.address, Some(worker.random()));
-    let caller = Caller { address, headers: &values, new_id };
+
+    let caller =
+        Caller { address: exchange.address, headers: &values, new_id: Some(worker.random()) };
     worker.choose(&exchange.port, &caller).await.ok_or(Reason::NoReadyTask)
 }
 
 /// Clones a bodyless request.
-fn repeat(request: &Request<Upload>, progress: &Rc<Progress>) -> Box<Request<Upload>> {
+fn clone_request(request: &Request<Upload>, progress: &Rc<Progress>) -> Box<Request<Upload>> {
     let mut copy = Box::new(Request::new(Upload::empty(Rc::clone(progress))));
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
@@ -371,19 +422,24 @@ fn is_expected<B>(response: &Response<B>, wants_upgrade: bool) -> bool {
 /// Turns a task's response into the response for the client.
 fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body> {
     let TaskResponse { found, upgrade, cookies, is_by_rule, keeps_pin } = from_task;
-    let (mut response, connection) = found;
+    let UpstreamResponse { mut response, connection } = found;
     let has_status = exchange.responded(response.status(), response.headers());
+
     *response.version_mut() = Version::HTTP_11;
     let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     headers::remove_hop_by_hop(response.headers_mut(), switches);
+
     let mut compresses = false;
-    if let Some((shape, attempt)) = exchange.shape.as_ref().zip(exchange.attempt.as_ref()) {
+    if let Some(shape) = &exchange.shape
+        && let Some(attempt) = &exchange.attempt
+    {
         shape.set_headers(response.headers_mut());
         if !keeps_pin {
             shape.pin(response.headers_mut(), attempt.backend.task);
         }
         compresses = !response.body().is_end_stream() && shape.compresses(response.headers_mut());
     }
+
     if let Some(user) = cookies.user {
         headers::set_user(response.headers_mut(), &user);
     }
@@ -393,16 +449,20 @@ fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body
     if is_by_rule {
         headers::make_private(response.headers_mut());
     }
-    if let Some(client) = upgrade.filter(|_| switches) {
+
+    if switches && let Some(client) = upgrade {
         let task = hyper::upgrade::on(&mut response);
-        let (worker, seat) = (Rc::clone(&exchange.client.worker), Rc::clone(&exchange.client.seat));
+        let worker = Rc::clone(&exchange.client.worker);
+        let seat = Rc::clone(&exchange.client.seat);
         worker.connections.spawn_local(seat.occupy(Box::pin(tunnel(exchange, client, task))));
         return response.map(|_| Either::Left(Full::default()));
     }
-    let kind = response.headers().get(header::CONTENT_TYPE);
-    let is_events = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    let is_event_stream = content_type
+        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"text/event-stream"));
     response.map(|body| {
-        let body = Download::new(body, !has_status, is_events, exchange, connection);
+        let body = Download::new(body, !has_status, is_event_stream, exchange, connection);
         Either::Right(if compresses {
             Either::Right(Box::new(Gzip::new(body)))
         } else {

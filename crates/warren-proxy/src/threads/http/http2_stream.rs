@@ -42,23 +42,29 @@ pub(super) async fn send(
     let Ok((mut response, stream)) = sender.send_request(head, !has_body) else {
         return Err(Failure::unsent(request));
     };
-    let (sent, is_done) = (Some(ReplayBuffer::default()), !has_body);
-    let mut uploader = Uploader { request, stream, sent, is_done };
+
+    // The task may respond at any point of the upload, so both are driven together.
+    let sent = Some(ReplayBuffer::default());
+    let mut uploader = Uploader { request, stream, sent, is_done: !has_body };
     let response = poll_fn(|context| {
         let _ = uploader.poll(context);
         Pin::new(&mut response).poll(context)
     });
+
     match response.await {
         Ok(response) => {
             let responded = uploader.continue_in(background);
             Ok(response.map(|stream| Http2Body { stream, responded }))
         }
-        Err(error) => Err(match is_refusal(&error).then(|| uploader.rewind()).flatten() {
-            Some(request) => Failure::unsent(request),
-            None => {
-                Failure { is_rejected: is_rejection(sender, &error), ..Failure::new(Reason::Reset) }
+        Err(error) => {
+            if is_refusal(&error)
+                && let Some(request) = uploader.rewind()
+            {
+                return Err(Failure::unsent(request));
             }
-        }),
+            let is_rejected = is_rejection(sender, &error);
+            Err(Failure { is_rejected, ..Failure::new(Reason::Reset) })
+        }
     }
 }
 
@@ -148,13 +154,15 @@ impl Uploader {
             return None;
         }
         self.sent = None;
-        let (progress, (responded, has_responded)) =
-            (self.request.body().progress(), oneshot::channel());
+
+        let progress = self.request.body().progress();
+        let (responded, has_responded) = oneshot::channel();
         let given_up = async move {
             if has_responded.await.is_ok() {
                 progress.stalled(REST_STALLED_MAX).await;
             }
         };
+
         background.spawn_local(async move {
             tokio::select! {
                 () = poll_fn(|context| self.poll(context)) => {}
@@ -198,7 +206,9 @@ pub(super) struct Http2Body {
 
 impl Drop for Http2Body {
     fn drop(&mut self) {
-        if let Some(responded) = self.responded.take().filter(|_| self.stream.is_end_stream()) {
+        if let Some(responded) = self.responded.take()
+            && self.stream.is_end_stream()
+        {
             let _ = responded.send(());
         }
     }

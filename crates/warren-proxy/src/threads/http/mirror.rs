@@ -15,7 +15,7 @@ use warren_core::spec::ServiceName;
 /// Marks a request as mirrored, so that tasks can skip side effects that must only happen once.
 static MIRRORED: HeaderName = HeaderName::from_static("x-warren-mirror");
 /// Maximum number of in-flight mirrored requests per thread. If the new revision is slow, the excess is dropped.
-const COPIES_MAX: usize = 100;
+const IN_FLIGHT_MAX: usize = 100;
 /// Timeout for the entire response. No client is waiting for it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,21 +26,22 @@ pub(super) fn send(
     target: Target,
     mut copy: Box<Request<Upload>>,
 ) {
-    let (worker, service) = (Rc::clone(worker), service.clone());
+    let worker = Rc::clone(worker);
+    let service = service.clone();
     let open = Rc::clone(&worker.mirrors.open);
-    if Rc::strong_count(&open) > COPIES_MAX + 1 {
+    if Rc::strong_count(&open) > IN_FLIGHT_MAX + 1 {
         return worker.mirrors.count(service, |mirrored| mirrored.dropped += 1);
     }
+
     copy.headers_mut().insert(&MIRRORED, HeaderValue::from_static("1"));
     let background = worker.background.clone();
     background.spawn_local(async move {
         let _open = open;
-        let answered = timeout(RESPONSE_TIMEOUT, exchange(&worker, &target, copy)).await;
-        let is_answered = answered.is_ok_and(|response| response.is_some());
-        worker.mirrors.count(service, |mirrored| match is_answered {
-            true => mirrored.answered += 1,
-            false => mirrored.failed += 1,
-        });
+        let result = timeout(RESPONSE_TIMEOUT, exchange(&worker, &target, copy)).await;
+        match result {
+            Ok(Some(())) => worker.mirrors.count(service, |mirrored| mirrored.answered += 1),
+            Ok(None) | Err(_) => worker.mirrors.count(service, |mirrored| mirrored.failed += 1),
+        }
     });
 }
 
@@ -48,9 +49,10 @@ pub(super) fn send(
 async fn exchange(worker: &Worker, target: &Target, request: Box<Request<Upload>>) -> Option<()> {
     let pool = &worker.mirrors.pool;
     let mut connection = match target.take_from(pool) {
-        Some(known) => known,
+        Some(pooled) => pooled,
         None => upstream::open(worker, pool, target).await.ok()?,
     };
+
     let mut body = connection.send(request, &worker.background).await.ok()?.into_body();
     while let Some(frame) = body.frame().await {
         frame.ok()?;

@@ -9,7 +9,6 @@ use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::iter::from_fn;
 use std::net::{IpAddr, SocketAddrV4};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -30,11 +29,16 @@ pub(in crate::threads) struct Pool {
     /// How long an idle connection remains reusable.
     reuse: Duration,
     http1: RefCell<HashMap<SocketAddrV4, Vec<Idle>>>,
-    http2: RefCell<HashMap<Owner, Vec<Stream>>>,
+    http2: RefCell<HashMap<Key, Vec<Stream>>>,
 }
 
-/// The task address of HTTP/2 connections, and the client using them (`None` if they're idle).
-type Owner = (SocketAddrV4, Option<IpAddr>);
+/// What HTTP/2 connections are pooled by.
+#[derive(PartialEq, Eq, Hash)]
+struct Key {
+    address: SocketAddrV4,
+    /// The client that uses them, or `None` if they're idle.
+    client: Option<IpAddr>,
+}
 
 /// An idle HTTP/1 connection.
 struct Idle {
@@ -51,9 +55,9 @@ pub(super) enum Connection {
 impl Connection {
     /// Aborts an exchange whose response completed before the task read the whole request. Otherwise the client would
     /// wait for the task to read the rest, which it may never do.
-    pub(super) fn give_up(self) {
-        if let Self::Http1(Exclusive { end, .. }) = self {
-            end.abort();
+    pub(super) fn abort(self) {
+        if let Self::Http1(Exclusive { driver, .. }) = self {
+            driver.abort();
         }
     }
 }
@@ -62,7 +66,7 @@ impl Connection {
 pub(super) struct Exclusive {
     pub(super) sender: http1::SendRequest<Upload>,
     /// Closes the connection immediately.
-    pub(super) end: AbortHandle,
+    pub(super) driver: AbortHandle,
     /// Whether later requests may use it.
     pub(super) is_shared: bool,
     /// Whether it has carried an NTLM or Negotiate login. Those authenticate the connection instead of the request
@@ -98,7 +102,9 @@ impl Stream {
 
     /// Claims a slot for another request.
     fn take(&mut self, client: IpAddr) -> Self {
-        (self.client, self.requests, self.since) = (client, self.requests + 1, Instant::now());
+        self.client = client;
+        self.requests += 1;
+        self.since = Instant::now();
         self.clone()
     }
 
@@ -121,14 +127,23 @@ impl Pool {
     /// Checks out a stream on an HTTP/2 connection that `client` already uses, or on an idle one.
     pub(super) fn take_http2(&self, address: SocketAddrV4, client: IpAddr) -> Option<Connection> {
         let mut all = self.http2.borrow_mut();
-        let mut own = all.get_mut(&(address, Some(client))).into_iter().flatten().rev();
-        if let Some(stream) = own.find_map(|open| open.is_usable().then(|| open.take(client))) {
-            return Some(Connection::Http2(stream));
+        if let Some(own) = all.get_mut(&Key { address, client: Some(client) }) {
+            for open in own.iter_mut().rev() {
+                if open.is_usable() {
+                    return Some(Connection::Http2(open.take(client)));
+                }
+            }
         }
-        let idle = all.get_mut(&(address, None))?;
-        let mut open = from_fn(|| idle.pop()).find_map(|mut one| one.is_usable().then_some(one))?;
+
+        // Idle connections that have become unusable are dropped along the way.
+        let idle = all.get_mut(&Key { address, client: None })?;
+        let mut open = idle.pop()?;
+        while !open.is_usable() {
+            open = idle.pop()?;
+        }
+
         let stream = open.take(client);
-        all.entry((address, Some(client))).or_default().push(open);
+        all.entry(Key { address, client: Some(client) }).or_default().push(open);
         Some(Connection::Http2(stream))
     }
 
@@ -171,13 +186,14 @@ impl Pool {
             return;
         }
         let mut all = self.http2.borrow_mut();
-        let Some(own) = all.get_mut(&(address, Some(stream.client))) else { return };
+        let Some(own) = all.get_mut(&Key { address, client: Some(stream.client) }) else { return };
         let Some(at) = own.iter().position(|open| Rc::ptr_eq(&open.streams, &stream.streams))
         else {
             return;
         };
+
         let open = own.swap_remove(at);
-        let idle = all.entry((address, None)).or_default();
+        let idle = all.entry(Key { address, client: None }).or_default();
         if idle.len() < IDLE_MAX {
             idle.push(open);
         }
@@ -186,7 +202,7 @@ impl Pool {
     /// Adds a new HTTP/2 connection to the pool, so that the same client's other requests can be multiplexed on it.
     pub(super) fn share(&self, address: SocketAddrV4, stream: &Stream) {
         let mut all = self.http2.borrow_mut();
-        all.entry((address, Some(stream.client))).or_default().push(stream.clone());
+        all.entry(Key { address, client: Some(stream.client) }).or_default().push(stream.clone());
     }
 
     /// Closes the connections that have been idle for too long.
@@ -196,6 +212,7 @@ impl Pool {
             idle.retain(|idle| idle.since.elapsed() < self.reuse && is_open(idle));
             !idle.is_empty()
         });
+
         self.http2.borrow_mut().retain(|_, open| {
             let is_old = |open: &Stream| open.is_idle() && open.since.elapsed() >= self.reuse;
             open.retain_mut(|open| !open.is_closed() && !is_old(open));

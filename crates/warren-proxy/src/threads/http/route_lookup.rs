@@ -26,11 +26,14 @@ pub(super) fn find_route<B>(
 ) -> Option<Response<Full<Bytes>>> {
     let client = Rc::clone(&exchange.client);
     let certificates = &client.worker.shared.certificates;
-    let (host, path) = (headers::host(request), request.uri().path());
+    let host = headers::host(request);
+    let path = request.uri().path();
+
     let challenge = path.strip_prefix(CHALLENGES);
     if let Some(key_authorization) = challenge.and_then(|token| certificates.challenge(token)) {
         return Some(exchange.respond(StatusCode::OK, key_authorization));
     }
+
     let routes = client.worker.routes();
     if routes.is_ambiguous(&host, path) {
         return Some(exchange.refuse(Reason::AmbiguousPath));
@@ -42,6 +45,7 @@ pub(super) fn find_route<B>(
         return Some(exchange.refuse(if is_known { Reason::NoRoute } else { Reason::UnknownHost }));
     };
     exchange.port = client.worker.port_of_route(client.port.address, ingress);
+
     let is_https = client.socket_use == SocketUse::IngressHttps
         || (route.trusts(client.address.ip()) && headers::says_https(request.headers()));
     let needs_https = !is_https && routes.tls(&host, ingress).is_some();
@@ -57,24 +61,24 @@ pub(super) fn find_route<B>(
             return Some(exchange.refuse(Reason::RedirectLoop));
         }
         Some(target) => {
-            let there =
+            let destination =
                 routes.find_host(target.as_str(), path).and_then(|route| route.ingress.as_ref());
-            let has_tls = there.is_some_and(|there| routes.tls(target.as_str(), there).is_some());
-            (if is_https || needs_https || has_tls { "https" } else { "http" }, target.as_str(), "")
+            let has_tls = destination
+                .is_some_and(|destination| routes.tls(target.as_str(), destination).is_some());
+            let scheme = if is_https || needs_https || has_tls { "https" } else { "http" };
+            (scheme, target.as_str(), "")
         }
     };
+
     // `OPTIONS *` has no path.
-    let rest = request
-        .uri()
-        .path_and_query()
-        .map(PathAndQuery::as_str)
-        .filter(|rest| rest.starts_with(['/', '?']));
-    let Ok(address) = HeaderValue::try_from(format!("{scheme}://{target}{}", rest.unwrap_or("/")))
-    else {
+    let rest = request.uri().path_and_query().map(PathAndQuery::as_str);
+    let rest = rest.filter(|rest| rest.starts_with(['/', '?'])).unwrap_or("/");
+    let Ok(location) = HeaderValue::try_from(format!("{scheme}://{target}{rest}")) else {
         return Some(exchange.refuse(Reason::BadUrl));
     };
+
     exchange.shape = Shape::of(route, request.headers(), || is_https);
     let mut response = exchange.respond(StatusCode::PERMANENT_REDIRECT, text);
-    response.headers_mut().insert(header::LOCATION, address);
+    response.headers_mut().insert(header::LOCATION, location);
     Some(response)
 }

@@ -58,6 +58,7 @@ pub(in crate::threads) async fn serve(
         // All three are boxed, because they're large and moved many times.
         Box::pin(forward::handle(Box::new(exchange), Box::new(request)))
     });
+
     let result = if is_http2 {
         let executor = LocalExecutor(client.worker.background.clone());
         let connection = http2::Builder::new(executor)
@@ -84,12 +85,14 @@ pub(in crate::threads) async fn serve(
         // `ClientStream` and `handle` are more careful.
         drive(&client, connection, |_| {}).await
     };
-    if let Some(error) = result.err().filter(hyper::Error::is_parse) {
+
+    if let Err(error) = result
+        && error.is_parse()
+    {
         // hyper rejected the request. Only its error message distinguishes a bad URL from other parse errors.
         let is_url = error.to_string().contains("URI");
-        let entry =
-            Entry::closed(client.address, if is_url { Reason::BadUrl } else { Reason::BadRequest });
-        client.worker.log(&client.port, &entry);
+        let reason = if is_url { Reason::BadUrl } else { Reason::BadRequest };
+        client.worker.log(&client.port, &Entry::closed(client.address, reason));
     }
 }
 

@@ -26,7 +26,7 @@ impl TaskStream {
     }
 
     /// Pretends that `length` bytes were written if the task has closed the connection.
-    fn or_dropped(&self, written: io::Result<usize>, length: usize) -> io::Result<usize> {
+    fn ignore_closed(&self, written: io::Result<usize>, length: usize) -> io::Result<usize> {
         let is_closed = |error: &io::Error| {
             matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
         };
@@ -46,12 +46,14 @@ impl AsyncRead for TaskStream {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.has_ended = read.is_ready() && buffer.filled().len() == before;
+
         // Many servers close without TLS's `close_notify`. hyper still notices a truncated body of known length.
-        read.map(|read| {
-            read.or_else(
-                |error| if error.kind() == ErrorKind::UnexpectedEof { Ok(()) } else { Err(error) },
-            )
-        })
+        match read {
+            Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => {
+                Poll::Ready(Ok(()))
+            }
+            read => read,
+        }
     }
 }
 
@@ -62,7 +64,7 @@ impl AsyncWrite for TaskStream {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, data);
-        written.map(|written| self.or_dropped(written, data.len()))
+        written.map(|written| self.ignore_closed(written, data.len()))
     }
 
     fn poll_write_vectored(
@@ -72,7 +74,7 @@ impl AsyncWrite for TaskStream {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, data);
         let length: usize = data.iter().map(|part| part.len()).sum();
-        written.map(|written| self.or_dropped(written, length))
+        written.map(|written| self.ignore_closed(written, length))
     }
 
     fn is_write_vectored(&self) -> bool {

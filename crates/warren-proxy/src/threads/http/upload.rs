@@ -30,7 +30,7 @@ pub(super) struct Upload {
 }
 
 /// How long a task may take to answer `Expect: 100-continue`, which some never do. curl and Go wait as long.
-const CONTINUE_WITHIN: Duration = Duration::from_secs(1);
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Holds back the body of `request` until the task sends `100 Continue`. hyper passes that on to the client when the
 /// body is first read, so a task can refuse an upload before it starts.
@@ -42,7 +42,7 @@ pub(super) fn await_continue(request: &mut Request<Upload>) {
             notify.notify_one();
         }
     });
-    let gate = async move { drop(timeout(CONTINUE_WITHIN, continues.notified()).await) };
+    let gate = async move { drop(timeout(CONTINUE_TIMEOUT, continues.notified()).await) };
     request.body_mut().gate = Some(Box::pin(gate));
 }
 
@@ -169,6 +169,7 @@ impl Body for Upload {
             ready!(gate.as_mut().poll(context));
             this.gate = None;
         }
+
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context) else {
             this.progress.state.set(State::Client);
@@ -177,6 +178,7 @@ impl Body for Upload {
         this.progress.timer.reset();
         this.progress.uploaded.set(Some(Instant::now()));
         this.progress.state.set(State::Task);
+
         let mut frame = match frame {
             Some(Ok(frame)) => frame,
             Some(Err(error)) => {
@@ -191,6 +193,7 @@ impl Body for Upload {
         if let Some(trailers) = frame.trailers_mut() {
             clean_request_trailers(trailers);
         }
+
         let length = frame.data_ref().map_or(0, Bytes::len) as u64;
         let Some(left) = this.left.checked_sub(length) else {
             this.progress.state.set(State::TooLarge);

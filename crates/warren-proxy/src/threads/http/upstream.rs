@@ -56,45 +56,52 @@ pub(super) struct Target {
     /// The PROXY protocol header, if the task expects one. It ties the connection to one client.
     pub(super) proxy_header: Option<Vec<u8>>,
     /// The response timeout.
-    pub(super) limit: Duration,
+    pub(super) timeout: Duration,
 }
 
-/// Sends a request to a task. Returns the response head and the connection that the body will arrive on. `own` is the
-/// connection that the client has logged in on, if any.
+/// A task's response head, and the connection that the body will arrive on.
+pub(super) struct UpstreamResponse {
+    pub(super) response: Response<TaskBody>,
+    pub(super) connection: Connection,
+}
+
+/// Sends a request to a task. `login` is the connection that the client has logged in on, if any.
 pub(super) async fn send(
     worker: &Worker,
     attempt: &Attempt,
     target: &Target,
     mut request: Box<Request<Upload>>,
     progress: &Progress,
-    mut own: Option<Exclusive>,
-) -> Result<(Response<TaskBody>, Connection), Failure> {
+    mut login: Option<Exclusive>,
+) -> Result<UpstreamResponse, Failure> {
     let mut tried = 0;
     loop {
-        let known = match own.take() {
-            Some(own) => Some(Connection::Http1(own)),
+        let reused = match login.take() {
+            Some(login) => Some(Connection::Http1(login)),
             None if tried < REUSED_MAX => target.take_from(&worker.pool),
             None => None,
         };
-        let is_new = known.is_none();
-        let mut connection = match known {
-            Some(known) => known,
+        let is_new = reused.is_none();
+        let mut connection = match reused {
+            Some(reused) => reused,
             // Boxed, because few requests need this large future.
             None => match Box::pin(open(worker, &worker.pool, target)).await {
                 Ok(opened) => opened,
                 Err(_) => return Err(Failure::unsent(request)),
             },
         };
+
         progress.restart();
         let result = tokio::select! {
             biased;
             result = connection.send(request, &worker.background) => result,
-            () = timed_out(worker, attempt, progress, target.limit) => {
+            () = timed_out(worker, attempt, progress, target.timeout) => {
                 return Err(Failure::new(Reason::Timeout));
             }
         };
+
         match result {
-            Ok(response) => return Ok((response, connection)),
+            Ok(response) => return Ok(UpstreamResponse { response, connection }),
             // The task closed an idle or old connection, which isn't an error.
             Err(Failure { unsent: Some(unsent), .. }) if !is_new => request = unsent,
             Err(failure) => {
@@ -110,12 +117,15 @@ pub(super) async fn send(
 /// version that never responds would look healthy for a minute.
 async fn timed_out(worker: &Worker, attempt: &Attempt, progress: &Progress, limit: Duration) {
     progress.stalled(limit.min(worker.limits.long_wait)).await;
-    if let Some(patience) = worker.patience(attempt).filter(|patience| *patience < limit) {
-        progress.stalled(patience).await;
+    if let Some(silence) = worker.patience(attempt)
+        && silence < limit
+    {
+        progress.stalled(silence).await;
         if progress.is_with_task() {
             worker.no_response(attempt);
         }
-        progress.stalled(worker.limits.stall.clamp(patience, limit)).await;
+
+        progress.stalled(worker.limits.stall.clamp(silence, limit)).await;
         if progress.is_with_task() {
             attempt.note_hanging();
         }
@@ -129,9 +139,10 @@ impl Target {
         if self.proxy_header.is_some() || self.is_fresh {
             return None;
         }
-        match self.is_http2 {
-            true => pool.take_http2(self.address, self.client),
-            false => pool.take_http1(self.address),
+        if self.is_http2 {
+            pool.take_http2(self.address, self.client)
+        } else {
+            pool.take_http1(self.address)
         }
     }
 }
@@ -145,35 +156,55 @@ pub(super) async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::R
     if target.is_http2 {
         SockRef::from(&stream).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
     }
+
     let stream = if target.is_tls {
         let connectors = &worker.shared.upstream_tls;
         let connector = if target.is_http2 { &connectors.http2 } else { &connectors.http1 };
         let handshake = connector.connect(IpAddr::from(*target.address.ip()).into(), stream);
-        TaskTransport::Right(Box::new(
-            tokio::time::timeout(worker.limits.request_head, handshake).await??,
-        ))
+        let stream = tokio::time::timeout(worker.limits.request_head, handshake).await??;
+        TaskTransport::Right(Box::new(stream))
     } else {
         TaskTransport::Left(stream)
     };
+
     if target.is_http2 {
-        let (sender, connection) = h2::client::Builder::new()
-            .enable_push(false)
-            .max_header_list_size(HEAD_MAX.into())
-            .initial_max_send_streams(STREAMS_MAX as usize)
-            .initial_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX)
-            .max_send_buffer_size(STREAM_WINDOW as usize)
-            .max_concurrent_reset_streams(CANCELED_REMEMBERED)
-            .handshake(stream)
-            .await
-            .map_err(io::Error::other)?;
-        worker.background.spawn_local(connection);
-        let stream = Stream::new(sender, target.client);
-        if target.proxy_header.is_none() {
-            pool.share(target.address, &stream);
-        }
-        return Ok(Connection::Http2(stream));
+        handshake_http2(worker, pool, target, stream).await
+    } else {
+        handshake_http1(worker, target, stream).await
     }
+}
+
+async fn handshake_http2(
+    worker: &Worker,
+    pool: &Pool,
+    target: &Target,
+    stream: TaskTransport,
+) -> io::Result<Connection> {
+    let (sender, connection) = h2::client::Builder::new()
+        .enable_push(false)
+        .max_header_list_size(HEAD_MAX.into())
+        .initial_max_send_streams(STREAMS_MAX as usize)
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX)
+        .max_send_buffer_size(STREAM_WINDOW as usize)
+        .max_concurrent_reset_streams(CANCELED_REMEMBERED)
+        .handshake(stream)
+        .await
+        .map_err(io::Error::other)?;
+    worker.background.spawn_local(connection);
+
+    let stream = Stream::new(sender, target.client);
+    if target.proxy_header.is_none() {
+        pool.share(target.address, &stream);
+    }
+    Ok(Connection::Http2(stream))
+}
+
+async fn handshake_http1(
+    worker: &Worker,
+    target: &Target,
+    stream: TaskTransport,
+) -> io::Result<Connection> {
     let (sender, connection) = http1::Builder::new()
         .max_buf_size(HEAD_MAX.into())
         .max_headers(HEADERS_MAX)
@@ -183,9 +214,10 @@ pub(super) async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::R
         .handshake::<_, Upload>(TokioIo::new(TaskStream::new(stream)))
         .await
         .map_err(io::Error::other)?;
-    let end = worker.background.spawn_local(connection.with_upgrades()).abort_handle();
+
+    let driver = worker.background.spawn_local(connection.with_upgrades()).abort_handle();
     let is_shared = target.proxy_header.is_none();
-    Ok(Connection::Http1(Exclusive { sender, end, is_shared, is_logged_in: false }))
+    Ok(Connection::Http1(Exclusive { sender, driver, is_shared, is_logged_in: false }))
 }
 
 impl Connection {
@@ -199,9 +231,11 @@ impl Connection {
             Self::Http1(open) => {
                 open.is_logged_in |= has_connection_login(request.headers());
                 let result = open.sender.try_send_request(*request).await;
+
                 // After an HTTP/1.0 response, hyper downgrades to HTTP/1.0 and drops request bodies of unknown length.
                 let is_modern = |head: &Response<_>| head.version() == Version::HTTP_11;
                 open.is_shared &= result.as_ref().is_ok_and(is_modern);
+
                 let result = result.map_err(|mut error| match error.take_message() {
                     Some(request) => Failure::unsent(Box::new(request)),
                     None if error.error().is_parse() => Failure::new(Reason::BadResponse),

@@ -67,6 +67,7 @@ pub(super) fn is_unambiguous<B>(request: &Request<B>) -> bool {
     let is_chunked = |encoding: &HeaderValue| encoding.as_bytes().eq_ignore_ascii_case(b"chunked");
     // Only HTTP/2 can carry a value with leading or trailing whitespace, and it forbids that (RFC 9113, section 8.2.1).
     let is_trimmed = |value: &HeaderValue| value.as_bytes().trim_ascii().len() == value.len();
+
     *request.method() != Method::CONNECT
         && request.headers().values().all(is_trimmed)
         && (has_host || request.version() < Version::HTTP_11)
@@ -87,6 +88,7 @@ fn is_host_and_port(text: &[u8]) -> bool {
         },
         _ => text.split_at(text.iter().position(|byte| *byte == b':').unwrap_or(text.len())),
     };
+
     let is_port = |digits: &[u8]| digits.iter().all(u8::is_ascii_digit);
     host.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%:".contains(byte))
         && (port.is_empty() || port.strip_prefix(b":").is_some_and(is_port))
@@ -98,7 +100,7 @@ fn target_host<B>(request: &Request<B>) -> Option<&str> {
 }
 
 /// Rewrites the request target to origin form, with exactly one `Host` header.
-pub(super) fn to_origin_form<B>(request: &mut Request<B>, arrived: SocketAddr) {
+pub(super) fn to_origin_form<B>(request: &mut Request<B>, local_address: SocketAddr) {
     if let Some(host) = target_host(request).map(str::to_owned) {
         // An absolute-form target overrides `Host` (RFC 9112, section 3.2.2).
         if let Ok(host) = HeaderValue::try_from(host) {
@@ -107,7 +109,7 @@ pub(super) fn to_origin_form<B>(request: &mut Request<B>, arrived: SocketAddr) {
         let path = request.uri().path_and_query().cloned();
         *request.uri_mut() = Uri::from(path.unwrap_or_else(|| PathAndQuery::from_static("/")));
     } else if !request.headers().contains_key(header::HOST)
-        && let Ok(host) = HeaderValue::try_from(arrived.to_string())
+        && let Ok(host) = HeaderValue::try_from(local_address.to_string())
     {
         request.headers_mut().insert(header::HOST, host);
     }
@@ -121,6 +123,7 @@ pub(super) fn to_http2_form<B>(request: &mut Request<B>, is_tls: bool) -> Result
     request.headers_mut().remove(header::TRANSFER_ENCODING);
     let host = request.headers_mut().remove(header::HOST);
     let authority = host.map(|host| Authority::try_from(host.as_bytes())).transpose()?;
+
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
     parts.authority = authority;
     parts.scheme =
@@ -172,15 +175,19 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, may_upgrade: bool) {
     let mut named: Vec<HeaderName> =
         headers.keys().filter(|name| HOP_BY_HOP.contains(name)).cloned().collect();
     if named.contains(&header::CONNECTION) {
-        protocol = may_upgrade.then(|| upgrade_protocols(headers)).flatten();
+        if may_upgrade {
+            protocol = upgrade_protocols(headers);
+        }
         // Nearly all clients send this option, and its header is removed anyway.
         let others = options(headers).filter(|option| !option.eq_ignore_ascii_case("keep-alive"));
         named.extend(others.filter_map(|option| HeaderName::try_from(option).ok()));
     }
+
     for name in &named {
         headers.remove(name);
     }
     normalize_framing(headers);
+
     if let Some(protocol) = protocol {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol);
@@ -219,8 +226,8 @@ fn upgrade_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocols = headers.get(header::UPGRADE)?;
     let mut names = protocols.to_str().ok()?.split(',').map(str::trim);
     let has_http2 = names.any(|name| name.to_ascii_lowercase().starts_with("h2"));
-    let is_meant = options(headers).any(|option| option.eq_ignore_ascii_case("upgrade"));
-    (is_meant && !has_http2).then(|| protocols.clone())
+    let is_requested = options(headers).any(|option| option.eq_ignore_ascii_case("upgrade"));
+    (is_requested && !has_http2).then(|| protocols.clone())
 }
 
 /// The options in `Connection`.
@@ -239,8 +246,9 @@ pub(super) fn forward(
     is_trusted: bool,
 ) {
     // No load balancer uses underscores in these names.
-    let is_doubtful = |name: &HeaderName| !is_trusted || name.as_str().contains('_');
-    remove(headers, |name| is_doubtful(name) && is_about_client(name));
+    let may_be_spoofed = |name: &HeaderName| !is_trusted || name.as_str().contains('_');
+    remove(headers, |name| may_be_spoofed(name) && is_about_client(name));
+
     let mut hops: Vec<&[u8]> =
         headers.get_all(&FORWARDED_FOR).iter().map(HeaderValue::as_bytes).collect();
     let client = if hops.is_empty() {
@@ -250,6 +258,7 @@ pub(super) fn forward(
         HeaderValue::from_bytes(&hops.join(&b", "[..])).unwrap_or_else(|_| client.clone())
     };
     headers.insert(&FORWARDED_FOR, client);
+
     headers.entry(&FORWARDED_PROTO).or_insert_with(|| HeaderValue::from_static(scheme));
     if let Some(host) = host {
         headers.entry(&FORWARDED_HOST).or_insert(host);
@@ -262,9 +271,10 @@ pub(super) fn forward_port(headers: &mut HeaderMap) {
     let host = headers.get(&FORWARDED_HOST).map_or(&[][..], HeaderValue::as_bytes);
     let digits = host.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
     let (name, port) = host.split_at(host.len() - digits);
-    let given =
-        (digits > 0 && name.ends_with(b":")).then(|| HeaderValue::from_bytes(port).ok()).flatten();
-    let port = given.unwrap_or_else(|| {
+    let explicit =
+        if digits > 0 && name.ends_with(b":") { HeaderValue::from_bytes(port).ok() } else { None };
+
+    let port = explicit.unwrap_or_else(|| {
         HeaderValue::from_static(if says_https(headers) { "443" } else { "80" })
     });
     headers.entry(&FORWARDED_PORT).or_insert(port);
@@ -288,16 +298,17 @@ pub(super) fn clean_response_trailers(trailers: &mut HeaderMap) {
 /// Whether this is one of the headers in which Warren describes the client or the request to a task. Many servers treat
 /// underscores as hyphens.
 fn is_about_client(name: &HeaderName) -> bool {
-    let plain = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
-    plain().take(12).eq(*b"x-forwarded-")
-        || plain().eq(*b"forwarded")
-        || plain().eq(*b"x-real-ip")
-        || plain().eq(*b"x-warren-mirror")
+    let normalized = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+    normalized().take(12).eq(*b"x-forwarded-")
+        || normalized().eq(*b"forwarded")
+        || normalized().eq(*b"x-real-ip")
+        || normalized().eq(*b"x-warren-mirror")
 }
 
-fn remove(headers: &mut HeaderMap, is_wrong: impl Fn(&HeaderName) -> bool) {
-    let wrong: Vec<HeaderName> = headers.keys().filter(|name| is_wrong(name)).cloned().collect();
-    for name in &wrong {
+fn remove(headers: &mut HeaderMap, should_remove: impl Fn(&HeaderName) -> bool) {
+    let names: Vec<HeaderName> =
+        headers.keys().filter(|name| should_remove(name)).cloned().collect();
+    for name in &names {
         headers.remove(name);
     }
 }
@@ -316,14 +327,15 @@ pub(super) fn set_user(headers: &mut HeaderMap, id: &str) {
 
 /// Whether shared caches may store the response.
 pub(super) fn is_publicly_cacheable(headers: &HeaderMap) -> bool {
-    let said = list(headers, &header::CACHE_CONTROL).map(str::to_ascii_lowercase);
-    let said: Vec<String> = said.collect();
-    let lasts = |one: &String| {
-        let seconds = one.strip_prefix("max-age=").or_else(|| one.strip_prefix("s-maxage="));
+    let directives = list(headers, &header::CACHE_CONTROL).map(str::to_ascii_lowercase);
+    let directives: Vec<String> = directives.collect();
+    let has_lifetime = |directive: &String| {
+        let seconds =
+            directive.strip_prefix("max-age=").or_else(|| directive.strip_prefix("s-maxage="));
         seconds.is_some_and(|seconds| seconds != "0")
     };
-    let is_private = |one: &String| one == "private" || one == "no-store";
-    said.iter().any(lasts) && !said.iter().any(is_private)
+    let is_private = |directive: &String| directive == "private" || directive == "no-store";
+    directives.iter().any(has_lifetime) && !directives.iter().any(is_private)
 }
 
 /// Sets the session cookie that keeps a browser on one version. On a cacheable response, it would either be handed to
@@ -346,7 +358,9 @@ pub(super) fn make_private(headers: &mut HeaderMap) {
 pub(super) fn has_connection_login(headers: &HeaderMap) -> bool {
     let is_login = |value: &HeaderValue| {
         let scheme = value.as_bytes().split(u8::is_ascii_whitespace).next().unwrap_or_default();
-        [&b"ntlm"[..], b"negotiate", b"kerberos"].iter().any(|one| scheme.eq_ignore_ascii_case(one))
+        [&b"ntlm"[..], b"negotiate", b"kerberos"]
+            .iter()
+            .any(|name| scheme.eq_ignore_ascii_case(name))
     };
     let names = [header::AUTHORIZATION, header::PROXY_AUTHORIZATION];
     names.iter().any(|name| headers.get_all(name).iter().any(is_login))
@@ -368,6 +382,7 @@ pub(super) fn client_behind(
     if hops.is_empty() {
         hops = list(headers, &header::FORWARDED).filter_map(forwarded_for).collect();
     }
+
     let mut client = peer;
     while is_trusted(client)
         && let Some(next) = hops.pop().and_then(address)
