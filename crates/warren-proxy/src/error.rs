@@ -22,7 +22,7 @@ pub enum StartError {
     },
     /// The process couldn't drop its privileges.
     #[error("cannot drop the privileges that the data plane does not need")]
-    Rights(#[source] io::Error),
+    Privileges(#[source] io::Error),
     /// The OS couldn't allocate threads or memory.
     #[error("cannot start the threads of the data plane")]
     Threads(#[source] io::Error),

@@ -143,8 +143,8 @@ fn write_revisions(text: &mut String, name: &str, totals: &Totals) {
 }
 
 fn write_mirrored(text: &mut String, name: &str, mirrored: &BTreeMap<ServiceName, Mirrored>) {
-    for (service, Mirrored { answered, failed, dropped }) in mirrored {
-        let outcomes = [("completed", answered), ("failed", failed), ("dropped", dropped)];
+    for (service, Mirrored { completed, failed, dropped }) in mirrored {
+        let outcomes = [("completed", completed), ("failed", failed), ("dropped", dropped)];
         for (outcome, count) in outcomes {
             let labels = format!("service=\"{service}\",outcome=\"{outcome}\"");
             let _ = writeln!(text, "{name}{{{labels}}} {count}");

@@ -69,7 +69,7 @@ pub fn run(account: Option<Account>) -> Result<(), StartError> {
         switch_user(account).map_err(|source| StartError::User { user: account.user, source })?;
     }
     let has_filter = forbid_syscalls().is_ok();
-    drop_privileges(has_filter).map_err(|error| StartError::Rights(error.into()))?;
+    drop_privileges(has_filter).map_err(|error| StartError::Privileges(error.into()))?;
     let has_no_files = forbid_files().is_ok_and(|status| status != RulesetStatus::NotEnforced);
     let is_confined = has_filter && has_no_files;
 

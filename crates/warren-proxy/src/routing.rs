@@ -14,9 +14,9 @@ pub(crate) struct Routing {
     /// Incremented whenever the routes change. Comparing it is cheaper than loading them.
     version: AtomicU64,
     changes: watch::Sender<u64>,
-    /// When the leader's lease expires, in milliseconds since `begun`.
+    /// When the leader's lease expires, in milliseconds since `started`.
     valid_until: AtomicU64,
-    begun: Instant,
+    started: Instant,
 }
 
 /// The routing tables for use with and without a valid lease from the leader.
@@ -36,7 +36,7 @@ impl Default for Routing {
             version: AtomicU64::new(0),
             changes: watch::Sender::new(0),
             valid_until: AtomicU64::new(u64::MAX),
-            begun: Instant::now(),
+            started: Instant::now(),
         }
     }
 }
@@ -52,7 +52,7 @@ impl Routing {
 
     /// Sets when the leader's lease expires; `None` means never.
     pub(crate) fn set_valid_until(&self, at: Option<Instant>) {
-        let at = at.map(|at| millis(at.saturating_duration_since(self.begun)));
+        let at = at.map(|at| millis(at.saturating_duration_since(self.started)));
         self.valid_until.store(at.unwrap_or(u64::MAX), Ordering::Release);
     }
 
@@ -63,7 +63,8 @@ impl Routing {
 
     /// Whether the leader's lease is valid. Every request checks this, because no event signals expiry.
     pub(crate) fn is_valid(&self, now: Instant) -> bool {
-        millis(now.saturating_duration_since(self.begun)) < self.valid_until.load(Ordering::Acquire)
+        millis(now.saturating_duration_since(self.started))
+            < self.valid_until.load(Ordering::Acquire)
     }
 
     /// A counter that increments whenever the routes change.

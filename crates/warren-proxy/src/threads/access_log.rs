@@ -67,7 +67,7 @@ impl Entry<'_> {
             method = self.method,
             path = %clean(self.path),
             status = self.status,
-            reason = self.reason.map(Reason::word),
+            reason = self.reason.map(Reason::code),
             service = service.map(ServiceName::as_str),
             revision = self.backend.map(|backend| tracing::field::display(backend.revision)),
             task = self.backend.map(|backend| tracing::field::display(backend.task)),

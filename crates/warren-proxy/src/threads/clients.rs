@@ -22,7 +22,7 @@ const SEARCH_CACHED: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(super) struct Clients {
     sources: RefCell<HashMap<IpAddr, Weak<Source>>>,
-    seats: RefCell<HashMap<u64, Weak<Seat>>>,
+    slots: RefCell<HashMap<u64, Weak<ConnectionSlot>>>,
     next_id: Cell<u64>,
     /// In-flight requests, not counting the first on each connection.
     surplus: Cell<usize>,
@@ -33,7 +33,7 @@ pub(super) struct Clients {
 /// The result of the last search for the heaviest connection.
 struct CachedSearch {
     at: Instant,
-    seat: Weak<Seat>,
+    slot: Weak<ConnectionSlot>,
 }
 
 /// The connections that were closed to make room for others.
@@ -50,7 +50,7 @@ struct Source {
 }
 
 /// A connection's slot on its thread.
-pub(super) struct Seat {
+pub(super) struct ConnectionSlot {
     id: u64,
     clients: Rc<Clients>,
     source: Rc<Source>,
@@ -65,7 +65,7 @@ pub(super) struct Seat {
 
 impl Clients {
     /// Registers a connection.
-    pub(super) fn register(self: &Rc<Self>, address: IpAddr) -> Rc<Seat> {
+    pub(super) fn register(self: &Rc<Self>, address: IpAddr) -> Rc<ConnectionSlot> {
         let source = self.source(address).unwrap_or_else(|| {
             let new = Rc::new(Source { address: network(address), held: Cell::new(0) });
             self.sources.borrow_mut().insert(new.address, Rc::downgrade(&new));
@@ -75,7 +75,7 @@ impl Clients {
 
         let id = self.next_id.get();
         self.next_id.set(id + 1);
-        let seat = Rc::new(Seat {
+        let slot = Rc::new(ConnectionSlot {
             id,
             clients: Rc::clone(self),
             source,
@@ -85,13 +85,13 @@ impl Clients {
             is_evicted: Cell::new(false),
             evicted: CancellationToken::new(),
         });
-        self.seats.borrow_mut().insert(seat.id, Rc::downgrade(&seat));
-        seat
+        self.slots.borrow_mut().insert(slot.id, Rc::downgrade(&slot));
+        slot
     }
 
     /// The number of open connections.
     pub(super) fn connections(&self) -> usize {
-        self.seats.borrow().len()
+        self.slots.borrow().len()
     }
 
     /// How many connections have been shed, and the address of the last one.
@@ -131,12 +131,13 @@ impl Clients {
     /// Closes the connections whose client hasn't read a waiting response for `limit`. The socket can't tell: an HTTP/2
     /// client with a zero window never fills it.
     pub(super) fn close_unread(&self, limit: Duration) {
-        let is_stuck =
-            |seat: &Rc<Seat>| seat.unread.get() > 0 && seat.progress.last().elapsed() > limit;
+        let is_stuck = |slot: &Rc<ConnectionSlot>| {
+            slot.unread.get() > 0 && slot.progress.last().elapsed() > limit
+        };
         let stuck: Vec<_> =
-            self.seats.borrow().values().filter_map(Weak::upgrade).filter(is_stuck).collect();
-        for seat in &stuck {
-            seat.evict();
+            self.slots.borrow().values().filter_map(Weak::upgrade).filter(is_stuck).collect();
+        for slot in &stuck {
+            slot.evict();
         }
     }
 
@@ -146,25 +147,25 @@ impl Clients {
 
     /// The connection with the most requests among those of the address that holds the most. Stalled ones come first,
     /// or an attacker with many addresses would outrank nobody.
-    fn heaviest(&self, stalled: Duration) -> Option<Rc<Seat>> {
+    fn heaviest(&self, stalled: Duration) -> Option<Rc<ConnectionSlot>> {
         if let Some(cached) = &*self.heaviest.borrow()
             && cached.at.elapsed() < SEARCH_CACHED
-            && let Some(seat) = cached.seat.upgrade()
+            && let Some(slot) = cached.slot.upgrade()
         {
-            return Some(seat);
+            return Some(slot);
         }
 
-        let load = |seat: &Rc<Seat>| {
-            (seat.is_stalled(stalled), seat.source.held.get(), seat.requests.get())
+        let load = |slot: &Rc<ConnectionSlot>| {
+            (slot.is_stalled(stalled), slot.source.held.get(), slot.requests.get())
         };
-        let found = self.seats.borrow().values().filter_map(Weak::upgrade).max_by_key(load)?;
+        let found = self.slots.borrow().values().filter_map(Weak::upgrade).max_by_key(load)?;
         self.heaviest
-            .replace(Some(CachedSearch { at: Instant::now(), seat: Rc::downgrade(&found) }));
+            .replace(Some(CachedSearch { at: Instant::now(), slot: Rc::downgrade(&found) }));
         Some(found)
     }
 }
 
-impl Seat {
+impl ConnectionSlot {
     /// Runs a connection until it ends or is evicted. It's boxed, because this future would hold three copies of it.
     pub(super) async fn occupy(self: Rc<Self>, connection: Pin<Box<impl Future<Output = ()>>>) {
         self.evicted.run_until_cancelled(connection).await;
@@ -222,7 +223,7 @@ impl Seat {
 
     /// Frees the slot right away. The connection's futures only end when the runtime gets to them.
     fn evict(&self) {
-        if self.clients.seats.borrow_mut().remove(&self.id).is_none() {
+        if self.clients.slots.borrow_mut().remove(&self.id).is_none() {
             return;
         }
 
@@ -237,7 +238,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.evict();
     }

@@ -37,7 +37,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_timer_expires_after_the_last_activity() {
-        let (timer, begun) = (IdleTimer::new(), Instant::now());
+        let (timer, started) = (IdleTimer::new(), Instant::now());
         let activity = async {
             for _ in 0..5 {
                 sleep(Duration::from_secs(50)).await;
@@ -45,6 +45,6 @@ mod tests {
             }
         };
         tokio::join!(activity, timer.expired(Duration::from_secs(60)));
-        assert_eq!(begun.elapsed().as_secs(), 5 * 50 + 60);
+        assert_eq!(started.elapsed().as_secs(), 5 * 50 + 60);
     }
 }

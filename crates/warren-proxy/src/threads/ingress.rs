@@ -2,7 +2,7 @@
 //! path; see `http::route_lookup`.
 
 use super::access_log::Entry;
-use super::clients::Seat;
+use super::clients::ConnectionSlot;
 use super::http;
 use super::reason::Reason;
 use super::worker::Worker;
@@ -18,7 +18,7 @@ use warren_wire::internal::SocketUse;
 /// Serves a connection. `address` is the address that the client connected to.
 pub(super) async fn serve(
     worker: Rc<Worker>,
-    seat: Rc<Seat>,
+    slot: Rc<ConnectionSlot>,
     stream: std::net::TcpStream,
     mut client: SocketAddr,
     address: SocketAddr,
@@ -37,7 +37,7 @@ pub(super) async fn serve(
     }
 
     if socket_use == SocketUse::IngressHttp {
-        return http::serve(worker, seat, port, client, Either::Left(stream), false, socket_use)
+        return http::serve(worker, slot, port, client, Either::Left(stream), false, socket_use)
             .await;
     }
 
@@ -48,6 +48,6 @@ pub(super) async fn serve(
     };
     // HTTP/1 needs no ALPN.
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(HTTP2);
-    http::serve(worker, seat, port, client, Either::Right(Box::new(stream)), is_http2, socket_use)
+    http::serve(worker, slot, port, client, Either::Right(Box::new(stream)), is_http2, socket_use)
         .await;
 }

@@ -1,7 +1,7 @@
 //! Accepts connections and distributes them to the threads.
 
 use super::access_log::Entry;
-use super::clients::Seat;
+use super::clients::ConnectionSlot;
 use super::reason::Reason;
 use super::worker::{Job, Worker};
 use super::{http, ingress, proxy_protocol, tcp};
@@ -69,20 +69,20 @@ fn spawn_connection(
         return reject(worker, stream, client, address, socket_use);
     }
 
-    let seat = worker.clients.register(client.ip());
+    let slot = worker.clients.register(client.ip());
     if matches!(socket_use, SocketUse::IngressHttp | SocketUse::IngressHttps) {
         let serving = ingress::serve(
             Rc::clone(worker),
-            Rc::clone(&seat),
+            Rc::clone(&slot),
             stream,
             client,
             address,
             socket_use,
         );
-        worker.connections.spawn_local(seat.occupy(Box::pin(serving)));
+        worker.connections.spawn_local(slot.occupy(Box::pin(serving)));
     } else {
-        let serving = serve(Rc::clone(worker), Rc::clone(&seat), stream, client, address);
-        worker.connections.spawn_local(seat.occupy(Box::pin(serving)));
+        let serving = serve(Rc::clone(worker), Rc::clone(&slot), stream, client, address);
+        worker.connections.spawn_local(slot.occupy(Box::pin(serving)));
     }
 }
 
@@ -110,11 +110,11 @@ fn reject(
 /// the client may miss the response.
 fn respond_overloaded(mut stream: std::net::TcpStream) {
     let reason = Reason::Overload;
-    let (status, word, text) = (reason.status(), reason.word(), reason.text());
+    let (status, code, text) = (reason.status(), reason.code(), reason.text());
     let length = text.len();
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\
-         x-warren-reason: {word}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{text}"
+         x-warren-reason: {code}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{text}"
     );
     // This never blocks, and a new connection's send buffer has room for it.
     let _ = stream.write_all(response.as_bytes());
@@ -123,7 +123,7 @@ fn respond_overloaded(mut stream: std::net::TcpStream) {
 /// Serves a connection using the service's protocol. `address` is the address that the client connected to.
 async fn serve(
     worker: Rc<Worker>,
-    seat: Rc<Seat>,
+    slot: Rc<ConnectionSlot>,
     stream: std::net::TcpStream,
     peer: SocketAddr,
     address: SocketAddr,
@@ -152,7 +152,7 @@ async fn serve(
     match app {
         AppProtocol::Http | AppProtocol::Http2 => {
             let (stream, is_http2) = (Either::Left(stream), app == AppProtocol::Http2);
-            http::serve(worker, seat, port, client, stream, is_http2, SocketUse::Published).await;
+            http::serve(worker, slot, port, client, stream, is_http2, SocketUse::Published).await;
         }
         AppProtocol::Tcp | AppProtocol::Udp => {
             if port.route(&worker.routes()).is_some_and(|route| !route.allows(client.ip())) {

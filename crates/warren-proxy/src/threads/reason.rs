@@ -54,7 +54,7 @@ pub(super) enum Reason {
 
 impl Reason {
     /// The value used in the `x-warren-reason` header and in the access log.
-    pub(super) const fn word(self) -> &'static str {
+    pub(super) const fn code(self) -> &'static str {
         match self {
             Self::NoReadyTask => "no-ready-task",
             Self::NotPublished => "not-published",

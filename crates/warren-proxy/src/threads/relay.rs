@@ -25,8 +25,8 @@ pub(super) async fn relay(
     let timer = Rc::new(IdleTimer::new());
     let on_read = |side: Side, bytes: &[u8]| {
         match side {
-            Side::Client => attempt.moved(bytes.len() as u64, 0),
-            Side::Task => attempt.moved(0, bytes.len() as u64),
+            Side::Client => attempt.record_bytes(bytes.len() as u64, 0),
+            Side::Task => attempt.record_bytes(0, bytes.len() as u64),
         }
         inspect(side, bytes);
     };

@@ -176,7 +176,7 @@ impl Durations {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Mirrored {
     /// The whole response arrived.
-    pub(crate) answered: u64,
+    pub(crate) completed: u64,
     /// The request failed or timed out.
     pub(crate) failed: u64,
     /// The request wasn't sent, because too many were in flight.
@@ -202,7 +202,7 @@ impl Report {
 
         for (service, more) in other.mirrored {
             let known = self.mirrored.entry(service).or_default();
-            known.answered += more.answered;
+            known.completed += more.completed;
             known.failed += more.failed;
             known.dropped += more.dropped;
         }

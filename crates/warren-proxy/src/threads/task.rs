@@ -143,7 +143,7 @@ pub(super) struct Attempt {
     pub(super) backend: Backend,
     /// The route's counters, or `None` for a published address.
     route_usage: Option<Rc<RefCell<Usage>>>,
-    pub(super) begun: Instant,
+    pub(super) started: Instant,
     /// The outcome to record if the attempt ended now.
     outcome: RequestOutcome,
     /// The HTTP response status, once there is one.
@@ -184,7 +184,7 @@ impl Attempt {
             task,
             backend,
             route_usage,
-            begun: Instant::now(),
+            started: Instant::now(),
             outcome: RequestOutcome::Canceled,
             status: None,
             can_move: route.app == AppProtocol::Udp,
@@ -204,7 +204,7 @@ impl Attempt {
         Self {
             task: Rc::clone(&self.task),
             route_usage: None,
-            begun: Instant::now(),
+            started: Instant::now(),
             outcome: RequestOutcome::Canceled,
             hangs: Cell::default(),
             latency: Cell::default(),
@@ -255,7 +255,7 @@ impl Attempt {
 
     /// How long the client has waited for the task. Upload time depends on the client, so it's excluded.
     fn waited(&self, uploaded: Option<Instant>) -> Duration {
-        uploaded.unwrap_or(self.begun).elapsed()
+        uploaded.unwrap_or(self.started).elapsed()
     }
 
     fn record_latency(&self, latency: Duration) {
@@ -268,7 +268,7 @@ impl Attempt {
     }
 
     /// Sets the attempt's outcome. The default is canceled by the client.
-    pub(super) fn ends_as(&mut self, outcome: RequestOutcome) {
+    pub(super) fn set_outcome(&mut self, outcome: RequestOutcome) {
         self.outcome = outcome;
     }
 
@@ -278,13 +278,13 @@ impl Attempt {
     pub(super) fn client_hung_up(
         &mut self,
         limits: &Limits,
-        unusual: impl FnOnce(&Self) -> Option<Duration>,
+        slow_threshold: impl FnOnce(&Self) -> Option<Duration>,
         uploaded: Option<Instant>,
     ) {
         let waited = self.waited(uploaded);
         if waited >= limits.give_up.min(limits.long_wait) {
             self.record_latency(waited);
-            if unusual(self).is_some_and(|threshold| waited >= threshold) {
+            if slow_threshold(self).is_some_and(|threshold| waited >= threshold) {
                 self.outcome = RequestOutcome::Timeout;
             }
         }
@@ -300,11 +300,11 @@ impl Attempt {
     /// Counts the attempt as reset and starts another on the same task.
     pub(super) fn begin_again(&mut self) {
         self.count(RequestOutcome::Reset);
-        self.begun = Instant::now();
+        self.started = Instant::now();
     }
 
     /// Counts bytes received from the client and sent to it.
-    pub(super) fn moved(&self, received: u64, sent: u64) {
+    pub(super) fn record_bytes(&self, received: u64, sent: u64) {
         self.update_usage(|usage| {
             usage.received += received;
             usage.sent += sent;
@@ -375,7 +375,7 @@ impl Attempt {
 
     /// Counts a finished attempt.
     fn count(&self, outcome: RequestOutcome) {
-        let duration = self.begun.elapsed();
+        let duration = self.started.elapsed();
         let (index, bucket) = (outcome_index(outcome, self.status), Histogram::bucket(duration));
         self.update_usage(|usage| {
             usage.outcomes[index] += 1;
@@ -471,7 +471,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_task_that_returns_keeps_its_streams() {
         let (sender, mut receiver) = watch::channel(None);
-        let begun = Instant::now();
+        let started = Instant::now();
         let departure = || Some(Departure { at: Instant::now(), drain: Duration::from_secs(30) });
         let story = async {
             sender.send_replace(departure());
@@ -481,6 +481,6 @@ mod tests {
             sender.send_replace(departure());
         };
         tokio::join!(story, end_of_drain(&mut receiver, false, 0));
-        assert_eq!(begun.elapsed().as_secs(), 120);
+        assert_eq!(started.elapsed().as_secs(), 120);
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn serve(
     stream: TcpStream,
     sends_header: bool,
 ) {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut failed: Vec<Backend> = Vec::new();
     let choice = worker.choose(port, &Caller::at(client.ip())).await;
     let mut next = choice.map(|choice| choice.attempt);
@@ -51,7 +51,7 @@ pub(super) async fn serve(
             return;
         }
 
-        attempt.ends_as(RequestOutcome::Connect);
+        attempt.set_outcome(RequestOutcome::Connect);
         worker.connection_failed(port, &attempt, true);
         failed.push(attempt.backend);
         next = worker.choose_again(port, &failed);
@@ -64,7 +64,7 @@ pub(super) async fn serve(
     let entry = Entry {
         backend: failed.last().copied(),
         attempts: u32::try_from(failed.len()).unwrap_or(u32::MAX),
-        time: begun.elapsed(),
+        time: started.elapsed(),
         ..Entry::closed(client, reason)
     };
     worker.log(port, &entry);

@@ -165,7 +165,7 @@ fn open_session(
     let socket = connect().ok()?;
 
     // Many protocols never reply, so a client counts as a success as soon as it has a task.
-    attempt.ends_as(RequestOutcome::Connected);
+    attempt.set_outcome(RequestOutcome::Connected);
     let (timer, task) = (Rc::new(IdleTimer::new()), Rc::clone(&attempt.task));
     let session = Session { socket, timer, unanswered: Cell::default(), task };
     Some((Rc::new(session), attempt))
@@ -186,7 +186,7 @@ async fn run_session(
         () = session.lost(worker.limits.udp_reply) => {}
         _ = relay_replies(&published, &session, client) => {
             // Nothing is listening on the task's port.
-            attempt.ends_as(RequestOutcome::Connect);
+            attempt.set_outcome(RequestOutcome::Connect);
             worker.connection_failed(&port, &attempt, false);
         }
     }

@@ -341,14 +341,14 @@ impl Worker {
         let attempt =
             Attempt::new(Rc::clone(task), backend, route, port.usage.clone(), self.random());
         for health in [&task.health, &*task.node_health] {
-            self.change_health(health, |health| health.tried(attempt.begun));
+            self.change_health(health, |health| health.tried(attempt.started));
         }
         attempt
     }
 
     /// The wait beyond which a response is unusually slow, derived from the stable revision's p99 latency. `None` if
     /// that revision hasn't responded yet.
-    pub(super) fn unusual(&self, attempt: &Attempt) -> Option<Duration> {
+    pub(super) fn slow_threshold(&self, attempt: &Attempt) -> Option<Duration> {
         let mut latency = Histogram::default();
         let tasks = self.tasks.borrow();
         for task in tasks.values().filter(|task| task.service == attempt.task.service) {
@@ -358,8 +358,8 @@ impl Worker {
     }
 
     /// How long a task may go without responding before it counts as silent.
-    pub(super) fn patience(&self, attempt: &Attempt) -> Option<Duration> {
-        Some(self.unusual(attempt)?.max(self.limits.long_wait))
+    pub(super) fn silence_threshold(&self, attempt: &Attempt) -> Option<Duration> {
+        Some(self.slow_threshold(attempt)?.max(self.limits.long_wait))
     }
 
     fn in_flight(&self, backend: &Backend) -> u32 {
@@ -382,7 +382,7 @@ impl Worker {
     /// Records that a request has waited far too long. It counts against the task if that has been silent all the
     /// while, and another task of its revision has responded. If all are slow, ejecting one wouldn't help.
     pub(super) fn no_response(&self, attempt: &Attempt) {
-        let responds = |task: &Task| task.responded.get().is_some_and(|at| at >= attempt.begun);
+        let responds = |task: &Task| task.responded.get().is_some_and(|at| at >= attempt.started);
         let is_sibling = |task: &Task| {
             task.service == attempt.task.service
                 && task.backend.revision == attempt.backend.revision
@@ -410,7 +410,7 @@ impl Worker {
         self.change_health(&attempt.task.health, |health| health.failed(now, may_eject));
 
         // A reachable machine would have refused the connection immediately, so blame the node for a timeout.
-        if is_connect && !attempt.backend.is_local && now - attempt.begun >= self.limits.connect {
+        if is_connect && !attempt.backend.is_local && now - attempt.started >= self.limits.connect {
             self.change_health(&attempt.task.node_health, |health| health.failed(now, true));
         }
     }
@@ -424,7 +424,7 @@ impl Worker {
     pub(super) fn count_refusal(&self, port: &Port, reason: Reason) {
         let routes = self.routes();
         if let Some(route) = port.route(&routes) {
-            let refusal = (route.service.clone(), reason.word());
+            let refusal = (route.service.clone(), reason.code());
             *self.refused.borrow_mut().entry(refusal).or_default() += 1;
         }
     }

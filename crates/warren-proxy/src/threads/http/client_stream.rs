@@ -172,10 +172,10 @@ fn explain_rejection(response: &[u8]) -> Option<Vec<u8>> {
     };
 
     let length = text.len();
-    let word = Reason::BadRequest.word();
+    let code = Reason::BadRequest.code();
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\
-         x-warren-reason: {word}\r\nconnection: close\r\n\r\n{text}"
+         x-warren-reason: {code}\r\nconnection: close\r\n\r\n{text}"
     );
     Some(response.into_bytes())
 }

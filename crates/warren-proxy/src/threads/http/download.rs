@@ -61,7 +61,7 @@ impl Download {
     ) -> Self {
         let is_complete = body.is_end_stream();
         let connection = Some(connection);
-        exchange.client.seat.set_unread(false, true);
+        exchange.client.slot.set_unread(false, true);
         Self {
             body,
             is_complete,
@@ -77,7 +77,7 @@ impl Download {
 
     fn set_unread(&mut self, is_unread: bool) {
         let was_unread = std::mem::replace(&mut self.is_unread, is_unread);
-        self.exchange.client.seat.set_unread(was_unread, is_unread);
+        self.exchange.client.slot.set_unread(was_unread, is_unread);
     }
 
     /// Waits for the next frame, or until the stream has to be cut off.
@@ -93,7 +93,7 @@ impl Download {
                 timer: Box::pin(sleep(limits.stall)),
             });
             if timer.as_mut().poll(context).is_ready() {
-                match worker.patience(attempt).map(|threshold| *since + threshold) {
+                match worker.silence_threshold(attempt).map(|threshold| *since + threshold) {
                     Some(at) if at > Instant::now() => {
                         timer.as_mut().reset(at);
                         context.waker().wake_by_ref();
@@ -136,12 +136,12 @@ impl Download {
         match next {
             Some(Ok(frame)) => {
                 let sent = frame.data_ref().map_or(0, Bytes::len) as u64;
-                self.exchange.moved(sent);
+                self.exchange.record_bytes(sent);
                 if self.awaits_status
                     && let Some(status) = frame.trailers_ref().and_then(outcome::of_grpc)
                     && let Some(attempt) = &mut self.exchange.attempt
                 {
-                    attempt.ends_as(status);
+                    attempt.set_outcome(status);
                     self.awaits_status = false;
                 }
                 self.is_complete = frame.is_trailers() || self.body.is_end_stream();
@@ -207,7 +207,7 @@ impl Drop for Download {
             let worker = &client.worker;
             attempt.client_hung_up(
                 &worker.limits,
-                |attempt| worker.unusual(attempt),
+                |attempt| worker.slow_threshold(attempt),
                 Some(stall.since),
             );
         }

@@ -6,7 +6,7 @@ use super::outcome;
 use super::pool::Exclusive;
 use super::upload::Progress;
 use crate::threads::access_log::Entry;
-use crate::threads::clients::Seat;
+use crate::threads::clients::ConnectionSlot;
 use crate::threads::port::Port;
 use crate::threads::reason::Reason;
 use crate::threads::task::Attempt;
@@ -34,7 +34,7 @@ const CANCELED_MAX: u32 = 500;
 /// The state of one HTTP client connection.
 pub(super) struct Client {
     pub(super) worker: Rc<Worker>,
-    pub(super) seat: Rc<Seat>,
+    pub(super) slot: Rc<ConnectionSlot>,
     /// The port that the client connected to.
     pub(super) port: Rc<Port>,
     /// What kind of port that is.
@@ -56,7 +56,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(
         worker: Rc<Worker>,
-        seat: Rc<Seat>,
+        slot: Rc<ConnectionSlot>,
         port: Rc<Port>,
         address: SocketAddr,
         socket_use: SocketUse,
@@ -65,7 +65,7 @@ impl Client {
         Self {
             name: name.unwrap_or_else(|_| HeaderValue::from_static("unknown")),
             worker,
-            seat,
+            slot,
             port,
             socket_use,
             address,
@@ -86,9 +86,9 @@ impl Client {
     /// Counts another request. Returns false if there's no room for it, not even at the expense of a greedier client.
     fn admit(&self) -> bool {
         let Worker { clients, limits, .. } = &*self.worker;
-        let is_admitted = self.seat.has_room(limits.requests)
-            || clients.make_room(self.seat.address(), self.seat.requests(), limits.long_wait);
-        self.seat.begin_request();
+        let is_admitted = self.slot.has_room(limits.requests)
+            || clients.make_room(self.slot.address(), self.slot.requests(), limits.long_wait);
+        self.slot.begin_request();
         is_admitted
     }
 
@@ -106,7 +106,7 @@ impl Client {
 
     /// Whether the client should reconnect for its next request, because this connection no longer routes anywhere or
     /// this process is retiring.
-    pub(super) fn should_leave(&self) -> bool {
+    pub(super) fn should_reconnect(&self) -> bool {
         let retires = || self.signals.is_ending() && self.worker.closing.is_cancelled();
         self.is_dismissed.get() || retires()
     }
@@ -127,11 +127,11 @@ pub(super) struct Exchange {
     /// Whether the client already had too many requests in flight when it sent this one.
     pub(super) is_surplus: bool,
     /// What the route's options do to the response, if anything.
-    pub(super) shape: Option<Box<super::options::Shape>>,
+    pub(super) response_options: Option<Box<super::options::ResponseOptions>>,
     attempts: u32,
     method: Method,
     uri: Uri,
-    begun: Instant,
+    started: Instant,
     /// Time to first byte.
     time: Option<Duration>,
     status: Option<StatusCode>,
@@ -155,11 +155,11 @@ impl Exchange {
             progress: Rc::new(Progress::new()),
             attempt: None,
             is_surplus: !client.admit(),
-            shape: None,
+            response_options: None,
             attempts: 0,
             method: request.method().clone(),
             uri: request.uri().clone(),
-            begun: Instant::now(),
+            started: Instant::now(),
             time: None,
             status: None,
             reason: None,
@@ -169,7 +169,7 @@ impl Exchange {
     }
 
     /// Records an attempt to send the request to a task.
-    pub(super) fn try_at(&mut self, attempt: Attempt) -> &mut Attempt {
+    pub(super) fn begin_attempt(&mut self, attempt: Attempt) -> &mut Attempt {
         self.attempts += 1;
         self.attempt.insert(attempt)
     }
@@ -177,7 +177,7 @@ impl Exchange {
     /// Records the task's response head. Returns whether it determines the outcome.
     pub(super) fn responded(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
         self.status = Some(status);
-        self.time = Some(self.begun.elapsed());
+        self.time = Some(self.started.elapsed());
         let outcome = outcome::of_head(status, headers);
         if let Some(attempt) = &mut self.attempt {
             // A gRPC call that never gets a status was canceled by the client.
@@ -196,7 +196,7 @@ impl Exchange {
 
         let mut response = self.respond(reason.status(), reason.text());
         let headers = response.headers_mut();
-        headers.insert(&REASON, HeaderValue::from_static(reason.word()));
+        headers.insert(&REASON, HeaderValue::from_static(reason.code()));
         if reason.status() == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         } else if reason == Reason::Unauthorized {
@@ -215,7 +215,7 @@ impl Exchange {
         text: impl Into<Bytes>,
     ) -> Response<Full<Bytes>> {
         self.status = Some(status);
-        self.time = Some(self.begun.elapsed());
+        self.time = Some(self.started.elapsed());
 
         // Over HTTP/2, hyper would send the body even for a `HEAD` request.
         let text = if self.method == Method::HEAD { Bytes::new() } else { text.into() };
@@ -225,8 +225,8 @@ impl Exchange {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         headers.insert(&REQUEST_ID, self.id.clone());
-        if let Some(shape) = &self.shape {
-            shape.set_headers(headers);
+        if let Some(response_options) = &self.response_options {
+            response_options.set_headers(headers);
         }
         if self.client.signals.is_sending() {
             // The rest of the request won't be read, so the connection can't be reused.
@@ -236,9 +236,9 @@ impl Exchange {
     }
 
     /// Counts `sent` response bytes, plus any request bytes received since the last call.
-    pub(super) fn moved(&self, sent: u64) {
+    pub(super) fn record_bytes(&self, sent: u64) {
         if let Some(attempt) = &self.attempt {
-            attempt.moved(self.progress.take_received(), sent);
+            attempt.record_bytes(self.progress.take_received(), sent);
         }
     }
 
@@ -246,7 +246,7 @@ impl Exchange {
     pub(super) fn aborted(&mut self, reason: Reason) {
         self.reason = Some(reason);
         if let Some(attempt) = &mut self.attempt {
-            attempt.ends_as(reason.outcome());
+            attempt.set_outcome(reason.outcome());
         }
     }
 
@@ -266,15 +266,15 @@ impl Exchange {
 
         // Beyond the silence threshold, the wait has already counted against the task.
         let worker = &client.worker;
-        let waited = attempt.begun.elapsed();
+        let waited = attempt.started.elapsed();
         if waited >= worker.limits.long_wait
-            && worker.patience(attempt).is_none_or(|threshold| waited < threshold)
+            && worker.silence_threshold(attempt).is_none_or(|threshold| waited < threshold)
         {
             worker.no_response(attempt);
         }
         attempt.client_hung_up(
             &worker.limits,
-            |attempt| worker.unusual(attempt),
+            |attempt| worker.slow_threshold(attempt),
             self.progress.uploaded(),
         );
     }
@@ -282,8 +282,8 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        self.moved(0);
-        self.client.seat.end_request();
+        self.record_bytes(0);
+        self.client.slot.end_request();
         if self.status.is_none() {
             self.canceled();
         }
@@ -306,7 +306,7 @@ impl Drop for Exchange {
             reason: self.reason,
             backend: self.attempt.as_ref().map(|attempt| attempt.backend),
             attempts: self.attempts,
-            time: self.time.unwrap_or_else(|| self.begun.elapsed()),
+            time: self.time.unwrap_or_else(|| self.started.elapsed()),
             id: Some(&self.id),
         };
         client.worker.log(&self.port, &entry);

@@ -7,7 +7,7 @@ use super::exchange::Exchange;
 use super::failure::Failure;
 use super::headers::{self, REQUEST_ID};
 use super::mirror;
-use super::options::{self, Shape};
+use super::options::{self, ResponseOptions};
 use super::outcome;
 use super::pool::Exclusive;
 use super::route_lookup::find_route;
@@ -97,7 +97,7 @@ pub(super) async fn handle(
         },
     };
 
-    if client.should_leave() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    if client.should_reconnect() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
@@ -188,8 +188,9 @@ fn admit(exchange: &mut Exchange, route: &Route, headers: &HeaderMap) -> Result<
     }
 
     let is_tls = exchange.client.socket_use == SocketUse::IngressHttps;
-    exchange.shape =
-        Shape::of(route, headers, || is_tls || (is_trusted && headers::says_https(headers)));
+    exchange.response_options = ResponseOptions::of(route, headers, || {
+        is_tls || (is_trusted && headers::is_forwarded_https(headers))
+    });
 
     if route.allows(exchange.address) { Ok(is_trusted) } else { Err(Reason::Forbidden) }
 }
@@ -263,7 +264,7 @@ async fn forward(
 
     let Choice { cookies, is_by_rule, is_pinned, .. } = choice;
     let mut failed: Vec<Backend> = Vec::new();
-    let mut attempt = exchange.try_at(choice.attempt);
+    let mut attempt = exchange.begin_attempt(choice.attempt);
     let mut is_fresh = false;
     loop {
         let target = plan.target(attempt.backend.address, is_fresh);
@@ -309,7 +310,7 @@ async fn forward(
         };
         is_fresh = false;
         let next = worker.choose_again(&port, &failed).ok_or(reason)?;
-        attempt = exchange.try_at(next);
+        attempt = exchange.begin_attempt(next);
     }
 }
 
@@ -332,7 +333,7 @@ fn record_failure(
         Reason::Reset if attempt.task.has_left() => Reason::Drain,
         reason => reason,
     };
-    attempt.ends_as(reason.outcome());
+    attempt.set_outcome(reason.outcome());
 
     if matches!(reason, Reason::Connect | Reason::Reset) && !failure.is_rejected {
         worker.connection_failed(port, attempt, reason == Reason::Connect);
@@ -363,7 +364,7 @@ async fn find_asset(
         let copy = clone_request(request, &progress);
         match upstream::send(&worker, &attempt, &target, copy, &progress, None).await {
             Ok(found) if has_asset(found.response.status()) => {
-                exchange.try_at(attempt);
+                exchange.begin_attempt(attempt);
                 return Some(found);
             }
             Ok(_) | Err(_) => lacking.push(attempt.backend.revision),
@@ -430,14 +431,15 @@ fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body
     headers::remove_hop_by_hop(response.headers_mut(), switches);
 
     let mut compresses = false;
-    if let Some(shape) = &exchange.shape
+    if let Some(response_options) = &exchange.response_options
         && let Some(attempt) = &exchange.attempt
     {
-        shape.set_headers(response.headers_mut());
+        response_options.set_headers(response.headers_mut());
         if !keeps_pin {
-            shape.pin(response.headers_mut(), attempt.backend.task);
+            response_options.pin(response.headers_mut(), attempt.backend.task);
         }
-        compresses = !response.body().is_end_stream() && shape.compresses(response.headers_mut());
+        compresses =
+            !response.body().is_end_stream() && response_options.compresses(response.headers_mut());
     }
 
     if let Some(user) = cookies.user {
@@ -453,8 +455,8 @@ fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body
     if switches && let Some(client) = upgrade {
         let task = hyper::upgrade::on(&mut response);
         let worker = Rc::clone(&exchange.client.worker);
-        let seat = Rc::clone(&exchange.client.seat);
-        worker.connections.spawn_local(seat.occupy(Box::pin(tunnel(exchange, client, task))));
+        let slot = Rc::clone(&exchange.client.slot);
+        worker.connections.spawn_local(slot.occupy(Box::pin(tunnel(exchange, client, task))));
         return response.map(|_| Either::Left(Full::default()));
     }
 

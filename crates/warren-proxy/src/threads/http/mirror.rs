@@ -39,7 +39,7 @@ pub(super) fn send(
         let _open = open;
         let result = timeout(RESPONSE_TIMEOUT, exchange(&worker, &target, copy)).await;
         match result {
-            Ok(Some(())) => worker.mirrors.count(service, |mirrored| mirrored.answered += 1),
+            Ok(Some(())) => worker.mirrors.count(service, |mirrored| mirrored.completed += 1),
             Ok(None) | Err(_) => worker.mirrors.count(service, |mirrored| mirrored.failed += 1),
         }
     });

@@ -12,7 +12,7 @@ use warren_core::traffic::route::Route;
 static FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// What is done to the response to one request.
-pub(super) struct Shape {
+pub(super) struct ResponseOptions {
     port: Arc<PublishedPort>,
     /// Whether the client used HTTPS, to Warren or to a trusted proxy.
     is_https: bool,
@@ -21,7 +21,7 @@ pub(super) struct Shape {
     cookie: Option<String>,
 }
 
-impl Shape {
+impl ResponseOptions {
     /// `None` for a route without such options, which then costs nothing.
     pub(super) fn of(
         route: &Route,

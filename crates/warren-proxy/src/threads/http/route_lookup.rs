@@ -3,7 +3,7 @@
 
 use super::exchange::Exchange;
 use super::headers;
-use super::options::Shape;
+use super::options::ResponseOptions;
 use crate::threads::reason::Reason;
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -47,7 +47,7 @@ pub(super) fn find_route<B>(
     exchange.port = client.worker.port_of_route(client.port.address, ingress);
 
     let is_https = client.socket_use == SocketUse::IngressHttps
-        || (route.trusts(client.address.ip()) && headers::says_https(request.headers()));
+        || (route.trusts(client.address.ip()) && headers::is_forwarded_https(request.headers()));
     let needs_https = !is_https && routes.tls(&host, ingress).is_some();
     let (scheme, target, text) = match &ingress.rules.redirect {
         None if !needs_https => return None,
@@ -77,7 +77,7 @@ pub(super) fn find_route<B>(
         return Some(exchange.refuse(Reason::BadUrl));
     };
 
-    exchange.shape = Shape::of(route, request.headers(), || is_https);
+    exchange.response_options = ResponseOptions::of(route, request.headers(), || is_https);
     let mut response = exchange.respond(StatusCode::PERMANENT_REDIRECT, text);
     response.headers_mut().insert(header::LOCATION, location);
     Some(response)

@@ -6,7 +6,7 @@ use super::forward;
 use super::upload::Upload;
 use super::upstream::HEAD_MAX;
 use crate::threads::access_log::Entry;
-use crate::threads::clients::Seat;
+use crate::threads::clients::ConnectionSlot;
 use crate::threads::port::Port;
 use crate::threads::reason::Reason;
 use crate::threads::worker::Worker;
@@ -40,14 +40,14 @@ const RESETS_MAX: usize = 20;
 /// Serves a client connection until it closes. `socket_use` is the kind of port that it arrived on.
 pub(in crate::threads) async fn serve(
     worker: Rc<Worker>,
-    seat: Rc<Seat>,
+    slot: Rc<ConnectionSlot>,
     port: Rc<Port>,
     address: SocketAddr,
     stream: Transport,
     is_http2: bool,
     socket_use: SocketUse,
 ) {
-    let client = Rc::new(Client::new(worker, seat, port, address, socket_use));
+    let client = Rc::new(Client::new(worker, slot, port, address, socket_use));
     let limits = &client.worker.limits;
     let stream = ClientStream::new(stream, Arc::clone(&client.signals), is_http2, limits);
     let stream = TokioIo::new(stream);

@@ -117,7 +117,7 @@ pub(super) async fn send(
 /// version that never responds would look healthy for a minute.
 async fn timed_out(worker: &Worker, attempt: &Attempt, progress: &Progress, limit: Duration) {
     progress.stalled(limit.min(worker.limits.long_wait)).await;
-    if let Some(silence) = worker.patience(attempt)
+    if let Some(silence) = worker.silence_threshold(attempt)
         && silence < limit
     {
         progress.stalled(silence).await;

@@ -136,7 +136,7 @@ impl Pipeline<'_> {
         // A download waits for its client just as well, so only the wait for the head counts.
         if exchange.response.is_none()
             && waited >= self.worker.limits.stall
-            && self.worker.unusual(&exchange.attempt).is_some_and(|unusual| waited >= unusual)
+            && self.worker.slow_threshold(&exchange.attempt).is_some_and(|slow| waited >= slow)
         {
             exchange.attempt.note_hanging();
         }
@@ -166,7 +166,7 @@ impl Pipeline<'_> {
         if since.elapsed() >= threshold {
             exchange.attempt.client_hung_up(
                 &worker.limits,
-                |attempt| worker.unusual(attempt),
+                |attempt| worker.slow_threshold(attempt),
                 Some(since),
             );
             return true;
@@ -187,7 +187,7 @@ impl Pipeline<'_> {
             }),
         };
         if is_cut_short && !exchange.is_abandoned && !exchange.attempt.task.has_left() {
-            exchange.attempt.ends_as(RequestOutcome::Reset);
+            exchange.attempt.set_outcome(RequestOutcome::Reset);
         }
     }
 }

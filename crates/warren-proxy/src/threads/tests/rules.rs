@@ -79,7 +79,7 @@ async fn mirrored_requests_are_counted_separately() {
         assert!(engine.ask(request).await.ends_with("old"));
     }
     let answered = async {
-        while engine.threads.report().await.mirrored.values().all(|copies| copies.answered == 0) {
+        while engine.threads.report().await.mirrored.values().all(|copies| copies.completed == 0) {
             tokio::task::yield_now().await;
         }
     };

@@ -275,7 +275,7 @@ pub(super) fn forward_port(headers: &mut HeaderMap) {
         if digits > 0 && name.ends_with(b":") { HeaderValue::from_bytes(port).ok() } else { None };
 
     let port = explicit.unwrap_or_else(|| {
-        HeaderValue::from_static(if says_https(headers) { "443" } else { "80" })
+        HeaderValue::from_static(if is_forwarded_https(headers) { "443" } else { "80" })
     });
     headers.entry(&FORWARDED_PORT).or_insert(port);
 }
@@ -367,7 +367,7 @@ pub(super) fn has_connection_login(headers: &HeaderMap) -> bool {
 }
 
 /// Whether `X-Forwarded-Proto` says that the client used HTTPS.
-pub(super) fn says_https(headers: &HeaderMap) -> bool {
+pub(super) fn is_forwarded_https(headers: &HeaderMap) -> bool {
     headers.get(&FORWARDED_PROTO).is_some_and(|scheme| scheme == "https")
 }
 

@@ -271,7 +271,7 @@ fn fuzz_request_head() {
         assert!(!HOP_BY_HOP.iter().any(|name| headers.contains_key(name)));
         forward(headers, &peer, "http", None, false);
         assert!(headers.get_all(&FORWARDED_FOR).iter().eq([&peer]), "a spoofed client address");
-        assert!(!says_https(headers));
+        assert!(!is_forwarded_https(headers));
         let _ = to_http2_form(&mut request, false);
         true
     });
