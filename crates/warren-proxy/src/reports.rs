@@ -148,8 +148,10 @@ impl Reports {
         let span_ms = u32::try_from(millis(span)).unwrap_or(u32::MAX);
         self.counted_at = now;
 
-        (self.connections, self.mirrored) = (report.connections, report.mirrored);
-        (self.routes, self.refused) = (report.routes, report.refused);
+        self.connections = report.connections;
+        self.mirrored = report.mirrored;
+        self.routes = report.routes;
+        self.refused = report.refused;
 
         let mut deltas = self.totals.update(report.services, endpoints, &self.view, &self.wanted);
         if deltas.is_empty()

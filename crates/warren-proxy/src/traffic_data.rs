@@ -74,7 +74,8 @@ impl TrafficData {
 
         let current = || TrafficView::clone(&self.views.borrow());
         let mut view = self.incomplete.take().unwrap_or_else(current);
-        let (more, digest) = (update.more, std::mem::take(&mut update.digest));
+        let more = update.more;
+        let digest = std::mem::take(&mut update.digest);
         traffic::merge_into(&mut view, update)?;
         if more {
             self.incomplete = Some(view);

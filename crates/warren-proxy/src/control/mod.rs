@@ -70,7 +70,8 @@ impl Channel {
     /// # Panics
     /// If called outside a tokio runtime.
     pub async fn connect(path: &Path) -> io::Result<Self> {
-        let (socket, address) = (new_socket()?, SocketAddrUnix::new(path)?);
+        let socket = new_socket()?;
+        let address = SocketAddrUnix::new(path)?;
         while let Err(error) = rustix::net::connect(&socket, &address) {
             if error != rustix::io::Errno::AGAIN {
                 return Err(error.into());
@@ -173,7 +174,8 @@ impl Channel {
 impl Incoming {
     /// Adds the packet in the buffer to the message. Returns whether the message is complete.
     fn add(&mut self, length: usize, sockets: Vec<OwnedFd>) -> io::Result<bool> {
-        let (marker, part) = (self.packet[0], &self.packet[1..length]);
+        let marker = self.packet[0];
+        let part = &self.packet[1..length];
         let is_first = self.message.is_empty();
         match marker {
             LAST => {}

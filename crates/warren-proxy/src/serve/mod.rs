@@ -139,7 +139,8 @@ impl DataPlane {
         recorder: PrometheusHandle,
         cores: NonZeroUsize,
     ) -> Result<Self, StartError> {
-        let (routing, certificates) = (Arc::new(Routing::default()), Arc::default());
+        let routing = Arc::new(Routing::default());
+        let certificates = Arc::default();
         let threads = Threads::start(cores, &routing, &certificates);
         let threads = Arc::new(threads.map_err(StartError::Threads)?);
 

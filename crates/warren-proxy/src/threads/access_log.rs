@@ -109,7 +109,8 @@ impl Sampler {
 
     fn admits_notable(&mut self, now: Instant) -> bool {
         if now.duration_since(self.since) >= Duration::from_secs(1) {
-            (self.since, self.lines) = (now, 0);
+            self.since = now;
+            self.lines = 0;
         }
         self.lines = self.lines.saturating_add(1);
         self.lines <= LINES_MAX

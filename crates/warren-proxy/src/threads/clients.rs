@@ -216,7 +216,8 @@ impl ConnectionSlot {
         }
 
         let before = self.requests.replace(requests);
-        let (held, surplus) = (&self.source.held, &self.clients.surplus);
+        let held = &self.source.held;
+        let surplus = &self.clients.surplus;
         held.set(held.get() + requests - before);
         surplus.set(surplus.get() + requests.saturating_sub(1) - before.saturating_sub(1));
     }

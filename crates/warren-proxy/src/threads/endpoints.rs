@@ -39,7 +39,8 @@ impl Endpoints {
             self.services.insert(service.clone(), BTreeMap::new());
         }
 
-        let (slots, name) = (self.services.get_mut(service)?, self.name.as_str());
+        let slots = self.services.get_mut(service)?;
+        let name = self.name.as_str();
         let endpoint = match slots.get_key_value(name) {
             Some((known, _)) => known.clone(),
             None if slots.len() < ENDPOINTS_MAX => HttpEndpoint::parse(name)?,

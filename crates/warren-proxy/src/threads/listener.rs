@@ -110,7 +110,9 @@ fn reject(
 /// the client may miss the response.
 fn respond_overloaded(mut stream: std::net::TcpStream) {
     let reason = Reason::Overload;
-    let (status, code, text) = (reason.status(), reason.code(), reason.text());
+    let status = reason.status();
+    let code = reason.code();
+    let text = reason.text();
     let length = text.len();
     let response = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\
@@ -135,7 +137,8 @@ async fn serve(
     let Some(route) = routes.find(address, Protocol::Tcp) else {
         return worker.log(&port, &Entry::closed(peer, Reason::NotPublished));
     };
-    let (app, proxy_mode) = (route.app, route.port.options.proxy_protocol);
+    let app = route.app;
+    let proxy_mode = route.port.options.proxy_protocol;
     let is_trusted = route.trusts(peer.ip());
     // The connection may long outlive these routes.
     drop(routes);
@@ -151,7 +154,8 @@ async fn serve(
 
     match app {
         AppProtocol::Http | AppProtocol::Http2 => {
-            let (stream, is_http2) = (Either::Left(stream), app == AppProtocol::Http2);
+            let stream = Either::Left(stream);
+            let is_http2 = app == AppProtocol::Http2;
             http::serve(worker, slot, port, client, stream, is_http2, SocketUse::Published).await;
         }
         AppProtocol::Tcp | AppProtocol::Udp => {

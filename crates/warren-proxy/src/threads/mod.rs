@@ -113,7 +113,8 @@ impl Threads {
         for number in 1..=count.get() {
             let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
             let (sender, jobs) = mpsc::channel(JOBS_MAX);
-            let (shared, limits) = (shared.clone(), limits.clone());
+            let shared = shared.clone();
+            let limits = limits.clone();
             let closing = closing.child_token();
             let thread = std::thread::Builder::new().name(format!("proxy-{number}"));
             thread.spawn(move || {

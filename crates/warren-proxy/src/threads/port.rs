@@ -25,7 +25,8 @@ pub(super) struct Port {
 impl Port {
     /// Creates the port. Each thread of each node needs its own `seed`.
     pub(super) fn new(address: SocketAddr, transport: Protocol, seed: u64) -> Self {
-        let (turns, retries) = (RefCell::new(Turns::new(seed)), Cell::new(RetryBudget::default()));
+        let turns = RefCell::new(Turns::new(seed));
+        let retries = Cell::new(RetryBudget::default());
         Self { address, transport, ingress: None, turns, retries, usage: None }
     }
 

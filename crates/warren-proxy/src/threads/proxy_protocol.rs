@@ -113,7 +113,8 @@ fn parse_addresses(command: u8, family: u8, rest: &[u8]) -> ParsedClient {
 pub(super) fn header(client: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut header = SIGNATURE.to_vec();
 
-    let (from, to) = (client.ip().to_canonical(), destination.ip().to_canonical());
+    let from = client.ip().to_canonical();
+    let to = destination.ip().to_canonical();
     if let (IpAddr::V4(from), IpAddr::V4(to)) = (from, to) {
         header.extend_from_slice(&[COMMAND_PROXY, TCP_OVER_IPV4, 0, 12]);
         header.extend_from_slice(&from.octets());

@@ -238,7 +238,8 @@ impl Attempt {
     ) {
         self.record_latency(self.waited(uploaded));
         self.task.note_response();
-        (self.outcome, self.status) = (outcome, status);
+        self.outcome = outcome;
+        self.status = status;
     }
 
     /// Records that the task has taken far too long to respond. From now on, the attempt counts as slow.
@@ -259,7 +260,8 @@ impl Attempt {
     }
 
     fn record_latency(&self, latency: Duration) {
-        let (bucket, hanging) = (Histogram::bucket(latency), i64::from(self.hangs.take()));
+        let bucket = Histogram::bucket(latency);
+        let hanging = i64::from(self.hangs.take());
         self.latency.set(Some(bucket));
         self.update_usage(|usage| {
             usage.latency.add(bucket, 1);
@@ -376,7 +378,8 @@ impl Attempt {
     /// Counts a finished attempt.
     fn count(&self, outcome: RequestOutcome) {
         let duration = self.started.elapsed();
-        let (index, bucket) = (outcome_index(outcome, self.status), Histogram::bucket(duration));
+        let index = outcome_index(outcome, self.status);
+        let bucket = Histogram::bucket(duration);
         self.update_usage(|usage| {
             usage.outcomes[index] += 1;
             usage.durations.add(bucket, 1);
@@ -390,7 +393,8 @@ impl Attempt {
         timer: Rc<IdleTimer>,
         idle: Duration,
     ) -> impl Future<Output = ()> + use<> {
-        let (mut departure, can_move) = (self.task.departure.subscribe(), self.can_move);
+        let mut departure = self.task.departure.subscribe();
+        let can_move = self.can_move;
         let random = self.random;
         async move {
             tokio::select! {

@@ -166,7 +166,8 @@ fn open_session(
 
     // Many protocols never reply, so a client counts as a success as soon as it has a task.
     attempt.set_outcome(RequestOutcome::Connected);
-    let (timer, task) = (Rc::new(IdleTimer::new()), Rc::clone(&attempt.task));
+    let timer = Rc::new(IdleTimer::new());
+    let task = Rc::clone(&attempt.task);
     let session = Session { socket, timer, unanswered: Cell::default(), task };
     Some((Rc::new(session), attempt))
 }

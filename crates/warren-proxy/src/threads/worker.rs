@@ -367,7 +367,8 @@ impl Worker {
     }
 
     fn is_ejected(&self, backend: &Backend, now: Instant) -> bool {
-        let (tasks, nodes) = (self.tasks.borrow(), self.nodes.borrow());
+        let tasks = self.tasks.borrow();
+        let nodes = self.nodes.borrow();
         tasks.get(&backend.task).is_some_and(|task| task.health.get().is_ejected(now))
             || nodes.get(&backend.node).is_some_and(|health| health.get().is_ejected(now))
     }
@@ -387,7 +388,9 @@ impl Worker {
             task.service == attempt.task.service
                 && task.backend.revision == attempt.backend.revision
         };
-        let (tasks, now) = (self.tasks.borrow(), Instant::now());
+
+        let tasks = self.tasks.borrow();
+        let now = Instant::now();
         let siblings = || tasks.values().filter(|task| is_sibling(task) && !task.has_left());
         if !responds(&attempt.task) && siblings().any(|task| responds(task)) {
             // Anyone can make a task look silent by requesting a slow page, so at least half of them stay.
@@ -402,6 +405,7 @@ impl Worker {
     pub(super) fn connection_failed(&self, port: &Port, attempt: &Attempt, is_connect: bool) {
         let routes = self.routes();
         let Some(route) = port.route(&routes) else { return };
+
         let now = Instant::now();
         let revision = attempt.backend.revision;
         let tasks = route.backends().filter(|backend| backend.revision == revision);
@@ -458,7 +462,8 @@ impl Worker {
 
     /// Usage per route, summed over all listen addresses.
     fn usage_of_routes(&self) -> RouteUsage {
-        let (table, mut usage) = (self.routes(), RouteUsage::new());
+        let table = self.routes();
+        let mut usage = RouteUsage::new();
         for ((_, place), port) in &*self.ports_of_routes.borrow() {
             if let (Some(route), Some(more)) = (port.route(&table), &port.usage) {
                 let key = (route.service.clone(), place.clone());
