@@ -15,11 +15,20 @@ use warren_core::id::{NodeId, TaskId};
 use warren_core::time::millis;
 
 /// The time without messages after which an agent ends its session.
-const LEASE: Duration = Duration::from_secs(3);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two heartbeats.
-const BEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait before an unacknowledged status is resent.
-const RESEND: Duration = Duration::from_secs(5);
+const RESEND_AFTER: Duration = Duration::from_secs(5);
+
+/// A value for each direction of a session.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Directions<T> {
+    /// From the agent to the leader.
+    pub(super) up: T,
+    /// From the leader to the agent.
+    pub(super) down: T,
+}
 
 /// The agent's side of a session, or of an attempt to open one.
 #[derive(Clone, Debug)]
@@ -28,13 +37,13 @@ struct Link {
     manager: usize,
     /// Whether the manager has accepted the session.
     open: bool,
-    heard: u64,
+    last_received: u64,
     /// When the last message in each direction arrives. Later messages cannot overtake it.
-    last: (u64, u64),
+    last_arrival: Directions<u64>,
     /// The newest traffic view that is in flight. It replaces earlier ones.
     view: Option<Arc<Answers>>,
     /// The directions in which messages no longer arrive.
-    lost: (bool, bool),
+    lost: Directions<bool>,
 }
 
 /// The session of a simulated agent. Its [`Worker`](crate::world::worker::Worker) runs the tasks.
@@ -43,12 +52,12 @@ pub(super) struct Agent {
     link: Option<Link>,
     links: u64,
     /// The manager to try next.
-    next: usize,
+    next_manager: usize,
     tries: u32,
     /// The manager that the agent cannot reach.
     pub(super) cut_from: Option<usize>,
     /// Whether the next message and all later ones are lost, to the leader and from it.
-    pub(super) loses: (bool, bool),
+    pub(super) loses: Directions<bool>,
     /// Until when traffic views are delayed.
     pub(super) lags_until: u64,
     /// The log index of the accepted assignments.
@@ -57,13 +66,13 @@ pub(super) struct Agent {
     seq: u64,
     unacked: BTreeMap<u64, BTreeSet<TaskId>>,
     /// Whether a status report is planned.
-    reports: bool,
+    is_report_scheduled: bool,
 }
 
 impl Agent {
     /// Whether the agent has this session with this manager, and messages arrive.
     pub(super) fn is_with(&self, manager: usize, id: u64) -> bool {
-        let link = self.link.as_ref().filter(|link| link.open && link.lost == (false, false));
+        let link = self.link.as_ref().filter(|link| link.open && !link.lost.up && !link.lost.down);
         link.is_some_and(|link| link.manager == manager && link.id == id)
     }
 
@@ -74,7 +83,7 @@ impl Agent {
 }
 
 impl Cluster {
-    fn passes(&self, node: NodeId, manager: usize) -> bool {
+    fn can_connect(&self, node: NodeId, manager: usize) -> bool {
         let cut = self.agents.get(&node).is_some_and(|agent| agent.cut_from == Some(manager));
         let node = self.world.nodes.get(&node);
         node.is_some_and(|node| node.up && node.reaches) && !cut && self.managers[manager].up
@@ -88,39 +97,50 @@ impl Cluster {
         if !up || agent.link.is_some() {
             return;
         }
-        let manager = agent.next % count;
-        agent.next = manager + 1;
+
+        let manager = agent.next_manager % count;
+        agent.next_manager = manager + 1;
         agent.links += 1;
-        let (id, heard) = (agent.links, self.world.now);
-        let (last, view, lost) = ((0, 0), None, (false, false));
-        agent.link = Some(Link { id, manager, open: false, heard, last, view, lost });
-        self.later(LEASE, ClusterEvent::Silent(node, id));
-        if self.passes(node, manager) {
+        let id = agent.links;
+        agent.link = Some(Link {
+            id,
+            manager,
+            open: false,
+            last_received: self.world.now,
+            last_arrival: Directions::default(),
+            view: None,
+            lost: Directions::default(),
+        });
+        self.later(SESSION_TIMEOUT, ClusterEvent::Silent(node, id));
+
+        if self.can_connect(node, manager) {
             let wait = self.rng.span(1, 30);
             self.later(wait, ClusterEvent::Attach { node, id, manager });
         } else if !self.managers[manager].up && !self.rng.one_in(8) {
             // The manager's node refuses the connection. A node without power would not respond at all.
-            self.hang_up(node, id);
+            self.disconnect(node, id);
         }
     }
 
     /// A manager accepts or refuses the session of an agent.
     pub(super) fn attach(&mut self, node: NodeId, id: u64, manager: usize) {
-        if !self.passes(node, manager) {
+        if !self.can_connect(node, manager) {
             return;
         }
         let Some(agent) = self.agents.get(&node) else { return };
         if agent.link.as_ref().is_none_or(|link| link.id != id) {
             return;
         }
-        let (at, held) = (agent.at, self.assignments(node));
-        if !self.accept(manager, node, id, (at, &held)) {
+
+        let at = agent.at;
+        let held = self.assignments(node);
+        if !self.accept(manager, node, id, at, &held) {
             // The refusal names the leader that the manager knows.
             let leader = self.leader();
             if let (Some(leader), Some(agent)) = (leader, self.agents.get_mut(&node)) {
-                agent.next = leader;
+                agent.next_manager = leader;
             }
-            self.hang_up(node, id);
+            self.disconnect(node, id);
         }
     }
 
@@ -131,16 +151,20 @@ impl Cluster {
     }
 
     /// Ends a session or a failed attempt.
-    fn hang_up(&mut self, node: NodeId, id: u64) {
+    fn disconnect(&mut self, node: NodeId, id: u64) {
         let Some(agent) = self.agents.get_mut(&node) else { return };
         let Some(link) = agent.link.take_if(|link| link.id == id) else { return };
+
+        // Exponential backoff with jitter, which an accepted session resets.
         agent.tries = if link.open { 0 } else { (agent.tries + 1).min(5) };
-        let most = (100 << agent.tries).min(3_000);
+        let backoff_ms = (100 << agent.tries).min(3_000);
         if link.open {
-            let gone = ClusterEvent::Up { node, id, manager: link.manager, said: ToLeader::Gone };
+            let gone =
+                ClusterEvent::Up { node, id, manager: link.manager, message: ToLeader::Gone };
             self.later(Duration::from_millis(20), gone);
         }
-        let wait = self.rng.span(most / 2, most);
+
+        let wait = self.rng.span(backoff_ms / 2, backoff_ms);
         self.later(wait, ClusterEvent::Dial(node));
     }
 
@@ -149,53 +173,59 @@ impl Cluster {
         let now = self.world.now;
         let Some(agent) = self.agents.get(&node) else { return };
         let Some(link) = agent.link.as_ref().filter(|link| link.id == id) else { return };
-        let silent = now.saturating_sub(link.heard);
-        if silent >= millis(LEASE) {
-            self.hang_up(node, id);
+
+        let silent = now.saturating_sub(link.last_received);
+        if silent >= millis(SESSION_TIMEOUT) {
+            self.disconnect(node, id);
         } else {
-            let rest = Duration::from_millis(millis(LEASE) - silent);
+            let rest = Duration::from_millis(millis(SESSION_TIMEOUT) - silent);
             self.later(rest, ClusterEvent::Silent(node, id));
         }
     }
 
     /// Sends a message from a leader to an agent.
-    pub(super) fn tell(&mut self, manager: usize, node: NodeId, what: ToAgent) {
+    pub(super) fn tell(&mut self, manager: usize, node: NodeId, message: ToAgent) {
         let leader = self.managers[manager].leader();
         if let Some(session) = leader.and_then(|leader| leader.sessions.get(&node)) {
-            self.send_down(manager, node, session.id, what);
+            self.send_down(manager, node, session.id, message);
         }
     }
 
-    fn send_down(&mut self, manager: usize, node: NodeId, id: u64, what: ToAgent) {
+    fn send_down(&mut self, manager: usize, node: NodeId, id: u64, message: ToAgent) {
         let wait = self.rng.span(3, 40);
         let now = self.world.now;
         let Some(agent) = self.agents.get_mut(&node) else { return };
-        let link = agent.link.as_mut().filter(|l| l.id == id && l.manager == manager);
+        let link = agent.link.as_mut().filter(|link| link.id == id && link.manager == manager);
         let Some(link) = link else { return };
-        link.lost.1 |= agent.loses.1;
-        let mut at = link.last.1.max(now + millis(wait));
-        if let ToAgent::View(view) = &what {
+
+        link.lost.down |= agent.loses.down;
+        let mut at = link.last_arrival.down.max(now + millis(wait));
+        if let ToAgent::View(view) = &message {
             at = at.max(agent.lags_until);
-            if link.view.replace(Arc::clone(view)).is_some() {
+            let was_in_flight = link.view.is_some();
+            link.view = Some(Arc::clone(view));
+            if was_in_flight {
                 return;
             }
         } else {
-            link.last.1 = at;
+            link.last_arrival.down = at;
         }
-        self.queue.add(at, ClusterEvent::Down { node, id, manager, what });
+        self.queue.add(at, ClusterEvent::Down { node, id, manager, message });
     }
 
-    pub(super) fn send_up(&mut self, node: NodeId, said: ToLeader) {
+    pub(super) fn send_up(&mut self, node: NodeId, message: ToLeader) {
         let wait = self.rng.span(3, 40);
-        let again = self.rng.one_in(20) && matches!(said, ToLeader::Status { .. });
+        let is_duplicated = self.rng.one_in(20) && matches!(message, ToLeader::Status { .. });
         let now = self.world.now;
         let Some(agent) = self.agents.get_mut(&node) else { return };
         let Some(link) = agent.link.as_mut().filter(|link| link.open) else { return };
-        link.lost.0 |= agent.loses.0;
-        link.last.0 = link.last.0.max(now + millis(wait));
-        let (id, manager, at) = (link.id, link.manager, link.last.0);
-        let event = ClusterEvent::Up { node, id, manager, said };
-        if again {
+
+        link.lost.up |= agent.loses.up;
+        link.last_arrival.up = link.last_arrival.up.max(now + millis(wait));
+        let at = link.last_arrival.up;
+
+        let event = ClusterEvent::Up { node, id: link.id, manager: link.manager, message };
+        if is_duplicated {
             // Delivery is at least once, so a message may arrive twice.
             self.queue.add(at + 30, event.clone());
         }
@@ -203,34 +233,40 @@ impl Cluster {
     }
 
     /// Handles the arrival of an agent's message.
-    pub(super) fn arrives_up(&mut self, node: NodeId, id: u64, manager: usize, said: ToLeader) {
-        let passes = self.passes(node, manager);
+    pub(super) fn arrives_up(&mut self, node: NodeId, id: u64, manager: usize, message: ToLeader) {
+        let is_reachable = self.can_connect(node, manager);
         let Some(agent) = self.agents.get_mut(&node) else { return };
-        let link = agent.link.as_mut().filter(|link| link.id == id);
-        let lost = link.is_some_and(|link| {
-            link.lost.0 |= !passes;
-            link.lost.0
-        });
-        if passes && !lost {
-            self.hear(manager, node, id, said);
+        if let Some(link) = agent.link.as_mut()
+            && link.id == id
+        {
+            link.lost.up |= !is_reachable;
+            if link.lost.up {
+                return;
+            }
+        }
+
+        if is_reachable {
+            self.hear(manager, node, id, message);
         }
     }
 
     /// Handles the arrival of a leader's message.
-    pub(super) fn arrives_down(&mut self, node: NodeId, id: u64, manager: usize, what: ToAgent) {
-        let passes = self.passes(node, manager) || matches!(what, ToAgent::Closed);
+    pub(super) fn arrives_down(&mut self, node: NodeId, id: u64, manager: usize, message: ToAgent) {
+        let is_reachable = self.can_connect(node, manager) || matches!(message, ToAgent::Closed);
         let now = self.world.now;
         let Some(agent) = self.agents.get_mut(&node) else { return };
         let Some(link) = agent.link.as_mut().filter(|link| link.id == id) else { return };
-        link.lost.1 |= !passes;
-        if link.lost.1 {
+
+        link.lost.down |= !is_reachable;
+        if link.lost.down {
             return;
         }
-        link.heard = now;
-        match what {
+        link.last_received = now;
+
+        match message {
             ToAgent::Welcome => self.welcome(node, id),
             ToAgent::Full { at, assignments, allowed } => {
-                self.take_all(node, at, assignments, allowed);
+                self.apply_full_assignments(node, at, assignments, allowed);
             }
             ToAgent::Assign { from, to, assignments } => {
                 if agent.at == from {
@@ -247,12 +283,13 @@ impl Cluster {
             }
             ToAgent::StatusAck(seq) => agent.unacked.retain(|sent, _| *sent > seq),
             ToAgent::BeatAck { sent, epoch } => self.world.renew_lease(node, sent, epoch),
-            ToAgent::Probe(suspect, asked) => {
-                let on = |node| self.world.nodes.get(&node).is_some_and(|n| n.up && n.reaches);
-                let reached = on(node) && on(suspect);
-                self.send_up(node, ToLeader::Probed(suspect, asked, reached));
+            ToAgent::Probe { suspect, requested_at } => {
+                let is_online =
+                    |node| self.world.nodes.get(&node).is_some_and(|node| node.up && node.reaches);
+                let reached = is_online(node) && is_online(suspect);
+                self.send_up(node, ToLeader::Probed { suspect, requested_at, reached });
             }
-            ToAgent::Closed => self.hang_up(node, id),
+            ToAgent::Closed => self.disconnect(node, id),
         }
     }
 
@@ -270,7 +307,7 @@ impl Cluster {
     }
 
     /// Accepts a full list of assignments, unless it would stop too many tasks at once.
-    fn take_all(
+    fn apply_full_assignments(
         &mut self,
         node: NodeId,
         at: u64,
@@ -279,21 +316,24 @@ impl Cluster {
     ) {
         let held = self.assignments(node);
         let Some(agent) = self.agents.get_mut(&node) else { return };
+
         let runs = |all: &Assignments, task: &TaskId| {
             all.get(task).is_some_and(|assignment| assignment.want == Want::Run)
         };
         let containers = self.world.containers.iter();
-        let running = containers.filter(|(_, found)| found.node == node && found.run().is_some());
+        let running =
+            containers.filter(|(_, container)| container.node == node && container.run().is_some());
         let running: Vec<_> = running.map(|(task, _)| *task).collect();
         // Tasks that were already given up do not count as stopped by this list.
         let ran = |task: &TaskId| agent.at == 0 || runs(&held, task);
         let stops = running.iter().filter(|task| ran(task) && !runs(&assignments, task)).count();
-        let most = match allowed {
+
+        let stops_max = match allowed {
             Some(allowed) => allowed as usize,
             None if at < agent.at => 0,
             None => stop_limit(running.len()),
         };
-        if stops <= most {
+        if stops <= stops_max {
             agent.at = at;
             if let Some(node) = self.world.nodes.get_mut(&node) {
                 node.worker.stop_allowance = allowed;
@@ -303,16 +343,21 @@ impl Cluster {
     }
 
     /// Sends a heartbeat, with the agent's current assignments and the traffic epoch of its DNS server.
-    pub(super) fn beat(&mut self, id: NodeId, link: u64, again: bool) {
+    pub(super) fn beat(&mut self, id: NodeId, link: u64, repeat: bool) {
         let Some(agent) = self.agents.get(&id).filter(|agent| agent.open(link).is_some()) else {
             return;
         };
         let Some(node) = self.world.nodes.get(&id) else { return };
-        let (at, assignments) = (agent.at, Arc::clone(&node.worker.assignments));
-        let (epoch, sent) = (node.resolver.answers.view.epoch, self.world.now);
-        self.send_up(id, ToLeader::Beat { at, assignments, epoch, sent });
-        if again {
-            self.later(BEAT, ClusterEvent::Beat(id, link));
+
+        let heartbeat = ToLeader::Beat {
+            at: agent.at,
+            assignments: Arc::clone(&node.worker.assignments),
+            epoch: node.resolver.answers.view.epoch,
+            sent: self.world.now,
+        };
+        self.send_up(id, heartbeat);
+        if repeat {
+            self.later(HEARTBEAT_INTERVAL, ClusterEvent::Beat(id, link));
         }
     }
 
@@ -321,8 +366,11 @@ impl Cluster {
         for (node, agent) in &mut self.agents {
             let worker = self.world.nodes.get(node).map(|node| &node.worker);
             let unreported = worker.is_some_and(|worker| !worker.unreported.is_empty());
-            if unreported && !agent.reports && agent.link.as_ref().is_some_and(|link| link.open) {
-                agent.reports = true;
+            if unreported
+                && !agent.is_report_scheduled
+                && agent.link.as_ref().is_some_and(|link| link.open)
+            {
+                agent.is_report_scheduled = true;
                 let wait = millis(self.rng.span(1, 20));
                 self.queue.add(self.world.now + wait, ClusterEvent::Report(*node));
             }
@@ -332,19 +380,22 @@ impl Cluster {
     /// Sends the status of the tasks that have changed.
     pub(super) fn report_tasks(&mut self, id: NodeId) {
         let Some(agent) = self.agents.get_mut(&id) else { return };
-        agent.reports = false;
+        agent.is_report_scheduled = false;
         let Some(link) = agent.link.as_ref().filter(|link| link.open).map(|link| link.id) else {
             return;
         };
         let Some(node) = self.world.nodes.get_mut(&id) else { return };
+
         let tasks = std::mem::take(&mut node.worker.unreported);
         let status = |task: &TaskId| Some((*task, node.worker.statuses.get(task)?.clone()));
         let statuses = tasks.iter().filter_map(status).collect();
+
         agent.seq += 1;
-        let (seq, first) = (agent.seq, agent.unacked.is_empty());
+        let seq = agent.seq;
+        let is_first = agent.unacked.is_empty();
         agent.unacked.insert(seq, tasks);
-        if first {
-            self.later(RESEND, ClusterEvent::ReportAgain(id, link));
+        if is_first {
+            self.later(RESEND_AFTER, ClusterEvent::ReportAgain(id, link));
         }
         self.send_up(id, ToLeader::Status { seq, tasks: statuses });
     }
@@ -363,7 +414,7 @@ impl Cluster {
     /// Closes the sessions of a leader that steps down.
     pub(super) fn close_sessions(&mut self, manager: usize, leader: &Leader) {
         for (node, session) in &leader.sessions {
-            if self.passes(*node, manager) {
+            if self.can_connect(*node, manager) {
                 self.send_down(manager, *node, session.id, ToAgent::Closed);
             }
         }
@@ -371,12 +422,13 @@ impl Cluster {
 
     /// Resets the connections to a crashed manager, or leaves them silent.
     pub(super) fn reset_sessions(&mut self, manager: usize) {
-        let of = |agent: &Agent| {
+        let link_id = |agent: &Agent| {
             let link = agent.link.as_ref().filter(|link| link.manager == manager);
             link.map(|link| link.id)
         };
         let links: Vec<_> =
-            self.agents.iter().filter_map(|(node, agent)| Some((*node, of(agent)?))).collect();
+            self.agents.iter().filter_map(|(node, agent)| Some((*node, link_id(agent)?))).collect();
+
         for (node, id) in links {
             if !self.rng.one_in(4) {
                 self.send_down(manager, node, id, ToAgent::Closed);
@@ -394,6 +446,7 @@ impl Cluster {
             agent.unacked.clear();
             self.world.power_off(id);
         }
+
         // The network resets the connections, or leaves them silent.
         if self.rng.one_in(2) {
             self.reset(id);

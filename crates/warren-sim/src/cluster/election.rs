@@ -2,14 +2,16 @@
 //! that of a majority isn't elected. A leader that is cut off still considers itself the leader for a while.
 
 use super::entry::Origin;
-use super::log::Leadership;
+use super::log::{Leadership, Progress};
 use super::{Cluster, ClusterEvent};
 use warren_core::command::Command;
 
-/// The minimum and maximum time until a leader without quorum steps down, in milliseconds.
-const LEASE: (u64, u64) = (300, 600);
-/// The minimum and maximum election timeout, in milliseconds.
-const ELECTION: (u64, u64) = (300, 1_000);
+/// The time until a leader without quorum steps down.
+const STEP_DOWN_MS_MIN: u64 = 300;
+const STEP_DOWN_MS_MAX: u64 = 600;
+/// The election timeout.
+const ELECTION_MS_MIN: u64 = 300;
+const ELECTION_MS_MAX: u64 = 1_000;
 
 impl Cluster {
     pub(super) fn majority(&self) -> usize {
@@ -17,7 +19,8 @@ impl Cluster {
     }
 
     pub(super) fn reach(&self, a: usize, b: usize) -> bool {
-        let (a, b) = (&self.managers[a], &self.managers[b]);
+        let a = &self.managers[a];
+        let b = &self.managers[b];
         a.up && b.up && a.side == b.side
     }
 
@@ -29,38 +32,41 @@ impl Cluster {
 
     /// The manager that is the leader and can commit entries.
     pub(super) fn leader(&self) -> Option<usize> {
-        (0..self.managers.len()).find(|m| {
-            let lead = self.managers[*m].lead.as_ref();
+        (0..self.managers.len()).find(|manager| {
+            let lead = self.managers[*manager].lead.as_ref();
             lead.is_some_and(|lead| lead.leader.is_some() && lead.term == self.term)
-                && self.is_heard(*m)
+                && self.is_heard(*manager)
         })
     }
 
     /// Elects a leader, if there is none that reaches a majority.
     pub(super) fn elect(&mut self) {
-        let led = (0..self.managers.len()).any(|m| {
-            let lead = self.managers[m].lead.as_ref();
-            lead.is_some_and(|lead| lead.term == self.term) && self.is_heard(m)
+        let has_leader = (0..self.managers.len()).any(|manager| {
+            let lead = self.managers[manager].lead.as_ref();
+            lead.is_some_and(|lead| lead.term == self.term) && self.is_heard(manager)
         });
-        if led {
+        if has_leader {
             return;
         }
-        let able: Vec<_> = (0..self.managers.len())
-            .filter(|m| {
-                let age = self.managers[*m].age();
-                let votes = (0..self.managers.len())
-                    .filter(|v| self.reach(*m, *v) && self.managers[*v].age() <= age);
-                votes.count() >= self.majority()
-            })
-            .collect();
-        if able.is_empty() {
+
+        let candidates: Vec<_> =
+            (0..self.managers.len()).filter(|manager| self.can_win(*manager)).collect();
+        if candidates.is_empty() {
             return;
         }
-        let nth = self.rng.between(0, able.len() as u64 - 1);
-        self.elected(able[usize::try_from(nth).unwrap_or(0)]);
+        let nth = self.rng.between(0, candidates.len() as u64 - 1);
+        self.become_leader(candidates[usize::try_from(nth).unwrap_or(0)]);
     }
 
-    fn elected(&mut self, manager: usize) {
+    /// Whether a majority would vote for `candidate`: those that it reaches, and whose log isn't ahead of its own.
+    fn can_win(&self, candidate: usize) -> bool {
+        let last = self.managers[candidate].age();
+        let grants_vote =
+            |voter: &usize| self.reach(candidate, *voter) && self.managers[*voter].age() <= last;
+        (0..self.managers.len()).filter(grants_vote).count() >= self.majority()
+    }
+
+    fn become_leader(&mut self, manager: usize) {
         self.term += 1;
         for other in 0..self.managers.len() {
             if self.reach(manager, other) {
@@ -71,17 +77,17 @@ impl Cluster {
             }
         }
         self.check_elected(manager);
-        let first = self.managers[manager].first;
+
         let count = self.managers.len();
-        let found = &mut self.managers[manager];
-        let fence = found.last() + 1;
-        let mut matched = vec![(first, first); count];
-        for known in &mut matched {
-            known.0 = found.commit_index;
-        }
-        matched[manager].0 = found.synced;
-        found.lead =
+        let member = &mut self.managers[manager];
+        let fence = member.last() + 1;
+        let assumed = Progress { match_index: member.commit_index, commit_index: member.first };
+        let mut matched = vec![assumed; count];
+        matched[manager].match_index = member.synced;
+        member.lead =
             Some(Leadership { term: self.term, matched, resending: false, fence, leader: None });
+
+        // A leader can only commit the entries of earlier terms along with one of its own.
         let _at = self.propose(manager, Origin::Barrier, vec![Command::Checkpoint]);
     }
 
@@ -110,30 +116,34 @@ impl Cluster {
     pub(super) fn lose_touch(&mut self, manager: usize) {
         if let Some(lead) = &self.managers[manager].lead {
             let term = lead.term;
-            let wait = self.rng.span(LEASE.0, LEASE.1);
+            let wait = self.rng.span(STEP_DOWN_MS_MIN, STEP_DOWN_MS_MAX);
             self.later(wait, ClusterEvent::StepDown { manager, term });
         }
         self.elect_later();
     }
 
     pub(super) fn elect_later(&mut self) {
-        let wait = self.rng.span(ELECTION.0, ELECTION.1);
+        let wait = self.rng.span(ELECTION_MS_MIN, ELECTION_MS_MAX);
         self.later(wait, ClusterEvent::Elect);
     }
 
     /// Crashes a manager. Log entries that are not on its disk are lost. With `torn`, all unsynced entries are lost.
     pub(super) fn crash(&mut self, manager: usize, torn: bool) {
-        let (first, last) = (self.managers[manager].synced, self.managers[manager].last());
+        let first = self.managers[manager].synced;
+        let last = self.managers[manager].last();
         // The kernel may have written entries that were not synced yet.
         let kept = if torn { first } else { self.rng.between(first, last) };
-        let found = &mut self.managers[manager];
-        found.cut_after(kept);
-        found.synced = kept;
-        found.up = false;
-        found.life += 1;
-        (found.applied, found.state) = found.snapshot.clone();
-        found.commit_index = found.applied;
-        if let Some(leader) = found.lead.take().and_then(|lead| lead.leader) {
+        let member = &mut self.managers[manager];
+        member.cut_after(kept);
+        member.synced = kept;
+
+        member.up = false;
+        member.life += 1;
+        member.applied = member.snapshot.index;
+        member.state = member.snapshot.state.clone();
+        member.commit_index = member.applied;
+
+        if let Some(leader) = member.lead.take().and_then(|lead| lead.leader) {
             self.reset_sessions(manager);
             self.unanswered(leader);
         }
@@ -142,12 +152,13 @@ impl Cluster {
 
     /// Restarts a manager, or restores its connections.
     pub(super) fn restore(&mut self, manager: usize, life: u64) {
-        let found = &mut self.managers[manager];
-        if found.life != life {
+        let member = &mut self.managers[manager];
+        if member.life != life {
             return;
         }
-        found.up = true;
-        found.side = 0;
+        member.up = true;
+        member.side = 0;
+
         for leader in 0..self.managers.len() {
             for to in 0..self.managers.len() {
                 self.send_log(leader, to);
@@ -161,10 +172,14 @@ impl Cluster {
         let Some(leader) = self.leader() else { return };
         let age = self.managers[leader].age();
         let successors: Vec<_> = (0..self.managers.len())
-            .filter(|m| *m != leader && self.reach(leader, *m) && self.managers[*m].age() == age)
+            .filter(|manager| {
+                *manager != leader
+                    && self.reach(leader, *manager)
+                    && self.managers[*manager].age() == age
+            })
             .collect();
         if let Some(successor) = successors.first() {
-            self.elected(*successor);
+            self.become_leader(*successor);
         }
     }
 }

@@ -38,7 +38,8 @@ pub(super) struct LogEntry {
 impl LogEntry {
     /// The entry for each of its commands, as core applies them.
     pub(super) fn split(&self) -> impl Iterator<Item = Entry> {
-        let (index, at, wall) = (LogIndex(self.index), self.at, self.wall);
+        let Self { at, wall, .. } = *self;
+        let index = LogIndex(self.index);
         let commands = self.commands.iter().cloned();
         commands.map(move |command| Entry { index, at, wall, command })
     }

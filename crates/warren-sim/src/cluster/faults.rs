@@ -1,6 +1,6 @@
 //! The faults of managers, disks, connections and nodes.
 
-use super::agent::Agent;
+use super::agent::{Agent, Directions};
 use super::entry::Origin;
 use super::{Cluster, ClusterEvent};
 use crate::fault::{Disturbance, Fault};
@@ -30,7 +30,7 @@ pub enum FaultTrigger {
 }
 
 impl FaultTrigger {
-    fn is(self, command: &Command) -> bool {
+    fn matches(self, command: &Command) -> bool {
         match self {
             Self::Drain => matches!(command, Command::DrainTasks { .. }),
             Self::Stop => matches!(command, Command::StopTasks { .. }),
@@ -135,6 +135,13 @@ pub enum ClusterFault {
     },
 }
 
+/// A fault that waits for its trigger.
+#[derive(Clone, Debug)]
+pub(super) struct DelayedFault {
+    trigger: FaultTrigger,
+    fault: ClusterFault,
+}
+
 impl Cluster {
     fn manager(&self, nth: Option<usize>) -> usize {
         nth.map_or_else(|| self.leader().unwrap_or(0), |nth| nth % self.managers.len())
@@ -167,6 +174,8 @@ impl Cluster {
                 self.world.hooks_that_fail.push(url.clone());
                 return Ok(());
             }
+
+            // The faults above apply at once; these are scheduled.
             Fault::NodeLoss(disturbance) => (disturbance.at, self.node_loss(disturbance, true)?),
             Fault::Partition(disturbance) => (disturbance.at, self.node_loss(disturbance, false)?),
             Fault::LeaderChange { at } => {
@@ -179,15 +188,15 @@ impl Cluster {
         Ok(())
     }
 
-    fn node_loss(&self, what: &Disturbance, power: bool) -> Result<ClusterFault, String> {
+    fn node_loss(&self, disturbance: &Disturbance, power: bool) -> Result<ClusterFault, String> {
         let names: Vec<_> = self.world.nodes.values().map(|node| node.name.as_str()).collect();
-        let node = match &what.node {
+        let node = match &disturbance.node {
             Some(name) => names.iter().position(|known| known == name),
             None => names.len().checked_sub(1),
         };
         let node = node
             .ok_or_else(|| format!("there is no such node: write one of {}", names.join(", ")))?;
-        Ok(ClusterFault::NodeLoss { node, power, length: what.length })
+        Ok(ClusterFault::NodeLoss { node, power, length: disturbance.length })
     }
 
     /// Injects a fault now.
@@ -208,25 +217,22 @@ impl Cluster {
                 self.lose_node(manager, true, Some(*back));
             }
             ClusterFault::Isolate { manager, length } => {
-                let manager = self.manager(*manager);
-                let found = &mut self.managers[manager];
-                (found.side, found.life) = (manager + 1, found.life + u64::from(!found.up));
-                let life = found.life;
-                self.later(*length, ClusterEvent::Restore { manager, life });
-                self.check_majorities();
+                self.isolate(self.manager(*manager), *length);
             }
             ClusterFault::On { trigger, fault } => {
-                self.triggers.push((*trigger, fault.as_ref().clone()));
+                self.triggers
+                    .push(DelayedFault { trigger: *trigger, fault: fault.as_ref().clone() });
             }
             ClusterFault::TransferLeadership => self.transfer_leadership(),
             ClusterFault::StallDisk { manager, length } => {
                 let manager = self.manager(*manager);
                 let until = self.world.now + millis(*length);
-                let found = &mut self.managers[manager];
-                found.stalled_until = found.stalled_until.max(until);
+                let member = &mut self.managers[manager];
+                member.stalled_until = member.stalled_until.max(until);
             }
             ClusterFault::LoseAnswers(count) => self.lost_answers = *count,
             ClusterFault::ClockJump(length) => self.world.wall_ahead += millis(*length),
+
             ClusterFault::NodeLoss { node, power, length } => {
                 self.lose_node(*node, *power, *length);
             }
@@ -236,9 +242,10 @@ impl Cluster {
                     self.world.lose_disks(node);
                 }
             }
+
             ClusterFault::LoseMessages { node, up, down } => {
                 if let Some((node, agent)) = self.agent(*node) {
-                    agent.loses = (*up, *down);
+                    agent.loses = Directions { up: *up, down: *down };
                     self.later(Duration::from_millis(500), ClusterEvent::Reach(node));
                 }
             }
@@ -257,6 +264,19 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    fn isolate(&mut self, manager: usize, length: Duration) {
+        let member = &mut self.managers[manager];
+        member.side = manager + 1;
+        // This cancels a crashed manager's pending restart, which would end the partition.
+        if !member.up {
+            member.life += 1;
+        }
+
+        let life = member.life;
+        self.later(length, ClusterEvent::Restore { manager, life });
+        self.check_majorities();
     }
 
     fn lose_node(&mut self, nth: usize, power: bool, length: Option<Duration>) {
@@ -287,10 +307,13 @@ impl Cluster {
 
     /// Starts the delayed faults that wait for one of these commands.
     pub(super) fn trigger(&mut self, commands: &[Command]) {
-        let is_due = |(trigger, _): &(FaultTrigger, _)| commands.iter().any(|c| trigger.is(c));
-        let (now, later): (Vec<_>, Vec<_>) = self.triggers.drain(..).partition(is_due);
-        self.triggers = later;
-        for (_, fault) in now {
+        let is_due = |delayed: &DelayedFault| {
+            commands.iter().any(|command| delayed.trigger.matches(command))
+        };
+        let (due, waiting): (Vec<_>, Vec<_>) = self.triggers.drain(..).partition(is_due);
+        self.triggers = waiting;
+
+        for DelayedFault { fault, .. } in due {
             let wait = self.rng.span(0, 40);
             self.later(wait, ClusterEvent::Inject(fault));
         }
@@ -299,19 +322,22 @@ impl Cluster {
     /// Restores the connections of a node to all managers.
     pub(super) fn reach_again(&mut self, node: NodeId) {
         if let Some(agent) = self.agents.get_mut(&node) {
-            (agent.cut_from, agent.loses) = (None, (false, false));
+            agent.cut_from = None;
+            agent.loses = Directions::default();
         }
     }
 
     /// Replays one of the last planned commands. The guard in it must make this harmless.
     pub fn replay(&mut self, nth: usize) {
-        let plans = self.committed.iter().rev().filter(|e| matches!(e.origin, Origin::Plan { .. }));
+        let plans =
+            self.committed.iter().rev().filter(|entry| matches!(entry.origin, Origin::Plan { .. }));
         // Whether a node is up follows from the reports of the moment, not from a guard.
         let guarded = |command: &&Command| {
             !matches!(command, Command::SetNodeUp { .. } | Command::Checkpoint)
         };
         let planned = plans.flat_map(|entry| &entry.commands).filter(guarded).take(REPLAYED);
         let planned: Vec<_> = planned.cloned().collect();
+
         let command = planned.get(nth % planned.len().max(1)).cloned();
         if let (Some(leader), Some(command)) = (self.leader(), command) {
             let _at = self.propose(leader, Origin::Replay, vec![command]);
@@ -333,9 +359,9 @@ impl Cluster {
         self.triggers.clear();
         self.world.hooks_that_fail.clear();
         for manager in 0..self.managers.len() {
-            let found = &mut self.managers[manager];
-            found.stalled_until = 0;
-            let life = found.life;
+            let member = &mut self.managers[manager];
+            member.stalled_until = 0;
+            let life = member.life;
             self.later(Duration::ZERO, ClusterEvent::Restore { manager, life });
         }
         self.mend_nodes();

@@ -3,8 +3,9 @@
 
 use super::entry::Origin;
 use super::message::{ToAgent, ToLeader};
-use super::status_batch::{GATHER, StatusBatch};
+use super::status_batch::{GATHER, PendingAck, ProposedBatch, StatusBatch};
 use super::{Cluster, ClusterEvent};
+use crate::world::TermStart;
 use crate::world::resolver::Answers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,17 +26,18 @@ use warren_core::traffic;
 /// How long a new leader collects reports before it sends traffic views. This is the default of real managers.
 const WARM_UP: Duration = Duration::from_secs(10);
 /// The delay before retrying a failed write of task changes.
-const RETRY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The minimum time between two rounds of planning, in milliseconds.
-const GAP: u64 = 10;
+const PLAN_GAP_MS: u64 = 10;
 /// The initial and maximum backoff after a failed round of planning, in milliseconds.
-const BACK_OFF: (u64, u64) = (100, 5_000);
+const BACKOFF_MS_MIN: u64 = 100;
+const BACKOFF_MS_MAX: u64 = 5_000;
 /// How long a proposer waits for the result of its entry.
-const PROPOSE: Duration = Duration::from_secs(10);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which a node that has not acknowledged its assignments gets all of them again, in milliseconds.
-const RESYNC: u64 = 3_000;
+const RESYNC_AFTER_MS: u64 = 3_000;
 /// How often the leader checks for silent nodes that other nodes should probe, in milliseconds.
-const PROBES: u64 = 750;
+const PROBE_EVERY_MS: u64 = 750;
 
 /// How long a session stays open without messages. This is the keep-alive time of real connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
@@ -53,8 +55,7 @@ pub(super) struct Session {
 /// A leader's in-memory state during its term.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
-    /// When the term started, and the cluster time at that moment.
-    pub(super) since: (u64, ClusterTime),
+    pub(super) since: TermStart,
     observer: Observer,
     /// How often the reports have changed, apart from heartbeats.
     pub(super) changes: u64,
@@ -72,30 +73,45 @@ pub(super) struct Leader {
     /// Since when a round of planning is due.
     due_since: Option<u64>,
     pub(super) gathered: StatusBatch,
-    pub(super) writing: Option<(u64, StatusBatch)>,
+    pub(super) writing: Option<ProposedBatch>,
     /// Whether the leader is calling hooks.
-    hooks: bool,
+    is_calling_hooks: bool,
     /// When to check for silent nodes again.
     probes_at: u64,
     answers: Arc<Answers>,
-    /// The commands of clients that are waiting for a response, each with its number of earlier attempts.
-    pub(super) requests: BTreeMap<u64, (Command, u32)>,
-    /// The input and the result of the last round.
-    last: Option<(LogIndex, Observed, Reconciliation)>,
+    /// The commands of clients that are waiting for a response, by log index.
+    pub(super) requests: BTreeMap<u64, ClientRequest>,
+    last: Option<LastRound>,
+}
+
+/// A client's command, and its number of earlier attempts.
+#[derive(Clone, Debug)]
+pub(super) struct ClientRequest {
+    pub(super) command: Command,
+    pub(super) tries: u32,
+}
+
+/// The input and the result of the last round of planning.
+#[derive(Clone, Debug)]
+struct LastRound {
+    applied: LogIndex,
+    observed: Observed,
+    round: Reconciliation,
 }
 
 impl Cluster {
     /// Starts the term of a manager. It has applied everything that was committed before.
     pub(super) fn take_over(&mut self, manager: usize) {
         let now = self.world.now;
-        let found = &mut self.managers[manager];
-        let since = found.state.time();
-        let Some(lead) = found.lead.as_mut() else { return };
+        let member = &mut self.managers[manager];
+        let since = member.state.time();
+        let Some(lead) = member.lead.as_mut() else { return };
         let term = lead.term;
+
         let observer = Observer::new(since, since.after(WARM_UP));
-        let answers = Arc::new(Answers::new(traffic::view(&found.state, observer.observed())));
+        let answers = Arc::new(Answers::new(traffic::view(&member.state, observer.observed())));
         lead.leader = Some(Leader {
-            since: (now, since),
+            since: TermStart { at: now, cluster_time: since },
             observer,
             changes: 0,
             warm: false,
@@ -108,12 +124,13 @@ impl Cluster {
             due_since: None,
             gathered: StatusBatch::default(),
             writing: None,
-            hooks: false,
+            is_calling_hooks: false,
             probes_at: 0,
             answers,
             requests: BTreeMap::new(),
             last: None,
         });
+
         self.asked.clear();
         self.later(WARM_UP, ClusterEvent::Warm { manager, term });
         self.follow(manager);
@@ -121,33 +138,38 @@ impl Cluster {
 
     /// Reacts to new reports or applied entries: sends new traffic views and schedules a round of planning.
     pub(super) fn settle(&mut self, manager: usize, applied: bool) {
-        let (time, now) = (self.time_of(manager), self.world.now);
+        let time = self.time_of(manager);
+        let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
-        let warms = !leader.warm
-            && (leader.observer.is_complete(state) || now >= leader.since.0 + millis(WARM_UP));
-        if warms {
+
+        let becomes_warm = !leader.warm
+            && (leader.observer.is_complete(state) || now >= leader.since.at + millis(WARM_UP));
+        if becomes_warm {
             leader.warm = true;
             leader.observer.published_traffic(time);
         }
+
         let touched = !leader.observer.touched().is_empty();
-        let news = leader.observer.news();
-        leader.changes += u64::from(news);
-        let mut tell = warms;
+        let has_news = leader.observer.news();
+        leader.changes += u64::from(has_news);
+
+        let mut should_send = becomes_warm;
         if touched || applied {
             let view = traffic::view(state, leader.observer.observed());
             if leader.answers.view != view {
                 leader.answers = Arc::new(Answers::new(view));
-                tell = true;
+                should_send = true;
             }
         }
-        if leader.warm && tell {
+        if leader.warm && should_send {
             let answers = Arc::clone(&leader.answers);
             let nodes: Vec<_> = leader.sessions.keys().copied().collect();
             for node in nodes {
                 self.tell(manager, node, ToAgent::View(Arc::clone(&answers)));
             }
         }
-        if news {
+
+        if has_news {
             self.plan_soon(manager, 0);
         }
     }
@@ -156,27 +178,33 @@ impl Cluster {
     pub(super) fn follow(&mut self, manager: usize) {
         let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
+
         let heard: Vec<_> = leader.observer.observed().tasks.keys().copied().collect();
         for task in heard {
             if state.task(task).is_none_or(|task| !task.is_live()) {
                 leader.observer.forget(task);
             }
         }
-        let calls = state.hook_calls().len() > 0 && !std::mem::replace(&mut leader.hooks, true);
+
+        let starts_hooks = state.hook_calls().len() > 0 && !leader.is_calling_hooks;
+        leader.is_calling_hooks |= starts_hooks;
+
         let mut changes = Vec::new();
         for (node, session) in &mut leader.sessions {
             if has_changed(state, *node, &session.assignments) {
-                let from = std::mem::replace(&mut session.at, state.applied().0);
-                (session.assignments, session.sent) = (assigned(state, *node), now);
-                let (to, assignments) = (session.at, Arc::clone(&session.assignments));
+                let from = session.at;
+                let to = state.applied().0;
+                let assignments = assigned(state, *node);
+                session.record_sent(to, &assignments, now);
                 changes.push((*node, ToAgent::Assign { from, to, assignments }));
             }
         }
         for (node, change) in changes {
             self.tell(manager, node, change);
         }
-        if calls {
-            self.later(RETRY, ClusterEvent::Hooks(manager));
+
+        if starts_hooks {
+            self.later(RETRY_DELAY, ClusterEvent::Hooks(manager));
         }
         self.settle(manager, true);
         self.plan_soon(manager, 0);
@@ -189,19 +217,24 @@ impl Cluster {
         manager: usize,
         node: NodeId,
         id: u64,
-        (at, held): (u64, &Arc<Assignments>),
+        at: u64,
+        held: &Arc<Assignments>,
     ) -> bool {
-        let (time, sent) = (self.time_of(manager), self.world.now);
+        let time = self.time_of(manager);
+        let sent = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return false };
+
         leader.sessions.insert(node, Session { id, at, assignments: Arc::clone(held), sent });
         leader.observer.connected(node, true);
         leader.observer.heard(node, time);
+
         let answers = leader.warm.then(|| Arc::clone(&leader.answers));
         let was_down = state.node(node).is_some_and(|node| !node.up);
         let differs = has_changed(state, node, held);
+
         self.tell(manager, node, ToAgent::Welcome);
         if differs {
-            self.send_all(manager, node, was_down);
+            self.send_full_assignments(manager, node, was_down);
         }
         if let Some(answers) = answers {
             self.tell(manager, node, ToAgent::View(answers));
@@ -210,32 +243,38 @@ impl Cluster {
         true
     }
 
-    fn send_all(&mut self, manager: usize, node: NodeId, was_down: bool) {
-        let (now, found) = (self.world.now, &mut self.managers[manager]);
-        let (at, assignments) = (found.state.applied().0, assigned(&found.state, node));
-        let Some(session) = found.leader_mut().and_then(|leader| leader.sessions.get_mut(&node))
+    fn send_full_assignments(&mut self, manager: usize, node: NodeId, was_down: bool) {
+        let now = self.world.now;
+        let member = &mut self.managers[manager];
+        let at = member.state.applied().0;
+        let assignments = assigned(&member.state, node);
+        let Some(session) = member.leader_mut().and_then(|leader| leader.sessions.get_mut(&node))
         else {
             return;
         };
-        (session.at, session.assignments, session.sent) = (at, Arc::clone(&assignments), now);
-        let named = assignments.values().filter(|assignment| assignment.want != Want::Run).count();
-        let allowed = match (was_down, named) {
+        session.record_sent(at, &assignments, now);
+
+        let unwanted =
+            assignments.values().filter(|assignment| assignment.want != Want::Run).count();
+        let allowed = match (was_down, unwanted) {
             (true, _) => Some(u32::MAX),
             (false, 0) => None,
-            (false, named) => u32::try_from(named + stop_limit(assignments.len())).ok(),
+            (false, unwanted) => u32::try_from(unwanted + stop_limit(assignments.len())).ok(),
         };
         self.tell(manager, node, ToAgent::Full { at, assignments, allowed });
     }
 
     /// Handles a message from an agent.
-    pub(super) fn hear(&mut self, manager: usize, node: NodeId, id: u64, said: ToLeader) {
-        let (time, now) = (self.time_of(manager), self.world.now);
+    pub(super) fn hear(&mut self, manager: usize, node: NodeId, id: u64, message: ToLeader) {
+        let time = self.time_of(manager);
+        let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
         let Some(session) = leader.sessions.get(&node).filter(|session| session.id == id) else {
             return;
         };
         leader.observer.heard(node, time);
-        match said {
+
+        match message {
             ToLeader::Gone => leader.close(node),
             ToLeader::Epoch(epoch) => leader.observer.acked(node, epoch, time),
             ToLeader::Counts(counts) => leader.observer.counted(state, node, counts, time),
@@ -243,32 +282,34 @@ impl Cluster {
             ToLeader::History(service, history) => {
                 leader.observer.remembered(state, node, (&service, &history), time);
             }
-            ToLeader::Probed(suspect, asked, reached) => {
-                leader.observer.probed(suspect, (node, asked), reached);
+            ToLeader::Probed { suspect, requested_at, reached } => {
+                leader.observer.probed(suspect, (node, requested_at), reached);
             }
             ToLeader::Beat { at, assignments, epoch, sent } => {
                 leader.observer.acked(node, epoch, time);
-                let late = now >= session.sent + RESYNC;
+                let late = now >= session.sent + RESYNC_AFTER_MS;
                 let differs = session.assignments != assignments && (at == session.at || late);
                 let epoch = state.traffic_epoch();
                 if differs {
-                    self.send_all(manager, node, false);
+                    self.send_full_assignments(manager, node, false);
                 }
                 self.tell(manager, node, ToAgent::BeatAck { sent, epoch });
             }
             ToLeader::Status { seq, tasks } => {
                 let newest = leader.newest.entry(node).or_default();
-                let is_new = seq > *newest;
-                *newest = seq.max(*newest);
-                for report in tasks.into_iter().filter(|_| is_new) {
-                    if leader.observer.report(state, node, &report, time) {
-                        leader.gathered.add(state, node, report);
+                if seq > *newest {
+                    *newest = seq;
+                    for report in tasks {
+                        if leader.observer.report(state, node, &report, time) {
+                            leader.gathered.add(state, node, report);
+                        }
                     }
                 }
-                leader.gathered.acks.push((node, id, seq));
+                leader.gathered.acks.push(PendingAck { node, session: id, seq });
                 self.later(GATHER, ClusterEvent::Flush(manager));
             }
         }
+
         self.probe(manager);
         self.settle(manager, false);
     }
@@ -294,21 +335,27 @@ impl Cluster {
 
     /// Asks other nodes to probe the silent ones.
     fn probe(&mut self, manager: usize) {
-        let (time, now) = (self.time_of(manager), self.world.now);
+        let time = self.time_of(manager);
+        let now = self.world.now;
         let own = self.world.nodes.keys().nth(manager).copied().unwrap_or(NodeId(0));
         let Some((state, leader)) = self.managers[manager].leading() else { return };
         if now < leader.probes_at {
             return;
         }
-        leader.probes_at = now + PROBES;
+        leader.probes_at = now + PROBE_EVERY_MS;
         leader.close_silent(time);
-        let asks = probe::due(state, leader.observer.observed(), time, state.leases(), own);
-        for ask in &asks {
-            leader.observer.asked(ask.suspect, ask.peers.clone(), time);
+
+        let requests = probe::due(state, leader.observer.observed(), time, state.leases(), own);
+        for request in &requests {
+            leader.observer.asked(request.suspect, request.peers.clone(), time);
         }
-        for ask in asks {
-            for peer in ask.peers {
-                self.tell(manager, peer, ToAgent::Probe(ask.suspect, time));
+        for request in requests {
+            for peer in request.peers {
+                self.tell(
+                    manager,
+                    peer,
+                    ToAgent::Probe { suspect: request.suspect, requested_at: time },
+                );
             }
         }
     }
@@ -318,7 +365,7 @@ impl Cluster {
         let Some(term) = self.managers[manager].lead.as_ref().map(|lead| lead.term) else { return };
         let lost = self.lost_answers > 0;
         self.lost_answers = self.lost_answers.saturating_sub(1);
-        let wait = if lost { self.rng.span(5, 60) } else { PROPOSE };
+        let wait = if lost { self.rng.span(5, 60) } else { PROPOSE_TIMEOUT };
         self.later(wait, ClusterEvent::Timeout { manager, term, index });
     }
 
@@ -329,13 +376,15 @@ impl Cluster {
         if leader.planned == Some(index) {
             leader.planned = None;
             leader.failed += 1;
-            let wait = leader.back_off();
+            let wait = leader.backoff();
             self.plan_soon(manager, wait);
-        } else if let Some((_, mut batch)) = leader.writing.take_if(|(at, _)| *at == index) {
+        } else if let Some(ProposedBatch { mut batch, .. }) =
+            leader.writing.take_if(|write| write.index == index)
+        {
             batch.edges.append(&mut leader.gathered.edges);
             batch.acks.append(&mut leader.gathered.acks);
             leader.gathered = batch;
-            self.later(RETRY, ClusterEvent::Flush(manager));
+            self.later(RETRY_DELAY, ClusterEvent::Flush(manager));
         }
     }
 
@@ -348,14 +397,16 @@ impl Cluster {
     ) {
         let Some(leader) = self.managers[manager].leader_mut() else { return };
         leader.requests.remove(&index);
-        if let Some((_, batch)) = leader.writing.take_if(|(at, _)| *at == index) {
+        if let Some(ProposedBatch { batch, .. }) =
+            leader.writing.take_if(|write| write.index == index)
+        {
             self.acknowledge(manager, batch.acks);
             self.later(GATHER, ClusterEvent::Flush(manager));
         } else if leader.planned == Some(index) {
             leader.planned = None;
             let refused = !answers.is_empty() && answers.iter().all(Result::is_err);
             leader.failed = if refused { leader.failed + 1 } else { 0 };
-            let wait = if refused { leader.back_off() } else { GAP };
+            let wait = if refused { leader.backoff() } else { PLAN_GAP_MS };
             self.plan_soon(manager, wait);
         }
     }
@@ -373,7 +424,9 @@ impl Cluster {
     fn plan_at(&mut self, manager: usize, at: u64) {
         let now = self.world.now;
         let Some(lead) = self.managers[manager].lead.as_mut() else { return };
-        let (term, Some(leader)) = (lead.term, lead.leader.as_mut()) else { return };
+        let term = lead.term;
+        let Some(leader) = lead.leader.as_mut() else { return };
+
         let is_planned = leader.plan_at.is_some_and(|known| known <= at && known >= now);
         if leader.planned.is_none() && !is_planned {
             leader.plan_at = Some(at);
@@ -383,33 +436,43 @@ impl Cluster {
 
     /// Runs one round of planning.
     pub(super) fn plan(&mut self, manager: usize, term: u64, at: u64) {
-        let (time, now) = (self.time_of(manager), self.world.now);
-        let found = &mut self.managers[manager];
-        let state = found.state.clone();
-        let lead = found.lead.as_mut().filter(|lead| lead.term == term);
+        let time = self.time_of(manager);
+        let now = self.world.now;
+        let member = &mut self.managers[manager];
+        let state = member.state.clone();
+        let lead = member.lead.as_mut().filter(|lead| lead.term == term);
         let leader = lead.and_then(|lead| lead.leader.as_mut());
         let Some(leader) = leader.filter(|leader| leader.plan_at == Some(at)) else { return };
         leader.plan_at = None;
         if leader.planned.is_some() {
             return;
         }
+
         let due_since = leader.due_since.take().unwrap_or(now);
-        let (observed, failed) = (leader.observer.observed().clone(), leader.failed > 0);
+        let observed = leader.observer.observed().clone();
+        let failed = leader.failed > 0;
         let decide = || reconcile::decide(&state, &observed, time);
-        let last = leader.last.take().filter(|(at, ..)| *at == state.applied());
-        let again = last.map(|(_, heard, last)| {
-            reconcile::decide_again((&heard, &last), &state, &observed, time)
-        });
-        let (is_again, round) = (again.is_some(), again.unwrap_or_else(decide));
+        let last = leader.last.take().filter(|last| last.applied == state.applied());
+        let is_incremental = last.is_some();
+        let round = match last {
+            Some(last) => {
+                reconcile::decide_again((&last.observed, &last.round), &state, &observed, time)
+            }
+            None => decide(),
+        };
+
         // Planning is a large part of the work, so only a sample is checked.
-        if is_again && self.rng.one_in(8) {
+        if is_incremental && self.rng.one_in(8) {
             let same = round == decide();
             self.expect(same, "a plan is reused only while it is valid", String::new);
         }
         self.check_plan(manager, &state, &round, now - due_since);
-        let (commands, wake_at) = (round.commands(&state, failed), round.wake_at(&state));
+
+        let commands = round.commands(&state, failed);
+        let wake_at = round.wake_at(&state);
         if let Some(leader) = self.managers[manager].leader_mut() {
-            leader.last = Some((state.applied(), observed.clone(), round));
+            leader.last =
+                Some(LastRound { applied: state.applied(), observed: observed.clone(), round });
         }
         if commands.is_empty() {
             if let Some(at) = wake_at {
@@ -418,6 +481,7 @@ impl Cluster {
             }
             return;
         }
+
         let origin = Origin::Plan { base: state.applied().0, observed };
         let Some(index) = self.propose(manager, origin, commands) else { return };
         if let Some(leader) = self.managers[manager].leader_mut() {
@@ -430,12 +494,20 @@ impl Cluster {
     pub(super) fn call_hooks(&mut self, manager: usize) {
         let results = self.world.hook_results(&self.managers[manager].state);
         let Some(leader) = self.managers[manager].leader_mut() else { return };
-        leader.hooks = !results.is_empty();
-        if leader.hooks {
-            let settle = Command::SettleHookCalls { results, said: BTreeMap::new() };
-            let _at = self.propose(manager, Origin::Hooks, vec![settle]);
+        leader.is_calling_hooks = !results.is_empty();
+        if leader.is_calling_hooks {
+            let command = Command::SettleHookCalls { results, said: BTreeMap::new() };
+            let _at = self.propose(manager, Origin::Hooks, vec![command]);
             self.later(Duration::from_secs(1), ClusterEvent::Hooks(manager));
         }
+    }
+}
+
+impl Session {
+    fn record_sent(&mut self, at: u64, assignments: &Arc<Assignments>, now: u64) {
+        self.at = at;
+        self.assignments = Arc::clone(assignments);
+        self.sent = now;
     }
 }
 
@@ -451,7 +523,9 @@ impl Leader {
             nodes.get(*node).is_none_or(|known| now.since(known.heard) >= KEEP_ALIVE)
         };
         let silent: Vec<_> = self.sessions.keys().filter(is_silent).copied().collect();
-        silent.into_iter().for_each(|node| self.close(node));
+        for node in silent {
+            self.close(node);
+        }
     }
 
     fn close(&mut self, node: NodeId) {
@@ -460,12 +534,12 @@ impl Leader {
     }
 
     pub(super) fn is_planning(&self, now: u64) -> bool {
-        self.planned.is_some() || self.plan_at.is_some_and(|at| at <= now + GAP)
+        self.planned.is_some() || self.plan_at.is_some_and(|at| at <= now + PLAN_GAP_MS)
     }
 
-    fn back_off(&self) -> u64 {
+    fn backoff(&self) -> u64 {
         let factor = 1_u64 << self.failed.saturating_sub(1).min(10);
-        (BACK_OFF.0 * factor).min(BACK_OFF.1)
+        (BACKOFF_MS_MIN * factor).min(BACKOFF_MS_MAX)
     }
 }
 
@@ -492,11 +566,14 @@ fn has_changed(state: &State, node: NodeId, known: &Assignments) -> bool {
     }
 
     // A run has no restart policy of its service.
-    let now = state.tasks_on(node).map(|task| {
-        let service = state.service(task.service).filter(|_| !task.slot.is_run());
-        (task.id, want(task), service.map(|it| &it.spec.restart), state.existing_volumes(task))
+    let current = state.tasks_on(node).map(|task| {
+        let service = if task.slot.is_run() { None } else { state.service(task.service) };
+        let restart = service.map(|service| &service.spec.restart);
+        (task.id, want(task), restart, state.existing_volumes(task))
     });
-    !now.eq(known.values().map(|held| {
-        (held.task, held.want, held.run.is_none().then_some(&held.restart), held.existing.clone())
-    }))
+    let sent = known.values().map(|held| {
+        let restart = held.run.is_none().then_some(&held.restart);
+        (held.task, held.want, restart, held.existing.clone())
+    });
+    !current.eq(sent)
 }

@@ -11,16 +11,39 @@ use warren_core::command::Command;
 use warren_core::time::{ClusterTime, millis};
 
 /// The retransmission delay for unacknowledged entries.
-const AGAIN: Duration = Duration::from_millis(150);
+const RESEND_AFTER: Duration = Duration::from_millis(150);
 /// How many entries a manager may be behind before it gets a snapshot.
 const FAR_BEHIND: u64 = 40;
+
+/// The position of a log entry. Of two logs, the one whose last position is greater is more up to date.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct LogId {
+    term: u64,
+    index: u64,
+}
+
+/// What a leader knows about a manager's log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Progress {
+    /// The last log index on its disk.
+    pub(super) match_index: u64,
+    /// The last commit index that it knows.
+    pub(super) commit_index: u64,
+}
+
+/// The state as of a log index.
+#[derive(Clone, Debug)]
+pub(super) struct Snapshot {
+    pub(super) index: u64,
+    pub(super) state: State,
+}
 
 /// The term of a manager, as long as the manager considers itself the leader.
 #[derive(Clone, Debug)]
 pub(super) struct Leadership {
     pub(super) term: u64,
-    /// For each manager, the last log index on its disk and the last commit index that it knows.
-    pub(super) matched: Vec<(u64, u64)>,
+    /// Indexed by manager.
+    pub(super) matched: Vec<Progress>,
     /// Whether a retransmission of unacknowledged entries is scheduled.
     pub(super) resending: bool,
     /// When the leader has applied this entry, it has everything that was ever committed.
@@ -47,11 +70,11 @@ pub(super) struct Manager {
     /// The last log index on the manager's disk.
     pub(super) synced: u64,
     /// A term, and the last log index that is known to match its leader.
-    pub(super) verified: (u64, u64),
+    pub(super) verified: LogId,
     /// The manager that this one follows.
     pub(super) follows: usize,
     pub(super) term: u64,
-    pub(super) snapshot: (u64, State),
+    pub(super) snapshot: Snapshot,
     /// Until when the manager's disk is stalled.
     pub(super) stalled_until: u64,
     pub(super) lead: Option<Leadership>,
@@ -64,7 +87,7 @@ pub(super) struct Append {
     to: usize,
     life: u64,
     term: u64,
-    before: (u64, u64),
+    previous: LogId,
     entries: Vec<Arc<LogEntry>>,
     commit_index: u64,
     snapshot: Option<Box<State>>,
@@ -89,14 +112,14 @@ impl Manager {
             up: true,
             side: 0,
             life: 0,
-            snapshot: (first, state.clone()),
+            snapshot: Snapshot { index: first, state: state.clone() },
             state,
             applied: first,
             commit_index: first,
             first,
             log: Vec::new(),
             synced: first,
-            verified: (0, first),
+            verified: LogId { term: 0, index: first },
             follows: 0,
             term: 0,
             stalled_until: 0,
@@ -128,19 +151,47 @@ impl Manager {
     }
 
     /// The last term and index of the log. A manager with an older log is not elected.
-    pub(super) fn age(&self) -> (u64, u64) {
-        (self.term_at(self.last()), self.last())
+    pub(super) fn age(&self) -> LogId {
+        LogId { term: self.term_at(self.last()), index: self.last() }
     }
 
     /// Whether the log contains exactly this entry.
     pub(super) fn has(&self, entry: &Arc<LogEntry>) -> bool {
-        self.entry(entry.index).is_some_and(|have| Arc::ptr_eq(have, entry))
+        self.entry(entry.index).is_some_and(|existing| Arc::ptr_eq(existing, entry))
     }
 
     /// Takes a snapshot, and continues from it. `copy` writes and reads it.
     pub(super) fn snapshot(&mut self, copy: impl Fn(&State) -> State) {
         self.state = copy(&self.state);
-        self.snapshot = (self.applied, self.state.clone());
+        self.snapshot = Snapshot { index: self.applied, state: self.state.clone() };
+    }
+
+    /// Jumps to the leader's state at `index`. A simulated log is never compacted, so it's filled from `committed`.
+    fn install_snapshot(&mut self, index: u64, state: State, committed: &[Arc<LogEntry>]) {
+        self.log = committed.to_vec();
+        self.cut_after(index);
+        self.synced = index;
+
+        self.state = state;
+        self.applied = index;
+        self.commit_index = index;
+        self.snapshot = Snapshot { index, state: self.state.clone() };
+    }
+
+    /// Appends the leader's entries. A conflicting entry is dropped, along with all that follow it.
+    fn append_entries(&mut self, entries: Vec<Arc<LogEntry>>) {
+        for entry in entries {
+            let index = entry.index;
+            self.verified.index = self.verified.index.max(index);
+            if self.entry(index).is_some_and(|existing| existing.term == entry.term) {
+                continue;
+            }
+
+            if self.last() >= index {
+                self.cut_after(index - 1);
+            }
+            self.log.push(entry);
+        }
     }
 
     /// The manager's in-memory leader state.
@@ -171,12 +222,15 @@ impl Cluster {
         if self.lost_answers > 0 {
             self.stall_disks();
         }
-        let (at, wall) = (self.time_of(manager), self.world.wall());
+
+        let at = self.time_of(manager);
+        let wall = self.world.wall();
         let author = manager;
-        let found = &mut self.managers[manager];
-        let term = found.lead.as_ref()?.term;
-        let index = found.last() + 1;
-        found.log.push(Arc::new(LogEntry { index, term, author, at, wall, commands, origin }));
+        let member = &mut self.managers[manager];
+        let term = member.lead.as_ref()?.term;
+        let index = member.last() + 1;
+        member.log.push(Arc::new(LogEntry { index, term, author, at, wall, commands, origin }));
+
         self.write(manager);
         for to in 0..self.managers.len() {
             self.send_log(manager, to);
@@ -194,9 +248,11 @@ impl Cluster {
 
     /// Schedules a sync of the manager's log to its disk.
     fn write(&mut self, manager: usize) {
-        let found = &self.managers[manager];
-        let stall = found.stalled_until.saturating_sub(self.world.now);
-        let (life, upto, term) = (found.life, found.last(), found.term_at(found.last()));
+        let member = &self.managers[manager];
+        let stall = member.stalled_until.saturating_sub(self.world.now);
+        let life = member.life;
+        let upto = member.last();
+        let term = member.term_at(member.last());
         let wait = Duration::from_millis(stall) + self.rng.span(1, 8);
         self.later(wait, ClusterEvent::Synced { manager, life, upto, term });
     }
@@ -205,30 +261,34 @@ impl Cluster {
         if from == to {
             return;
         }
+
         if let Some(lead) = self.managers[from].lead.as_mut()
             && !lead.resending
         {
             lead.resending = true;
             let term = lead.term;
-            self.later(AGAIN, ClusterEvent::Resend { manager: from, term });
+            self.later(RESEND_AFTER, ClusterEvent::Resend { manager: from, term });
         }
+
         let wait = self.rng.span(1, 12);
         let lost = self.rng.one_in(40);
         let leader = &self.managers[from];
         let Some(lead) = leader.lead.as_ref() else { return };
-        let (matched, _) = lead.matched[to];
-        let far = leader.applied > matched + FAR_BEHIND;
-        let before = if far { leader.applied } else { matched.min(leader.last()) };
+
+        let matched = lead.matched[to].match_index;
+        let needs_snapshot = leader.applied > matched + FAR_BEHIND;
+        let previous = if needs_snapshot { leader.applied } else { matched.min(leader.last()) };
         let append = Append {
             from,
             to,
             life: self.managers[to].life,
             term: lead.term,
-            before: (before, leader.term_at(before)),
-            entries: leader.after(before),
+            previous: LogId { term: leader.term_at(previous), index: previous },
+            entries: leader.after(previous),
             commit_index: leader.commit_index,
-            snapshot: far.then(|| Box::new(leader.state.clone())),
+            snapshot: needs_snapshot.then(|| Box::new(leader.state.clone())),
         };
+
         if !lost && self.reach(from, to) {
             self.later(wait, ClusterEvent::Append(Box::new(append)));
         }
@@ -237,131 +297,133 @@ impl Cluster {
     /// Retransmits entries to managers that are behind.
     pub(super) fn send_again(&mut self, manager: usize, term: u64) {
         let all = self.managers.len();
-        let found = &mut self.managers[manager];
-        let (last, commit_index) = (found.last(), found.commit_index);
-        let Some(lead) = found.lead.as_mut().filter(|lead| lead.term == term) else { return };
+        let member = &mut self.managers[manager];
+        let caught_up = Progress { match_index: member.last(), commit_index: member.commit_index };
+        let Some(lead) = member.lead.as_mut().filter(|lead| lead.term == term) else { return };
         lead.resending = false;
+
         let matched = lead.matched.clone();
         for to in (0..all).filter(|to| *to != manager) {
-            if matched[to] != (last, commit_index) && self.reach(manager, to) {
+            if matched[to] != caught_up && self.reach(manager, to) {
                 self.send_log(manager, to);
             }
         }
     }
 
     pub(super) fn append(&mut self, append: Append) {
-        let Append { from, to, term, before, .. } = append;
+        let Append { from, to, term, previous, .. } = append;
         if !self.reach(from, to) || self.managers[to].life != append.life {
             return;
         }
         if term < self.managers[to].term {
             return;
         }
+
         if self.managers[to].lead.as_ref().is_some_and(|lead| lead.term < term) {
             self.step_down(to);
         }
-        let found = &mut self.managers[to];
-        found.term = term;
-        found.follows = from;
-        if found.verified.0 != term {
-            found.verified = (term, found.first);
+        let member = &mut self.managers[to];
+        member.term = term;
+        member.follows = from;
+        if member.verified.term != term {
+            member.verified = LogId { term, index: member.first };
         }
+
         if let Some(state) = append.snapshot
-            && before.0 > found.commit_index
+            && previous.index > member.commit_index
         {
-            let log = self.committed.clone();
-            let found = &mut self.managers[to];
-            found.log = log;
-            found.cut_after(before.0);
-            (found.state, found.applied, found.commit_index) = (*state, before.0, before.0);
-            found.synced = before.0;
-            found.snapshot = (before.0, found.state.clone());
+            member.install_snapshot(previous.index, *state, &self.committed);
         }
-        let found = &mut self.managers[to];
-        if found.last() < before.0 || found.term_at(before.0) != before.1 {
-            let upto = found.commit_index;
-            return self.answer_leader(to, upto, false);
+
+        // Raft's consistency check. If it fails, the leader starts over from this manager's commit index.
+        if member.last() < previous.index || member.term_at(previous.index) != previous.term {
+            let upto = member.commit_index;
+            return self.respond_to_leader(to, upto, false);
         }
-        for entry in append.entries {
-            let index = entry.index;
-            found.verified.1 = found.verified.1.max(index);
-            if found.entry(index).is_some_and(|have| have.term == entry.term) {
-                continue;
-            }
-            if found.last() >= index {
-                found.cut_after(index - 1);
-            }
-            found.log.push(entry);
-        }
-        found.verified.1 = found.verified.1.max(before.0);
-        found.commit_index = found.commit_index.max(append.commit_index.min(found.verified.1));
+
+        member.append_entries(append.entries);
+        member.verified.index = member.verified.index.max(previous.index);
+        member.commit_index =
+            member.commit_index.max(append.commit_index.min(member.verified.index));
         self.apply(to);
         self.write(to);
     }
 
-    fn answer_leader(&mut self, manager: usize, upto: u64, matches: bool) {
-        let found = &self.managers[manager];
-        let (to, term, commit_index) = (found.follows, found.term, found.commit_index);
-        let answer = Matched { from: manager, to, term, upto, commit_index, matches };
+    fn respond_to_leader(&mut self, manager: usize, upto: u64, matches: bool) {
+        let member = &self.managers[manager];
+        let Manager { follows: to, term, commit_index, .. } = *member;
+        let response = Matched { from: manager, to, term, upto, commit_index, matches };
         let wait = self.rng.span(1, 12);
         if !self.rng.one_in(40) && self.reach(manager, to) {
-            self.later(wait, ClusterEvent::Matched(answer));
+            self.later(wait, ClusterEvent::Matched(response));
         }
     }
 
     pub(super) fn synced(&mut self, manager: usize, life: u64, upto: u64, term: u64) {
-        let found = &mut self.managers[manager];
-        if found.life != life || found.last() < upto || found.term_at(upto) != term {
+        let member = &mut self.managers[manager];
+        if member.life != life || member.last() < upto || member.term_at(upto) != term {
             return;
         }
-        found.synced = found.synced.max(upto);
-        let (synced, commit_index) = (found.synced, found.commit_index);
-        if let Some(lead) = found.lead.as_mut() {
-            lead.matched[manager] = (synced, commit_index);
+        member.synced = member.synced.max(upto);
+
+        let synced = member.synced;
+        let commit_index = member.commit_index;
+        if let Some(lead) = member.lead.as_mut() {
+            lead.matched[manager] = Progress { match_index: synced, commit_index };
             self.advance_commit(manager);
         } else {
-            let upto = synced.min(found.verified.1);
-            self.answer_leader(manager, upto, true);
+            let upto = synced.min(member.verified.index);
+            self.respond_to_leader(manager, upto, true);
         }
     }
 
-    pub(super) fn matched(&mut self, answer: Matched) {
-        let Matched { from, to, term, upto, commit_index, matches } = answer;
-        let found = self.managers[to].lead.as_mut();
-        let Some(lead) = found.filter(|lead| lead.term == term) else { return };
+    pub(super) fn matched(&mut self, response: Matched) {
+        let Matched { from, to, term, upto, commit_index, matches } = response;
+        let lead = self.managers[to].lead.as_mut();
+        let Some(lead) = lead.filter(|lead| lead.term == term) else { return };
         if !matches {
-            lead.matched[from] = (upto, commit_index);
+            lead.matched[from] = Progress { match_index: upto, commit_index };
             return self.send_log(to, from);
         }
-        let known = lead.matched[from];
-        lead.matched[from] = (known.0.max(upto), known.1.max(commit_index));
+
+        // Responses may arrive out of order.
+        let progress = &mut lead.matched[from];
+        progress.match_index = progress.match_index.max(upto);
+        progress.commit_index = progress.commit_index.max(commit_index);
         self.advance_commit(to);
     }
 
     /// Advances the commit index to the last entry that a majority has on disk.
     fn advance_commit(&mut self, manager: usize) {
         let majority = self.majority();
-        let found = &mut self.managers[manager];
-        let Some(lead) = found.lead.as_ref() else { return };
-        let mut on_disk: Vec<_> = lead.matched.iter().map(|(upto, _)| *upto).collect();
+        let member = &mut self.managers[manager];
+        let Some(lead) = member.lead.as_ref() else { return };
+
+        let mut on_disk: Vec<_> =
+            lead.matched.iter().map(|progress| progress.match_index).collect();
         on_disk.sort_unstable_by(|a, b| b.cmp(a));
         let upto = on_disk[majority - 1];
-        if upto <= found.commit_index || found.term_at(upto) != lead.term {
+
+        // Only entries of the current term are committed by counting replicas (Raft, section 5.4.2).
+        if upto <= member.commit_index || member.term_at(upto) != lead.term {
             return;
         }
-        found.commit_index = upto;
+        member.commit_index = upto;
+
         while self.world.index < upto {
-            let found = &mut self.managers[manager];
-            let is_next = found.applied == self.world.index;
-            let Some(entry) = found.entry(self.world.index + 1).cloned() else { break };
-            let answers = self.commit(&entry);
+            let member = &mut self.managers[manager];
+            let is_next = member.applied == self.world.index;
+            let Some(entry) = member.entry(self.world.index + 1).cloned() else { break };
+            let results = self.commit(&entry);
             if is_next {
                 // The committed state is what this manager applies, so it need not do that again.
-                let found = &mut self.managers[manager];
-                (found.applied, found.state) = (entry.index, self.world.state.clone());
-                self.answered(manager, entry.index, &answers);
+                let member = &mut self.managers[manager];
+                member.applied = entry.index;
+                member.state = self.world.state.clone();
+                self.answered(manager, entry.index, &results);
             }
         }
+
         self.apply(manager);
         for to in 0..self.managers.len() {
             self.send_log(manager, to);
@@ -371,34 +433,32 @@ impl Cluster {
     /// Applies the committed entries on a manager.
     pub(super) fn apply(&mut self, manager: usize) {
         loop {
-            let found = &mut self.managers[manager];
-            if found.applied >= found.commit_index {
+            let member = &mut self.managers[manager];
+            if member.applied >= member.commit_index {
                 break;
             }
-            let Some(entry) = found.entry(found.applied + 1).cloned() else { break };
-            found.applied = entry.index;
-            let answers: Vec<_> = entry.split().map(|entry| found.state.apply(entry)).collect();
+            let Some(entry) = member.entry(member.applied + 1).cloned() else { break };
+            member.applied = entry.index;
+            let results: Vec<_> = entry.split().map(|entry| member.state.apply(entry)).collect();
             self.check_applied(manager, &entry);
-            self.answered(manager, entry.index, &answers);
+            self.answered(manager, entry.index, &results);
         }
         self.follow(manager);
-        let found = &self.managers[manager];
-        let ripe = found.lead.as_ref().is_some_and(|lead| {
-            lead.leader.is_none() && found.applied >= lead.fence && lead.term == found.term
+
+        let member = &self.managers[manager];
+        let is_caught_up = member.lead.as_ref().is_some_and(|lead| {
+            lead.leader.is_none() && member.applied >= lead.fence && lead.term == member.term
         });
-        if ripe && self.is_heard(manager) {
+        if is_caught_up && self.is_heard(manager) {
             self.take_over(manager);
         }
     }
 
     /// The cluster time of a manager.
     pub(super) fn time_of(&self, manager: usize) -> ClusterTime {
-        let found = &self.managers[manager];
-        let led = found.leader().map(|leader| {
-            let (since, time) = leader.since;
-            time.after(Duration::from_millis(self.world.now - since))
-        });
-        led.unwrap_or_default().max(found.state.time())
+        let member = &self.managers[manager];
+        let as_leader = member.leader().map(|leader| leader.since.cluster_time_at(self.world.now));
+        as_leader.unwrap_or_default().max(member.state.time())
     }
 
     /// Whether another entry, which is not a plan, was committed between a plan's base state and the plan.

@@ -36,7 +36,10 @@ pub(super) enum ToAgent {
         epoch: u64,
     },
     /// A request to probe another node. The response must contain the time of the request.
-    Probe(NodeId, ClusterTime),
+    Probe {
+        suspect: NodeId,
+        requested_at: ClusterTime,
+    },
     Closed,
 }
 
@@ -55,8 +58,12 @@ pub(super) enum ToLeader {
     },
     /// The DNS server of the node is serving this traffic epoch.
     Epoch(u64),
-    /// The result of a probe: the node, the time of the request, and whether the node is reachable.
-    Probed(NodeId, ClusterTime, bool),
+    /// The result of a probe.
+    Probed {
+        suspect: NodeId,
+        requested_at: ClusterTime,
+        reached: bool,
+    },
     /// What the proxy of the node has counted.
     Counts(ServiceCounts),
     /// What the node has read from one of its tasks.

@@ -30,7 +30,8 @@ use crate::world::World;
 use crate::world::metrics::let_tasks_report;
 use agent::Agent;
 use entry::{LogEntry, Origin};
-use leader::Leader;
+use faults::DelayedFault;
+use leader::{ClientRequest, Leader};
 use log::{Append, Manager, Matched};
 use message::{ToAgent, ToLeader};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,11 +54,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(400);
 /// The maximum number of retries per request.
 const TRIES_MAX: u32 = 12;
 /// How long a new cluster needs to elect a leader and to open the sessions of its agents.
-const START: Duration = Duration::from_millis(1_100);
+const STARTUP_TIME: Duration = Duration::from_millis(1_100);
 /// How long [`Cluster::request`] waits for a response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time that a leader plans without a break.
-const PLANNING: Duration = Duration::from_secs(1);
+const PLANNING_MAX: Duration = Duration::from_secs(1);
 
 /// An event that will happen at a later time.
 #[derive(Clone, Debug)]
@@ -78,8 +79,8 @@ enum ClusterEvent {
     Dial(NodeId),
     Attach { node: NodeId, id: u64, manager: usize },
     Silent(NodeId, u64),
-    Up { node: NodeId, id: u64, manager: usize, said: ToLeader },
-    Down { node: NodeId, id: u64, manager: usize, what: ToAgent },
+    Up { node: NodeId, id: u64, manager: usize, message: ToLeader },
+    Down { node: NodeId, id: u64, manager: usize, message: ToAgent },
     Beat(NodeId, u64),
     Report(NodeId),
     ReportAgain(NodeId, u64),
@@ -97,31 +98,59 @@ pub struct Cluster {
     agents: BTreeMap<NodeId, Agent>,
     /// The committed entries.
     committed: Vec<Arc<LogEntry>>,
-    /// For each term, the manager whose entries were committed, and the cluster time of the first one.
-    terms: BTreeMap<u64, (usize, ClusterTime)>,
+    /// The first committed entry of each term.
+    terms: BTreeMap<u64, Arc<LogEntry>>,
     term: u64,
-    /// The current leader and its term.
-    led: Option<(usize, u64)>,
-    /// The leader and the number of changes in its reports, as last seen by the checks.
-    heard: Option<((usize, u64), u64)>,
+    /// The current leader.
+    current_leader: Option<LeaderId>,
+    /// Which of the leader's observations the checks last saw.
+    heard: Option<ObservedVersion>,
     /// The leader's last report on what unfinished changes wait for.
     report: Report,
-    /// The index of the client's last committed command, and the response.
-    answer: Option<(u64, Result<Applied, Rejection>)>,
+    /// The response to the client's last committed command.
+    answer: Option<ClientResponse>,
     /// The number of plans in a row that followed each other immediately.
     plans: u32,
     /// How many of the next proposers will not learn the result of their entry.
     lost_answers: u32,
     /// The faults that wait for a specific command.
-    triggers: Vec<(FaultTrigger, ClusterFault)>,
+    triggers: Vec<DelayedFault>,
     queue: Queue<ClusterEvent>,
     /// Whether proxies count requests.
-    counts: bool,
+    is_counting: bool,
     /// The services for which the leader has asked proxies for their history.
     asked: BTreeSet<(ServiceName, ClusterTime)>,
     /// Whether the last event was only a heartbeat. The checks do not look at those, because there are so many.
     was_heartbeat: bool,
     rng: SplitMix,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct LeaderId {
+    manager: usize,
+    term: u64,
+}
+
+/// Identifies what a leader has observed, so that the checks only copy it after a change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct ObservedVersion {
+    leader: LeaderId,
+    changes: u64,
+}
+
+/// The result of the client's command at a log index.
+#[derive(Clone, Debug)]
+struct ClientResponse {
+    index: u64,
+    result: Result<Applied, Rejection>,
+}
+
+/// The first event in the cluster's queue or in the world's.
+#[derive(Clone, Copy)]
+struct NextEvent {
+    at: u64,
+    /// Whether it changes nothing that the checks look at.
+    is_routine: bool,
 }
 
 impl ClusterEvent {
@@ -131,8 +160,8 @@ impl ClusterEvent {
             self,
             Self::Beat(..)
                 | Self::Silent(..)
-                | Self::Up { said: ToLeader::Beat { .. }, .. }
-                | Self::Down { what: ToAgent::BeatAck { .. }, .. }
+                | Self::Up { message: ToLeader::Beat { .. }, .. }
+                | Self::Down { message: ToAgent::BeatAck { .. }, .. }
         )
     }
 }
@@ -156,7 +185,7 @@ impl Cluster {
             committed: Vec::new(),
             terms: BTreeMap::new(),
             term: 0,
-            led: None,
+            current_leader: None,
             heard: None,
             report: Report::default(),
             answer: None,
@@ -164,17 +193,18 @@ impl Cluster {
             lost_answers: 0,
             triggers: Vec::new(),
             queue: Queue::default(),
-            counts: false,
+            is_counting: false,
             asked: BTreeSet::new(),
             was_heartbeat: false,
             rng: SplitMix::new(seed ^ 0xf1ee7),
             world,
         };
+
         cluster.later(Duration::ZERO, ClusterEvent::Elect);
         for node in cluster.agents.keys() {
             cluster.queue.add(20, ClusterEvent::Dial(*node));
         }
-        cluster.advance(START);
+        cluster.advance(STARTUP_TIME);
         cluster
     }
 
@@ -252,43 +282,57 @@ impl Cluster {
     /// The reason why the command was refused, or there is no leader.
     pub fn request(&mut self, mut command: Command) -> Result<Applied, Rejection> {
         let_tasks_report(&mut command);
-        let proposed = self.leader().and_then(|m| self.propose(m, Origin::Client, vec![command]));
-        let until = self.world.now + millis(PATIENCE);
-        while Some(self.world.index) < proposed && self.step(until) {}
-        let answer = self.answer.take_if(|(index, _)| Some(*index) == proposed);
+        let proposed = match self.leader() {
+            Some(leader) => self.propose(leader, Origin::Client, vec![command]),
+            None => None,
+        };
+        if let Some(index) = proposed {
+            let until = self.world.now + millis(REQUEST_TIMEOUT);
+            while self.world.index < index && self.step(until) {}
+        }
+
+        let response = self.answer.take_if(|response| Some(response.index) == proposed);
         self.finish_planning();
-        answer.map_or_else(|| Err(Rejection::NotNow("no manager leads".to_owned())), |(_, it)| it)
+        match response {
+            Some(response) => response.result,
+            None => Err(Rejection::NotNow("no manager leads".to_owned())),
+        }
     }
 
     /// Sends a user's command to a manager, and retries if there's no response. A rejection counts as a response.
     pub fn submit(&mut self, command: Command) {
-        self.ask(command, 0);
+        self.try_submit(command, 0);
     }
 
-    fn ask(&mut self, command: Command, tries: u32) {
+    fn try_submit(&mut self, command: Command, tries: u32) {
         // The manager forwards the command to the one that it considers the leader.
-        let acts_as_leader =
-            |m: &usize| self.managers[*m].up && self.managers[*m].leader().is_some();
+        let acts_as_leader = |manager: &usize| {
+            self.managers[*manager].up && self.managers[*manager].leader().is_some()
+        };
         let acting_leaders: Vec<_> = (0..self.managers.len()).filter(acts_as_leader).collect();
         let nth = self.rng.between(0, acting_leaders.len().max(1) as u64 - 1);
-        let index = acting_leaders.get(usize::try_from(nth).unwrap_or(0)).and_then(|manager| {
-            let index = self.propose(*manager, Origin::Client, vec![command.clone()])?;
-            let leader = self.managers[*manager].leader_mut()?;
-            leader.requests.insert(index, (command.clone(), tries));
-            Some(index)
-        });
-        if index.is_none() && tries < TRIES_MAX {
-            let again = ClusterEvent::Request { command: Box::new(command), tries: tries + 1 };
-            self.later(RETRY_DELAY, again);
+
+        if let Some(&manager) = acting_leaders.get(usize::try_from(nth).unwrap_or(0))
+            && let Some(index) = self.propose(manager, Origin::Client, vec![command.clone()])
+            && let Some(leader) = self.managers[manager].leader_mut()
+        {
+            leader.requests.insert(index, ClientRequest { command, tries });
+        } else {
+            self.retry_later(command, tries);
+        }
+    }
+
+    fn retry_later(&mut self, command: Command, tries: u32) {
+        if tries < TRIES_MAX {
+            let retry = ClusterEvent::Request { command: Box::new(command), tries: tries + 1 };
+            self.later(RETRY_DELAY, retry);
         }
     }
 
     /// Clients that waited for this leader get no response, and retry.
     fn unanswered(&mut self, leader: Leader) {
-        let requests = leader.requests.into_values();
-        for (command, tries) in requests.filter(|(_, tries)| *tries < TRIES_MAX) {
-            let again = ClusterEvent::Request { command: Box::new(command), tries: tries + 1 };
-            self.later(RETRY_DELAY, again);
+        for request in leader.requests.into_values() {
+            self.retry_later(request.command, request.tries);
         }
     }
 
@@ -304,9 +348,12 @@ impl Cluster {
         let Some(node) = self.world.nodes.values().find(|known| known.name == node) else {
             return (counts, times);
         };
+
         let view = &node.resolver.answers.view;
         let endpoints = view.services.values().flat_map(|service| &service.endpoints);
-        let revisions: BTreeMap<_, _> = endpoints.map(|e| (e.address, e.revision)).collect();
+        let revisions: BTreeMap<_, _> =
+            endpoints.map(|endpoint| (endpoint.address, endpoint.revision)).collect();
+
         let question = format!("{name}.{}", view.zone);
         for _ in 0..times {
             let draw = self.rng.draw();
@@ -321,6 +368,7 @@ impl Cluster {
                 *counts.entry(*revision).or_default() += 1;
             }
         }
+
         let none = times - counts.values().sum::<u32>();
         (counts, none)
     }
@@ -331,17 +379,18 @@ impl Cluster {
         while self.step(until) {}
     }
 
-    /// Advances the time until something changes that an operator or a client could notice, but no further than `most`.
+    /// Advances the time until something changes that an operator or a client could notice, but at most by `limit`.
     /// Then the leader reacts to it.
-    pub fn advance_to_change(&mut self, most: Duration) {
-        let (until, changes) = (self.world.now + millis(most), self.world.changes);
+    pub fn advance_to_change(&mut self, limit: Duration) {
+        let until = self.world.now + millis(limit);
+        let changes = self.world.changes;
         while self.step(until) && self.world.changes == changes {}
         self.finish_planning();
     }
 
     /// Advances the time until the leader has nothing more to plan at this moment.
     fn finish_planning(&mut self) {
-        let until = self.world.now + millis(PLANNING);
+        let until = self.world.now + millis(PLANNING_MAX);
         let plans = |cluster: &Self| {
             let leader = cluster.leader().and_then(|manager| cluster.managers[manager].leader());
             leader.is_some_and(|leader| leader.is_planning(cluster.world.now))
@@ -357,15 +406,24 @@ impl Cluster {
         if !self.was_heartbeat {
             self.schedule_reports();
         }
-        let of_world = self.world.queue.first();
-        let of_world = of_world.map(|(at, event)| (at, self.world.is_routine(at, *event)));
-        let own = self.queue.first().map(|(at, event)| (at, event.is_heartbeat()));
-        let is_own = own.is_some_and(|(at, _)| of_world.is_none_or(|(first, _)| at < first));
+
+        // On a tie, the world's event goes first.
+        let of_world = self
+            .world
+            .queue
+            .first()
+            .map(|(at, event)| NextEvent { at, is_routine: self.world.is_routine(at, *event) });
+        let own = self
+            .queue
+            .first()
+            .map(|(at, event)| NextEvent { at, is_routine: event.is_heartbeat() });
+        let is_own = own.is_some_and(|own| of_world.is_none_or(|other| own.at < other.at));
         let next = if is_own { own } else { of_world };
-        let Some((at, is_routine)) = next.filter(|(at, _)| *at <= until) else {
+        let Some(NextEvent { at, is_routine }) = next.filter(|next| next.at <= until) else {
             self.pass_to(until);
             return false;
         };
+
         if is_routine {
             self.world.now = at;
         } else {
@@ -376,6 +434,7 @@ impl Cluster {
         } else if let Some((number, event)) = self.world.queue.pop() {
             self.world.handle(number, event);
         }
+
         self.was_heartbeat = is_routine;
         if !is_routine {
             self.update_view();
@@ -395,7 +454,7 @@ impl Cluster {
     fn count_delay(&mut self, next: u64) {
         let acts_as_leader =
             |manager: &Manager| manager.term == self.term && manager.leader().is_some();
-        if self.led.is_none() && self.managers.iter().any(acts_as_leader) {
+        if self.current_leader.is_none() && self.managers.iter().any(acts_as_leader) {
             self.world.delayed += Duration::from_millis(next.saturating_sub(self.world.checked_at));
         }
     }
@@ -415,6 +474,7 @@ impl Cluster {
             ClusterEvent::Elect => self.elect(),
             ClusterEvent::StepDown { manager, term } => self.check_majority(manager, term),
             ClusterEvent::Restore { manager, life } => self.restore(manager, life),
+
             ClusterEvent::Warm { manager, term } => {
                 let lead = self.managers[manager].lead.as_ref();
                 if lead.is_some_and(|lead| lead.term == term) {
@@ -425,19 +485,21 @@ impl Cluster {
             ClusterEvent::Flush(manager) => self.flush(manager),
             ClusterEvent::Timeout { manager, term, index } => self.timed_out(manager, term, index),
             ClusterEvent::Hooks(manager) => self.call_hooks(manager),
-            ClusterEvent::Request { command, tries } => self.ask(*command, tries),
+            ClusterEvent::Request { command, tries } => self.try_submit(*command, tries),
+
             ClusterEvent::Dial(node) => self.dial(node),
             ClusterEvent::Attach { node, id, manager } => self.attach(node, id, manager),
             ClusterEvent::Silent(node, id) => self.check_link(node, id),
-            ClusterEvent::Up { node, id, manager, said } => {
-                self.arrives_up(node, id, manager, said);
+            ClusterEvent::Up { node, id, manager, message } => {
+                self.arrives_up(node, id, manager, message);
             }
-            ClusterEvent::Down { node, id, manager, what } => {
-                self.arrives_down(node, id, manager, what);
+            ClusterEvent::Down { node, id, manager, message } => {
+                self.arrives_down(node, id, manager, message);
             }
             ClusterEvent::Beat(node, id) => self.beat(node, id, true),
             ClusterEvent::Report(node) => self.report_tasks(node),
             ClusterEvent::ReportAgain(node, id) => self.report_again(node, id),
+
             ClusterEvent::Return(node) => self.come_back(node),
             ClusterEvent::Reach(node) => self.reach_again(node),
             ClusterEvent::Inject(fault) => self.inject(&fault),
@@ -448,27 +510,37 @@ impl Cluster {
     /// Gives the checks the view of the current leader: its term, its received reports and its sessions.
     fn update_view(&mut self) {
         let leader = self.leader();
-        let led = leader.map(|m| (m, self.managers[m].term));
+        let current_leader =
+            leader.map(|manager| LeaderId { manager, term: self.managers[manager].term });
         let now = self.world.now;
-        let memory = leader.and_then(|m| self.managers[m].leader());
+        let memory = leader.and_then(|manager| self.managers[manager].leader());
+
         self.world.leader.leads = leader.is_some();
         if let Some(memory) = memory {
-            let heard = led.map(|led| (led, memory.changes));
+            let heard =
+                current_leader.map(|leader| ObservedVersion { leader, changes: memory.changes });
             if self.heard != heard {
                 self.world.leader.observed = memory.observed().clone();
                 self.heard = heard;
             }
             self.world.leader.since = memory.since;
         }
+
         for (id, node) in &mut self.world.nodes {
-            let session = memory.filter(|m| m.warm).and_then(|memory| memory.sessions.get(id));
+            let session =
+                memory.filter(|memory| memory.warm).and_then(|memory| memory.sessions.get(id));
             let agent = self.agents.get(id).filter(|agent| agent.lags_until <= now);
-            let hears = session.zip(agent).zip(leader).is_some_and(|((session, agent), leader)| {
-                node.reaches && agent.is_with(leader, session.id)
-            });
-            let since = node.session.filter(|_| led == self.led).unwrap_or(now);
-            node.session = hears.then_some(since);
+            if let (Some(session), Some(agent), Some(leader)) = (session, agent, leader)
+                && node.reaches
+                && agent.is_with(leader, session.id)
+            {
+                if node.session.is_none() || current_leader != self.current_leader {
+                    node.session = Some(now);
+                }
+            } else {
+                node.session = None;
+            }
         }
-        self.led = led;
+        self.current_leader = current_leader;
     }
 }

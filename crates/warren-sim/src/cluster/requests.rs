@@ -40,8 +40,8 @@ impl Cluster {
     /// Starts to count requests, if a rollout needs that.
     pub(super) fn count_soon(&mut self) {
         let is_needed = self.world.requests.are_remembered || self.has_analysis();
-        if is_needed && !self.counts {
-            self.counts = true;
+        if is_needed && !self.is_counting {
+            self.is_counting = true;
             self.later(CELL, ClusterEvent::Cell);
         }
     }
@@ -58,14 +58,19 @@ impl Cluster {
     /// Ends a cell: leaders judge what they have heard, and proxies report what they have counted. If a rollout has
     /// started, they first report their history.
     pub(super) fn end_cell(&mut self) {
-        self.counts = false;
-        (0..self.managers.len()).for_each(|manager| self.judge(manager));
+        self.is_counting = false;
+        for manager in 0..self.managers.len() {
+            self.judge(manager);
+        }
+
         let mut analysed = BTreeSet::new();
         for service in self.world.state.services() {
-            let rollout = service.analysed().map(|live| live.started);
-            let starts =
-                rollout.into_iter().chain(service.baseline.as_ref().map(|baseline| baseline.since));
-            analysed.extend(starts.map(|start| (service.spec.name.clone(), start)));
+            if let Some(rollout) = service.analysed() {
+                analysed.insert((service.spec.name.clone(), rollout.started));
+            }
+            if let Some(baseline) = &service.baseline {
+                analysed.insert((service.spec.name.clone(), baseline.since));
+            }
         }
         let mut new = Vec::new();
         if self.world.requests.are_remembered {
@@ -77,6 +82,7 @@ impl Cluster {
                 self.send_up(node, ToLeader::Metrics(read));
             }
         }
+
         let nodes: Vec<NodeId> = self.world.nodes.keys().copied().collect();
         for node in nodes {
             for service in &new {
@@ -89,6 +95,7 @@ impl Cluster {
                 }
             }
         }
+
         self.asked = analysed;
         self.count_soon();
     }

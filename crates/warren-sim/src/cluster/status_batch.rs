@@ -18,7 +18,22 @@ pub(super) const GATHER: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, Default)]
 pub(super) struct StatusBatch {
     pub(super) edges: Vec<(NodeId, TaskEdge)>,
-    pub(super) acks: Vec<(NodeId, u64, u64)>,
+    pub(super) acks: Vec<PendingAck>,
+}
+
+/// A status report that is acknowledged once its changes are committed.
+#[derive(Clone, Debug)]
+pub(super) struct PendingAck {
+    pub(super) node: NodeId,
+    pub(super) session: u64,
+    pub(super) seq: u64,
+}
+
+/// A batch that is in the log at `index`, but not applied yet.
+#[derive(Clone, Debug)]
+pub(super) struct ProposedBatch {
+    pub(super) index: u64,
+    pub(super) batch: StatusBatch,
 }
 
 impl StatusBatch {
@@ -43,21 +58,23 @@ impl Cluster {
         if batch.edges.is_empty() {
             return self.acknowledge(manager, batch.acks);
         }
+
         let mut by_node: BTreeMap<NodeId, Vec<TaskEdge>> = BTreeMap::new();
         for (node, edge) in &batch.edges {
             by_node.entry(*node).or_default().push(edge.clone());
         }
         let commands = by_node.into_iter();
         let commands = commands.map(|(node, edges)| Command::ReportTasks { node, edges }).collect();
+
         let Some(index) = self.propose(manager, Origin::Report, commands) else { return };
         if let Some(leader) = self.managers[manager].leader_mut() {
-            leader.writing = Some((index, batch));
+            leader.writing = Some(ProposedBatch { index, batch });
         }
         self.wait_for(manager, index);
     }
 
-    pub(super) fn acknowledge(&mut self, manager: usize, acks: Vec<(NodeId, u64, u64)>) {
-        for (node, id, seq) in acks {
+    pub(super) fn acknowledge(&mut self, manager: usize, acks: Vec<PendingAck>) {
+        for PendingAck { node, session: id, seq } in acks {
             let sessions = self.managers[manager].leader().map(|leader| &leader.sessions);
             if sessions.and_then(|all| all.get(&node)).is_some_and(|session| session.id == id) {
                 self.tell(manager, node, ToAgent::StatusAck(seq));

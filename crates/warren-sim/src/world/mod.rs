@@ -72,9 +72,23 @@ pub(crate) struct Node {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderView {
     pub(crate) leads: bool,
-    /// When the leader took over, and the cluster time at that moment.
-    pub(crate) since: (u64, ClusterTime),
+    pub(crate) since: TermStart,
     pub(crate) observed: Observed,
+}
+
+/// The moment at which a leader took over.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TermStart {
+    /// Milliseconds since the start of the simulation.
+    pub(crate) at: u64,
+    pub(crate) cluster_time: ClusterTime,
+}
+
+impl TermStart {
+    /// The leader's cluster time at `now`.
+    pub(crate) fn cluster_time_at(self, now: u64) -> ClusterTime {
+        self.cluster_time.after(Duration::from_millis(now - self.at))
+    }
 }
 
 /// See the module's documentation.
@@ -192,8 +206,7 @@ impl World {
     /// The cluster time of the leader.
     pub(crate) fn time(&self) -> ClusterTime {
         if self.leader.leads {
-            let (since, time) = self.leader.since;
-            time.after(Duration::from_millis(self.now - since))
+            self.leader.since.cluster_time_at(self.now)
         } else {
             self.state.time()
         }

@@ -130,7 +130,7 @@ impl World {
     }
 
     fn check_unready(&self) -> Checked {
-        if !self.leader.leads || self.now < self.leader.since.0 + 4 * UNREADY {
+        if !self.leader.leads || self.now < self.leader.since.at + 4 * UNREADY {
             return Ok(());
         }
         let hears = |node: &Node| {
