@@ -111,11 +111,11 @@ impl Cluster {
             view: None,
             lost: Directions::default(),
         });
-        self.later(SESSION_TIMEOUT, ClusterEvent::Silent(node, id));
+        self.schedule(SESSION_TIMEOUT, ClusterEvent::Silent(node, id));
 
         if self.can_connect(node, manager) {
             let wait = self.rng.span(1, 30);
-            self.later(wait, ClusterEvent::Attach { node, id, manager });
+            self.schedule(wait, ClusterEvent::Attach { node, id, manager });
         } else if !self.managers[manager].up && !self.rng.one_in(8) {
             // The manager's node refuses the connection. A node without power would not respond at all.
             self.disconnect(node, id);
@@ -161,11 +161,11 @@ impl Cluster {
         if link.open {
             let gone =
                 ClusterEvent::Up { node, id, manager: link.manager, message: ToLeader::Gone };
-            self.later(Duration::from_millis(20), gone);
+            self.schedule(Duration::from_millis(20), gone);
         }
 
         let wait = self.rng.span(backoff_ms / 2, backoff_ms);
-        self.later(wait, ClusterEvent::Dial(node));
+        self.schedule(wait, ClusterEvent::Dial(node));
     }
 
     /// Ends the session if no message has arrived for a while.
@@ -179,12 +179,12 @@ impl Cluster {
             self.disconnect(node, id);
         } else {
             let rest = Duration::from_millis(millis(SESSION_TIMEOUT) - silent);
-            self.later(rest, ClusterEvent::Silent(node, id));
+            self.schedule(rest, ClusterEvent::Silent(node, id));
         }
     }
 
     /// Sends a message from a leader to an agent.
-    pub(super) fn tell(&mut self, manager: usize, node: NodeId, message: ToAgent) {
+    pub(super) fn send_to_agent(&mut self, manager: usize, node: NodeId, message: ToAgent) {
         let leader = self.managers[manager].leader();
         if let Some(session) = leader.and_then(|leader| leader.sessions.get(&node)) {
             self.send_down(manager, node, session.id, message);
@@ -213,7 +213,7 @@ impl Cluster {
         self.queue.add(at, ClusterEvent::Down { node, id, manager, message });
     }
 
-    pub(super) fn send_up(&mut self, node: NodeId, message: ToLeader) {
+    pub(super) fn send_to_leader(&mut self, node: NodeId, message: ToLeader) {
         let wait = self.rng.span(3, 40);
         let is_duplicated = self.rng.one_in(20) && matches!(message, ToLeader::Status { .. });
         let now = self.world.now;
@@ -233,7 +233,13 @@ impl Cluster {
     }
 
     /// Handles the arrival of an agent's message.
-    pub(super) fn arrives_up(&mut self, node: NodeId, id: u64, manager: usize, message: ToLeader) {
+    pub(super) fn deliver_to_leader(
+        &mut self,
+        node: NodeId,
+        id: u64,
+        manager: usize,
+        message: ToLeader,
+    ) {
         let is_reachable = self.can_connect(node, manager);
         let Some(agent) = self.agents.get_mut(&node) else { return };
         if let Some(link) = agent.link.as_mut()
@@ -246,12 +252,18 @@ impl Cluster {
         }
 
         if is_reachable {
-            self.hear(manager, node, id, message);
+            self.handle_agent_message(manager, node, id, message);
         }
     }
 
     /// Handles the arrival of a leader's message.
-    pub(super) fn arrives_down(&mut self, node: NodeId, id: u64, manager: usize, message: ToAgent) {
+    pub(super) fn deliver_to_agent(
+        &mut self,
+        node: NodeId,
+        id: u64,
+        manager: usize,
+        message: ToAgent,
+    ) {
         let is_reachable = self.can_connect(node, manager) || matches!(message, ToAgent::Closed);
         let now = self.world.now;
         let Some(agent) = self.agents.get_mut(&node) else { return };
@@ -273,21 +285,21 @@ impl Cluster {
                     agent.at = to;
                     self.world.assign(node, assignments);
                 }
-                self.beat(node, id, false);
+                self.send_heartbeat(node, id, false);
             }
             ToAgent::View(first) => {
                 let newest = link.view.take().unwrap_or(first);
                 let epoch = newest.view.epoch;
                 self.world.receive(node, newest);
-                self.send_up(node, ToLeader::Epoch(epoch));
+                self.send_to_leader(node, ToLeader::Epoch(epoch));
             }
             ToAgent::StatusAck(seq) => agent.unacked.retain(|sent, _| *sent > seq),
-            ToAgent::BeatAck { sent, epoch } => self.world.renew_lease(node, sent, epoch),
+            ToAgent::HeartbeatAck { sent, epoch } => self.world.renew_lease(node, sent, epoch),
             ToAgent::Probe { suspect, requested_at } => {
                 let is_online =
                     |node| self.world.nodes.get(&node).is_some_and(|node| node.up && node.reaches);
                 let reached = is_online(node) && is_online(suspect);
-                self.send_up(node, ToLeader::Probed { suspect, requested_at, reached });
+                self.send_to_leader(node, ToLeader::Probed { suspect, requested_at, reached });
             }
             ToAgent::Closed => self.disconnect(node, id),
         }
@@ -303,7 +315,7 @@ impl Cluster {
         if let Some(worker) = self.world.nodes.get_mut(&node).map(|node| &mut node.worker) {
             worker.unreported = worker.statuses.keys().copied().collect();
         }
-        self.beat(node, id, true);
+        self.send_heartbeat(node, id, true);
     }
 
     /// Accepts a full list of assignments, unless it would stop too many tasks at once.
@@ -343,21 +355,21 @@ impl Cluster {
     }
 
     /// Sends a heartbeat, with the agent's current assignments and the traffic epoch of its DNS server.
-    pub(super) fn beat(&mut self, id: NodeId, link: u64, repeat: bool) {
+    pub(super) fn send_heartbeat(&mut self, id: NodeId, link: u64, repeat: bool) {
         let Some(agent) = self.agents.get(&id).filter(|agent| agent.open(link).is_some()) else {
             return;
         };
         let Some(node) = self.world.nodes.get(&id) else { return };
 
-        let heartbeat = ToLeader::Beat {
+        let heartbeat = ToLeader::Heartbeat {
             at: agent.at,
             assignments: Arc::clone(&node.worker.assignments),
             epoch: node.resolver.answers.view.epoch,
             sent: self.world.now,
         };
-        self.send_up(id, heartbeat);
+        self.send_to_leader(id, heartbeat);
         if repeat {
-            self.later(HEARTBEAT_INTERVAL, ClusterEvent::Beat(id, link));
+            self.schedule(HEARTBEAT_INTERVAL, ClusterEvent::Heartbeat(id, link));
         }
     }
 
@@ -395,13 +407,13 @@ impl Cluster {
         let is_first = agent.unacked.is_empty();
         agent.unacked.insert(seq, tasks);
         if is_first {
-            self.later(RESEND_AFTER, ClusterEvent::ReportAgain(id, link));
+            self.schedule(RESEND_AFTER, ClusterEvent::ResendReports(id, link));
         }
-        self.send_up(id, ToLeader::Status { seq, tasks: statuses });
+        self.send_to_leader(id, ToLeader::Status { seq, tasks: statuses });
     }
 
     /// Resends unacknowledged status reports.
-    pub(super) fn report_again(&mut self, node: NodeId, id: u64) {
+    pub(super) fn resend_reports(&mut self, node: NodeId, id: u64) {
         let Some(agent) = self.agents.get_mut(&node) else { return };
         if agent.link.as_ref().is_some_and(|link| link.id == id)
             && let Some(node) = self.world.nodes.get_mut(&node)
@@ -437,7 +449,7 @@ impl Cluster {
     }
 
     /// Cuts a node's power or its network.
-    pub(super) fn lose(&mut self, id: NodeId, power: bool) {
+    pub(super) fn cut_off_node(&mut self, id: NodeId, power: bool) {
         if let Some(node) = self.world.nodes.get_mut(&id) {
             node.reaches = false;
         }
@@ -454,14 +466,14 @@ impl Cluster {
     }
 
     /// Brings a node back.
-    pub(super) fn come_back(&mut self, id: NodeId) {
+    pub(super) fn restore_node(&mut self, id: NodeId) {
         let Some(node) = self.world.nodes.get_mut(&id) else { return };
         node.reaches = true;
         if !node.up {
             self.world.power_on(id);
         }
         if self.agents.get(&id).is_some_and(|agent| agent.link.is_none()) {
-            self.later(Duration::from_millis(50), ClusterEvent::Dial(id));
+            self.schedule(Duration::from_millis(50), ClusterEvent::Dial(id));
         }
     }
 }

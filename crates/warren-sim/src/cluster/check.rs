@@ -41,7 +41,7 @@ impl Cluster {
 
         if let Origin::Plan { base, observed } = &entry.origin {
             self.world.leader.observed = observed.clone();
-            self.heard = None;
+            self.observed_version = None;
             let about = || format!("term {} began at {began}", entry.term);
             self.expect(observed.since >= began, "what was heard ends with its leader", about);
 

@@ -18,15 +18,15 @@ impl Cluster {
         self.managers.len() / 2 + 1
     }
 
-    pub(super) fn reach(&self, a: usize, b: usize) -> bool {
+    pub(super) fn are_connected(&self, a: usize, b: usize) -> bool {
         let a = &self.managers[a];
         let b = &self.managers[b];
-        a.up && b.up && a.side == b.side
+        a.up && b.up && a.partition == b.partition
     }
 
     /// Whether a majority of the managers can reach this manager.
-    pub(super) fn is_heard(&self, manager: usize) -> bool {
-        (0..self.managers.len()).filter(|other| self.reach(manager, *other)).count()
+    pub(super) fn has_quorum(&self, manager: usize) -> bool {
+        (0..self.managers.len()).filter(|other| self.are_connected(manager, *other)).count()
             >= self.majority()
     }
 
@@ -35,7 +35,7 @@ impl Cluster {
         (0..self.managers.len()).find(|manager| {
             let lead = self.managers[*manager].lead.as_ref();
             lead.is_some_and(|lead| lead.leader.is_some() && lead.term == self.term)
-                && self.is_heard(*manager)
+                && self.has_quorum(*manager)
         })
     }
 
@@ -43,7 +43,7 @@ impl Cluster {
     pub(super) fn elect(&mut self) {
         let has_leader = (0..self.managers.len()).any(|manager| {
             let lead = self.managers[manager].lead.as_ref();
-            lead.is_some_and(|lead| lead.term == self.term) && self.is_heard(manager)
+            lead.is_some_and(|lead| lead.term == self.term) && self.has_quorum(manager)
         });
         if has_leader {
             return;
@@ -60,16 +60,17 @@ impl Cluster {
 
     /// Whether a majority would vote for `candidate`: those that it reaches, and whose log isn't ahead of its own.
     fn can_win(&self, candidate: usize) -> bool {
-        let last = self.managers[candidate].age();
-        let grants_vote =
-            |voter: &usize| self.reach(candidate, *voter) && self.managers[*voter].age() <= last;
+        let last = self.managers[candidate].last_log_id();
+        let grants_vote = |voter: &usize| {
+            self.are_connected(candidate, *voter) && self.managers[*voter].last_log_id() <= last
+        };
         (0..self.managers.len()).filter(grants_vote).count() >= self.majority()
     }
 
     fn become_leader(&mut self, manager: usize) {
         self.term += 1;
         for other in 0..self.managers.len() {
-            if self.reach(manager, other) {
+            if self.are_connected(manager, other) {
                 self.managers[other].term = self.term;
                 if self.managers[other].lead.is_some() {
                     self.step_down(other);
@@ -96,7 +97,7 @@ impl Cluster {
         let Some(lead) = self.managers[manager].lead.take() else { return };
         if let Some(leader) = lead.leader {
             self.close_sessions(manager, &leader);
-            self.unanswered(leader);
+            self.retry_pending_requests(leader);
         }
     }
 
@@ -105,7 +106,7 @@ impl Cluster {
         if self.managers[manager].lead.as_ref().is_none_or(|lead| lead.term != term) {
             return;
         }
-        if self.is_heard(manager) {
+        if self.has_quorum(manager) {
             self.apply(manager);
         } else {
             self.step_down(manager);
@@ -113,18 +114,18 @@ impl Cluster {
     }
 
     /// Schedules a leader without quorum to step down, and the others to elect a new one.
-    pub(super) fn lose_touch(&mut self, manager: usize) {
+    pub(super) fn schedule_step_down(&mut self, manager: usize) {
         if let Some(lead) = &self.managers[manager].lead {
             let term = lead.term;
             let wait = self.rng.span(STEP_DOWN_MS_MIN, STEP_DOWN_MS_MAX);
-            self.later(wait, ClusterEvent::StepDown { manager, term });
+            self.schedule(wait, ClusterEvent::StepDown { manager, term });
         }
         self.elect_later();
     }
 
     pub(super) fn elect_later(&mut self) {
         let wait = self.rng.span(ELECTION_MS_MIN, ELECTION_MS_MAX);
-        self.later(wait, ClusterEvent::Elect);
+        self.schedule(wait, ClusterEvent::Elect);
     }
 
     /// Crashes a manager. Log entries that are not on its disk are lost. With `torn`, all unsynced entries are lost.
@@ -134,30 +135,30 @@ impl Cluster {
         // The kernel may have written entries that were not synced yet.
         let kept = if torn { first } else { self.rng.between(first, last) };
         let member = &mut self.managers[manager];
-        member.cut_after(kept);
+        member.truncate_after(kept);
         member.synced = kept;
 
         member.up = false;
-        member.life += 1;
+        member.incarnation += 1;
         member.applied = member.snapshot.index;
         member.state = member.snapshot.state.clone();
         member.commit_index = member.applied;
 
         if let Some(leader) = member.lead.take().and_then(|lead| lead.leader) {
             self.reset_sessions(manager);
-            self.unanswered(leader);
+            self.retry_pending_requests(leader);
         }
         self.elect_later();
     }
 
     /// Restarts a manager, or restores its connections.
-    pub(super) fn restore(&mut self, manager: usize, life: u64) {
+    pub(super) fn restore(&mut self, manager: usize, incarnation: u64) {
         let member = &mut self.managers[manager];
-        if member.life != life {
+        if member.incarnation != incarnation {
             return;
         }
         member.up = true;
-        member.side = 0;
+        member.partition = 0;
 
         for leader in 0..self.managers.len() {
             for to in 0..self.managers.len() {
@@ -170,12 +171,12 @@ impl Cluster {
     /// Transfers leadership to another manager that has the leader's full log.
     pub(super) fn transfer_leadership(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let age = self.managers[leader].age();
+        let last_log_id = self.managers[leader].last_log_id();
         let successors: Vec<_> = (0..self.managers.len())
             .filter(|manager| {
                 *manager != leader
-                    && self.reach(leader, *manager)
-                    && self.managers[*manager].age() == age
+                    && self.are_connected(leader, *manager)
+                    && self.managers[*manager].last_log_id() == last_log_id
             })
             .collect();
         if let Some(successor) = successors.first() {

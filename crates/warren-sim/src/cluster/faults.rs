@@ -184,7 +184,7 @@ impl Cluster {
             Fault::QuorumLoss { at, length } => (*at, ClusterFault::CrashAll { back: *length }),
             Fault::ClockJump { at, length } => (*at, ClusterFault::ClockJump(*length)),
         };
-        self.later(at, ClusterEvent::Inject(fault));
+        self.schedule(at, ClusterEvent::Inject(fault));
         Ok(())
     }
 
@@ -246,7 +246,7 @@ impl Cluster {
             ClusterFault::LoseMessages { node, up, down } => {
                 if let Some((node, agent)) = self.agent(*node) {
                     agent.loses = Directions { up: *up, down: *down };
-                    self.later(Duration::from_millis(500), ClusterEvent::Reach(node));
+                    self.schedule(Duration::from_millis(500), ClusterEvent::Reach(node));
                 }
             }
             ClusterFault::DelayTraffic { node, length } => {
@@ -260,7 +260,7 @@ impl Cluster {
                 let manager = self.manager(*manager);
                 if let Some((node, agent)) = self.agent(*node) {
                     agent.cut_from = Some(manager);
-                    self.later(*length, ClusterEvent::Reach(node));
+                    self.schedule(*length, ClusterEvent::Reach(node));
                 }
             }
         }
@@ -268,22 +268,22 @@ impl Cluster {
 
     fn isolate(&mut self, manager: usize, length: Duration) {
         let member = &mut self.managers[manager];
-        member.side = manager + 1;
+        member.partition = manager + 1;
         // This cancels a crashed manager's pending restart, which would end the partition.
         if !member.up {
-            member.life += 1;
+            member.incarnation += 1;
         }
 
-        let life = member.life;
-        self.later(length, ClusterEvent::Restore { manager, life });
+        let incarnation = member.incarnation;
+        self.schedule(length, ClusterEvent::Restore { manager, incarnation });
         self.check_majorities();
     }
 
     fn lose_node(&mut self, nth: usize, power: bool, length: Option<Duration>) {
         let Some((node, _)) = self.agent(nth) else { return };
-        self.lose(node, power);
+        self.cut_off_node(node, power);
         if let Some(length) = length {
-            self.later(length, ClusterEvent::Return(node));
+            self.schedule(length, ClusterEvent::Return(node));
         }
     }
 
@@ -291,16 +291,16 @@ impl Cluster {
         if self.managers[manager].up {
             self.crash(manager, torn);
         }
-        let life = self.managers[manager].life;
-        self.later(back, ClusterEvent::Restore { manager, life });
+        let incarnation = self.managers[manager].incarnation;
+        self.schedule(back, ClusterEvent::Restore { manager, incarnation });
         self.check_majorities();
     }
 
     /// Schedules leaders that have lost quorum to notice it.
     fn check_majorities(&mut self) {
         for manager in 0..self.managers.len() {
-            if self.managers[manager].lead.is_some() && !self.is_heard(manager) {
-                self.lose_touch(manager);
+            if self.managers[manager].lead.is_some() && !self.has_quorum(manager) {
+                self.schedule_step_down(manager);
             }
         }
     }
@@ -315,12 +315,12 @@ impl Cluster {
 
         for DelayedFault { fault, .. } in due {
             let wait = self.rng.span(0, 40);
-            self.later(wait, ClusterEvent::Inject(fault));
+            self.schedule(wait, ClusterEvent::Inject(fault));
         }
     }
 
     /// Restores the connections of a node to all managers.
-    pub(super) fn reach_again(&mut self, node: NodeId) {
+    pub(super) fn restore_connections(&mut self, node: NodeId) {
         if let Some(agent) = self.agents.get_mut(&node) {
             agent.cut_from = None;
             agent.loses = Directions::default();
@@ -361,8 +361,8 @@ impl Cluster {
         for manager in 0..self.managers.len() {
             let member = &mut self.managers[manager];
             member.stalled_until = 0;
-            let life = member.life;
-            self.later(Duration::ZERO, ClusterEvent::Restore { manager, life });
+            let incarnation = member.incarnation;
+            self.schedule(Duration::ZERO, ClusterEvent::Restore { manager, incarnation });
         }
         self.mend_nodes();
     }
@@ -371,8 +371,8 @@ impl Cluster {
     pub fn mend_nodes(&mut self) {
         let nodes: Vec<_> = self.agents.keys().copied().collect();
         for node in nodes {
-            self.later(Duration::ZERO, ClusterEvent::Reach(node));
-            self.later(Duration::ZERO, ClusterEvent::Return(node));
+            self.schedule(Duration::ZERO, ClusterEvent::Reach(node));
+            self.schedule(Duration::ZERO, ClusterEvent::Return(node));
         }
     }
 }

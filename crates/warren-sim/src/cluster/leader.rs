@@ -3,7 +3,7 @@
 
 use super::entry::Origin;
 use super::message::{ToAgent, ToLeader};
-use super::status_batch::{GATHER, PendingAck, ProposedBatch, StatusBatch};
+use super::status_batch::{BATCH_WINDOW, PendingAck, ProposedBatch, StatusBatch};
 use super::{Cluster, ClusterEvent};
 use crate::world::TermStart;
 use crate::world::resolver::Answers;
@@ -72,7 +72,7 @@ pub(super) struct Leader {
     plan_at: Option<u64>,
     /// Since when a round of planning is due.
     due_since: Option<u64>,
-    pub(super) gathered: StatusBatch,
+    pub(super) pending_batch: StatusBatch,
     pub(super) writing: Option<ProposedBatch>,
     /// Whether the leader is calling hooks.
     is_calling_hooks: bool,
@@ -122,7 +122,7 @@ impl Cluster {
             not_before: 0,
             plan_at: None,
             due_since: None,
-            gathered: StatusBatch::default(),
+            pending_batch: StatusBatch::default(),
             writing: None,
             is_calling_hooks: false,
             probes_at: 0,
@@ -131,13 +131,13 @@ impl Cluster {
             last: None,
         });
 
-        self.asked.clear();
-        self.later(WARM_UP, ClusterEvent::Warm { manager, term });
-        self.follow(manager);
+        self.history_requested.clear();
+        self.schedule(WARM_UP, ClusterEvent::Warm { manager, term });
+        self.sync_assignments(manager);
     }
 
     /// Reacts to new reports or applied entries: sends new traffic views and schedules a round of planning.
-    pub(super) fn settle(&mut self, manager: usize, applied: bool) {
+    pub(super) fn publish_changes(&mut self, manager: usize, applied: bool) {
         let time = self.time_of(manager);
         let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
@@ -165,7 +165,7 @@ impl Cluster {
             let answers = Arc::clone(&leader.answers);
             let nodes: Vec<_> = leader.sessions.keys().copied().collect();
             for node in nodes {
-                self.tell(manager, node, ToAgent::View(Arc::clone(&answers)));
+                self.send_to_agent(manager, node, ToAgent::View(Arc::clone(&answers)));
             }
         }
 
@@ -175,7 +175,7 @@ impl Cluster {
     }
 
     /// Sends agents their changed assignments after the manager has applied new entries.
-    pub(super) fn follow(&mut self, manager: usize) {
+    pub(super) fn sync_assignments(&mut self, manager: usize) {
         let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
 
@@ -200,13 +200,13 @@ impl Cluster {
             }
         }
         for (node, change) in changes {
-            self.tell(manager, node, change);
+            self.send_to_agent(manager, node, change);
         }
 
         if starts_hooks {
-            self.later(RETRY_DELAY, ClusterEvent::Hooks(manager));
+            self.schedule(RETRY_DELAY, ClusterEvent::Hooks(manager));
         }
-        self.settle(manager, true);
+        self.publish_changes(manager, true);
         self.plan_soon(manager, 0);
         self.count_soon();
     }
@@ -232,14 +232,14 @@ impl Cluster {
         let was_down = state.node(node).is_some_and(|node| !node.up);
         let differs = has_changed(state, node, held);
 
-        self.tell(manager, node, ToAgent::Welcome);
+        self.send_to_agent(manager, node, ToAgent::Welcome);
         if differs {
             self.send_full_assignments(manager, node, was_down);
         }
         if let Some(answers) = answers {
-            self.tell(manager, node, ToAgent::View(answers));
+            self.send_to_agent(manager, node, ToAgent::View(answers));
         }
-        self.settle(manager, false);
+        self.publish_changes(manager, false);
         true
     }
 
@@ -261,11 +261,17 @@ impl Cluster {
             (false, 0) => None,
             (false, unwanted) => u32::try_from(unwanted + stop_limit(assignments.len())).ok(),
         };
-        self.tell(manager, node, ToAgent::Full { at, assignments, allowed });
+        self.send_to_agent(manager, node, ToAgent::Full { at, assignments, allowed });
     }
 
     /// Handles a message from an agent.
-    pub(super) fn hear(&mut self, manager: usize, node: NodeId, id: u64, message: ToLeader) {
+    pub(super) fn handle_agent_message(
+        &mut self,
+        manager: usize,
+        node: NodeId,
+        id: u64,
+        message: ToLeader,
+    ) {
         let time = self.time_of(manager);
         let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
@@ -285,7 +291,7 @@ impl Cluster {
             ToLeader::Probed { suspect, requested_at, reached } => {
                 leader.observer.probed(suspect, (node, requested_at), reached);
             }
-            ToLeader::Beat { at, assignments, epoch, sent } => {
+            ToLeader::Heartbeat { at, assignments, epoch, sent } => {
                 leader.observer.acked(node, epoch, time);
                 let late = now >= session.sent + RESYNC_AFTER_MS;
                 let differs = session.assignments != assignments && (at == session.at || late);
@@ -293,7 +299,7 @@ impl Cluster {
                 if differs {
                     self.send_full_assignments(manager, node, false);
                 }
-                self.tell(manager, node, ToAgent::BeatAck { sent, epoch });
+                self.send_to_agent(manager, node, ToAgent::HeartbeatAck { sent, epoch });
             }
             ToLeader::Status { seq, tasks } => {
                 let newest = leader.newest.entry(node).or_default();
@@ -301,17 +307,17 @@ impl Cluster {
                     *newest = seq;
                     for report in tasks {
                         if leader.observer.report(state, node, &report, time) {
-                            leader.gathered.add(state, node, report);
+                            leader.pending_batch.add(state, node, report);
                         }
                     }
                 }
-                leader.gathered.acks.push(PendingAck { node, session: id, seq });
-                self.later(GATHER, ClusterEvent::Flush(manager));
+                leader.pending_batch.acks.push(PendingAck { node, session: id, seq });
+                self.schedule(BATCH_WINDOW, ClusterEvent::Flush(manager));
             }
         }
 
         self.probe(manager);
-        self.settle(manager, false);
+        self.publish_changes(manager, false);
     }
 
     /// Judges the new versions of rollouts by what proxies have counted.
@@ -319,7 +325,7 @@ impl Cluster {
         let time = self.time_of(manager);
         if let Some((state, leader)) = self.managers[manager].leading() {
             leader.observer.judge(state, time);
-            self.settle(manager, false);
+            self.publish_changes(manager, false);
         }
     }
 
@@ -328,7 +334,7 @@ impl Cluster {
         for manager in 0..self.managers.len() {
             if let Some(leader) = self.managers[manager].leader_mut() {
                 leader.close(node);
-                self.settle(manager, false);
+                self.publish_changes(manager, false);
             }
         }
     }
@@ -351,7 +357,7 @@ impl Cluster {
         }
         for request in requests {
             for peer in request.peers {
-                self.tell(
+                self.send_to_agent(
                     manager,
                     peer,
                     ToAgent::Probe { suspect: request.suspect, requested_at: time },
@@ -361,12 +367,12 @@ impl Cluster {
     }
 
     /// Starts the timeout of a proposer. Sometimes the proposer learns nothing although its entry was committed.
-    pub(super) fn wait_for(&mut self, manager: usize, index: u64) {
+    pub(super) fn start_propose_timeout(&mut self, manager: usize, index: u64) {
         let Some(term) = self.managers[manager].lead.as_ref().map(|lead| lead.term) else { return };
         let lost = self.lost_answers > 0;
         self.lost_answers = self.lost_answers.saturating_sub(1);
         let wait = if lost { self.rng.span(5, 60) } else { PROPOSE_TIMEOUT };
-        self.later(wait, ClusterEvent::Timeout { manager, term, index });
+        self.schedule(wait, ClusterEvent::Timeout { manager, term, index });
     }
 
     /// Handles the case that a proposer never learns whether its entry was committed.
@@ -381,15 +387,15 @@ impl Cluster {
         } else if let Some(ProposedBatch { mut batch, .. }) =
             leader.writing.take_if(|write| write.index == index)
         {
-            batch.edges.append(&mut leader.gathered.edges);
-            batch.acks.append(&mut leader.gathered.acks);
-            leader.gathered = batch;
-            self.later(RETRY_DELAY, ClusterEvent::Flush(manager));
+            batch.edges.append(&mut leader.pending_batch.edges);
+            batch.acks.append(&mut leader.pending_batch.acks);
+            leader.pending_batch = batch;
+            self.schedule(RETRY_DELAY, ClusterEvent::Flush(manager));
         }
     }
 
     /// Informs the proposer that its entry was applied.
-    pub(super) fn answered(
+    pub(super) fn notify_proposer(
         &mut self,
         manager: usize,
         index: u64,
@@ -401,7 +407,7 @@ impl Cluster {
             leader.writing.take_if(|write| write.index == index)
         {
             self.acknowledge(manager, batch.acks);
-            self.later(GATHER, ClusterEvent::Flush(manager));
+            self.schedule(BATCH_WINDOW, ClusterEvent::Flush(manager));
         } else if leader.planned == Some(index) {
             leader.planned = None;
             let refused = !answers.is_empty() && answers.iter().all(Result::is_err);
@@ -487,7 +493,7 @@ impl Cluster {
         if let Some(leader) = self.managers[manager].leader_mut() {
             leader.planned = Some(index);
         }
-        self.wait_for(manager, index);
+        self.start_propose_timeout(manager, index);
     }
 
     /// Calls the pending hooks, each at least once.
@@ -498,7 +504,7 @@ impl Cluster {
         if leader.is_calling_hooks {
             let command = Command::SettleHookCalls { results, said: BTreeMap::new() };
             let _at = self.propose(manager, Origin::Hooks, vec![command]);
-            self.later(Duration::from_secs(1), ClusterEvent::Hooks(manager));
+            self.schedule(Duration::from_secs(1), ClusterEvent::Hooks(manager));
         }
     }
 }

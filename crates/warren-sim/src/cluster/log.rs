@@ -57,9 +57,9 @@ pub(super) struct Leadership {
 pub(super) struct Manager {
     pub(super) up: bool,
     /// The network partition of the manager. A manager that is cut off has a number of its own.
-    pub(super) side: usize,
+    pub(super) partition: usize,
     /// The number of starts so far. Events from before a restart are ignored.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) state: State,
     pub(super) applied: u64,
     /// The last log index that the manager knows to be committed.
@@ -85,7 +85,7 @@ pub(super) struct Manager {
 pub(super) struct Append {
     from: usize,
     to: usize,
-    life: u64,
+    incarnation: u64,
     term: u64,
     previous: LogId,
     entries: Vec<Arc<LogEntry>>,
@@ -110,8 +110,8 @@ impl Manager {
         let first = state.applied().0;
         Self {
             up: true,
-            side: 0,
-            life: 0,
+            partition: 0,
+            incarnation: 0,
             snapshot: Snapshot { index: first, state: state.clone() },
             state,
             applied: first,
@@ -145,13 +145,13 @@ impl Manager {
         self.log.get(nth..).unwrap_or_default().to_vec()
     }
 
-    pub(super) fn cut_after(&mut self, index: u64) {
+    pub(super) fn truncate_after(&mut self, index: u64) {
         self.log.truncate(usize::try_from(index - self.first).unwrap_or(usize::MAX));
         self.synced = self.synced.min(index);
     }
 
     /// The last term and index of the log. A manager with an older log is not elected.
-    pub(super) fn age(&self) -> LogId {
+    pub(super) fn last_log_id(&self) -> LogId {
         LogId { term: self.term_at(self.last()), index: self.last() }
     }
 
@@ -169,7 +169,7 @@ impl Manager {
     /// Jumps to the leader's state at `index`. A simulated log is never compacted, so it's filled from `committed`.
     fn install_snapshot(&mut self, index: u64, state: State, committed: &[Arc<LogEntry>]) {
         self.log = committed.to_vec();
-        self.cut_after(index);
+        self.truncate_after(index);
         self.synced = index;
 
         self.state = state;
@@ -188,7 +188,7 @@ impl Manager {
             }
 
             if self.last() >= index {
-                self.cut_after(index - 1);
+                self.truncate_after(index - 1);
             }
             self.log.push(entry);
         }
@@ -250,11 +250,11 @@ impl Cluster {
     fn write(&mut self, manager: usize) {
         let member = &self.managers[manager];
         let stall = member.stalled_until.saturating_sub(self.world.now);
-        let life = member.life;
+        let incarnation = member.incarnation;
         let upto = member.last();
         let term = member.term_at(member.last());
         let wait = Duration::from_millis(stall) + self.rng.span(1, 8);
-        self.later(wait, ClusterEvent::Synced { manager, life, upto, term });
+        self.schedule(wait, ClusterEvent::Synced { manager, incarnation, upto, term });
     }
 
     pub(super) fn send_log(&mut self, from: usize, to: usize) {
@@ -267,7 +267,7 @@ impl Cluster {
         {
             lead.resending = true;
             let term = lead.term;
-            self.later(RESEND_AFTER, ClusterEvent::Resend { manager: from, term });
+            self.schedule(RESEND_AFTER, ClusterEvent::Resend { manager: from, term });
         }
 
         let wait = self.rng.span(1, 12);
@@ -281,7 +281,7 @@ impl Cluster {
         let append = Append {
             from,
             to,
-            life: self.managers[to].life,
+            incarnation: self.managers[to].incarnation,
             term: lead.term,
             previous: LogId { term: leader.term_at(previous), index: previous },
             entries: leader.after(previous),
@@ -289,13 +289,13 @@ impl Cluster {
             snapshot: needs_snapshot.then(|| Box::new(leader.state.clone())),
         };
 
-        if !lost && self.reach(from, to) {
-            self.later(wait, ClusterEvent::Append(Box::new(append)));
+        if !lost && self.are_connected(from, to) {
+            self.schedule(wait, ClusterEvent::Append(Box::new(append)));
         }
     }
 
     /// Retransmits entries to managers that are behind.
-    pub(super) fn send_again(&mut self, manager: usize, term: u64) {
+    pub(super) fn retransmit(&mut self, manager: usize, term: u64) {
         let all = self.managers.len();
         let member = &mut self.managers[manager];
         let caught_up = Progress { match_index: member.last(), commit_index: member.commit_index };
@@ -304,7 +304,7 @@ impl Cluster {
 
         let matched = lead.matched.clone();
         for to in (0..all).filter(|to| *to != manager) {
-            if matched[to] != caught_up && self.reach(manager, to) {
+            if matched[to] != caught_up && self.are_connected(manager, to) {
                 self.send_log(manager, to);
             }
         }
@@ -312,7 +312,7 @@ impl Cluster {
 
     pub(super) fn append(&mut self, append: Append) {
         let Append { from, to, term, previous, .. } = append;
-        if !self.reach(from, to) || self.managers[to].life != append.life {
+        if !self.are_connected(from, to) || self.managers[to].incarnation != append.incarnation {
             return;
         }
         if term < self.managers[to].term {
@@ -354,14 +354,15 @@ impl Cluster {
         let Manager { follows: to, term, commit_index, .. } = *member;
         let response = Matched { from: manager, to, term, upto, commit_index, matches };
         let wait = self.rng.span(1, 12);
-        if !self.rng.one_in(40) && self.reach(manager, to) {
-            self.later(wait, ClusterEvent::Matched(response));
+        if !self.rng.one_in(40) && self.are_connected(manager, to) {
+            self.schedule(wait, ClusterEvent::Matched(response));
         }
     }
 
-    pub(super) fn synced(&mut self, manager: usize, life: u64, upto: u64, term: u64) {
+    pub(super) fn synced(&mut self, manager: usize, incarnation: u64, upto: u64, term: u64) {
         let member = &mut self.managers[manager];
-        if member.life != life || member.last() < upto || member.term_at(upto) != term {
+        if member.incarnation != incarnation || member.last() < upto || member.term_at(upto) != term
+        {
             return;
         }
         member.synced = member.synced.max(upto);
@@ -420,7 +421,7 @@ impl Cluster {
                 let member = &mut self.managers[manager];
                 member.applied = entry.index;
                 member.state = self.world.state.clone();
-                self.answered(manager, entry.index, &results);
+                self.notify_proposer(manager, entry.index, &results);
             }
         }
 
@@ -441,15 +442,15 @@ impl Cluster {
             member.applied = entry.index;
             let results: Vec<_> = entry.split().map(|entry| member.state.apply(entry)).collect();
             self.check_applied(manager, &entry);
-            self.answered(manager, entry.index, &results);
+            self.notify_proposer(manager, entry.index, &results);
         }
-        self.follow(manager);
+        self.sync_assignments(manager);
 
         let member = &self.managers[manager];
         let is_caught_up = member.lead.as_ref().is_some_and(|lead| {
             lead.leader.is_none() && member.applied >= lead.fence && lead.term == member.term
         });
-        if is_caught_up && self.is_heard(manager) {
+        if is_caught_up && self.has_quorum(manager) {
             self.take_over(manager);
         }
     }

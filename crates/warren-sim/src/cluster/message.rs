@@ -31,7 +31,7 @@ pub(super) enum ToAgent {
     View(Arc<Answers>),
     StatusAck(u64),
     /// The acknowledgement of the heartbeat that was sent at `sent`. `epoch` is the leader's traffic epoch.
-    BeatAck {
+    HeartbeatAck {
         sent: u64,
         epoch: u64,
     },
@@ -50,7 +50,7 @@ pub(super) enum ToLeader {
         seq: u64,
         tasks: Vec<(TaskId, TaskStatus)>,
     },
-    Beat {
+    Heartbeat {
         at: u64,
         assignments: Arc<Assignments>,
         epoch: u64,

@@ -64,12 +64,12 @@ const PLANNING_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 enum ClusterEvent {
     Append(Box<Append>),
-    Synced { manager: usize, life: u64, upto: u64, term: u64 },
+    Synced { manager: usize, incarnation: u64, upto: u64, term: u64 },
     Matched(Matched),
     Resend { manager: usize, term: u64 },
     Elect,
     StepDown { manager: usize, term: u64 },
-    Restore { manager: usize, life: u64 },
+    Restore { manager: usize, incarnation: u64 },
     Warm { manager: usize, term: u64 },
     Plan { manager: usize, term: u64, at: u64 },
     Flush(usize),
@@ -81,9 +81,9 @@ enum ClusterEvent {
     Silent(NodeId, u64),
     Up { node: NodeId, id: u64, manager: usize, message: ToLeader },
     Down { node: NodeId, id: u64, manager: usize, message: ToAgent },
-    Beat(NodeId, u64),
+    Heartbeat(NodeId, u64),
     Report(NodeId),
-    ReportAgain(NodeId, u64),
+    ResendReports(NodeId, u64),
     Return(NodeId),
     Reach(NodeId),
     Inject(ClusterFault),
@@ -104,7 +104,7 @@ pub struct Cluster {
     /// The current leader.
     current_leader: Option<LeaderId>,
     /// Which of the leader's observations the checks last saw.
-    heard: Option<ObservedVersion>,
+    observed_version: Option<ObservedVersion>,
     /// The leader's last report on what unfinished changes wait for.
     report: Report,
     /// The response to the client's last committed command.
@@ -119,7 +119,7 @@ pub struct Cluster {
     /// Whether proxies count requests.
     is_counting: bool,
     /// The services for which the leader has asked proxies for their history.
-    asked: BTreeSet<(ServiceName, ClusterTime)>,
+    history_requested: BTreeSet<(ServiceName, ClusterTime)>,
     /// Whether the last event was only a heartbeat. The checks do not look at those, because there are so many.
     was_heartbeat: bool,
     rng: SplitMix,
@@ -158,10 +158,10 @@ impl ClusterEvent {
     fn is_heartbeat(&self) -> bool {
         matches!(
             self,
-            Self::Beat(..)
+            Self::Heartbeat(..)
                 | Self::Silent(..)
-                | Self::Up { message: ToLeader::Beat { .. }, .. }
-                | Self::Down { message: ToAgent::BeatAck { .. }, .. }
+                | Self::Up { message: ToLeader::Heartbeat { .. }, .. }
+                | Self::Down { message: ToAgent::HeartbeatAck { .. }, .. }
         )
     }
 }
@@ -186,7 +186,7 @@ impl Cluster {
             terms: BTreeMap::new(),
             term: 0,
             current_leader: None,
-            heard: None,
+            observed_version: None,
             report: Report::default(),
             answer: None,
             plans: 0,
@@ -194,13 +194,13 @@ impl Cluster {
             triggers: Vec::new(),
             queue: Queue::default(),
             is_counting: false,
-            asked: BTreeSet::new(),
+            history_requested: BTreeSet::new(),
             was_heartbeat: false,
             rng: SplitMix::new(seed ^ 0xf1ee7),
             world,
         };
 
-        cluster.later(Duration::ZERO, ClusterEvent::Elect);
+        cluster.schedule(Duration::ZERO, ClusterEvent::Elect);
         for node in cluster.agents.keys() {
             cluster.queue.add(20, ClusterEvent::Dial(*node));
         }
@@ -325,12 +325,12 @@ impl Cluster {
     fn retry_later(&mut self, command: Command, tries: u32) {
         if tries < TRIES_MAX {
             let retry = ClusterEvent::Request { command: Box::new(command), tries: tries + 1 };
-            self.later(RETRY_DELAY, retry);
+            self.schedule(RETRY_DELAY, retry);
         }
     }
 
     /// Clients that waited for this leader get no response, and retry.
-    fn unanswered(&mut self, leader: Leader) {
+    fn retry_pending_requests(&mut self, leader: Leader) {
         for request in leader.requests.into_values() {
             self.retry_later(request.command, request.tries);
         }
@@ -459,26 +459,26 @@ impl Cluster {
         }
     }
 
-    fn later(&mut self, span: Duration, event: ClusterEvent) {
+    fn schedule(&mut self, span: Duration, event: ClusterEvent) {
         self.queue.add(self.world.now + millis(span), event);
     }
 
     fn handle(&mut self, event: ClusterEvent) {
         match event {
             ClusterEvent::Append(append) => self.append(*append),
-            ClusterEvent::Synced { manager, life, upto, term } => {
-                self.synced(manager, life, upto, term);
+            ClusterEvent::Synced { manager, incarnation, upto, term } => {
+                self.synced(manager, incarnation, upto, term);
             }
             ClusterEvent::Matched(answer) => self.matched(answer),
-            ClusterEvent::Resend { manager, term } => self.send_again(manager, term),
+            ClusterEvent::Resend { manager, term } => self.retransmit(manager, term),
             ClusterEvent::Elect => self.elect(),
             ClusterEvent::StepDown { manager, term } => self.check_majority(manager, term),
-            ClusterEvent::Restore { manager, life } => self.restore(manager, life),
+            ClusterEvent::Restore { manager, incarnation } => self.restore(manager, incarnation),
 
             ClusterEvent::Warm { manager, term } => {
                 let lead = self.managers[manager].lead.as_ref();
                 if lead.is_some_and(|lead| lead.term == term) {
-                    self.settle(manager, false);
+                    self.publish_changes(manager, false);
                 }
             }
             ClusterEvent::Plan { manager, term, at } => self.plan(manager, term, at),
@@ -491,17 +491,17 @@ impl Cluster {
             ClusterEvent::Attach { node, id, manager } => self.attach(node, id, manager),
             ClusterEvent::Silent(node, id) => self.check_link(node, id),
             ClusterEvent::Up { node, id, manager, message } => {
-                self.arrives_up(node, id, manager, message);
+                self.deliver_to_leader(node, id, manager, message);
             }
             ClusterEvent::Down { node, id, manager, message } => {
-                self.arrives_down(node, id, manager, message);
+                self.deliver_to_agent(node, id, manager, message);
             }
-            ClusterEvent::Beat(node, id) => self.beat(node, id, true),
+            ClusterEvent::Heartbeat(node, id) => self.send_heartbeat(node, id, true),
             ClusterEvent::Report(node) => self.report_tasks(node),
-            ClusterEvent::ReportAgain(node, id) => self.report_again(node, id),
+            ClusterEvent::ResendReports(node, id) => self.resend_reports(node, id),
 
-            ClusterEvent::Return(node) => self.come_back(node),
-            ClusterEvent::Reach(node) => self.reach_again(node),
+            ClusterEvent::Return(node) => self.restore_node(node),
+            ClusterEvent::Reach(node) => self.restore_connections(node),
             ClusterEvent::Inject(fault) => self.inject(&fault),
             ClusterEvent::Cell => self.end_cell(),
         }
@@ -519,9 +519,9 @@ impl Cluster {
         if let Some(memory) = memory {
             let heard =
                 current_leader.map(|leader| ObservedVersion { leader, changes: memory.changes });
-            if self.heard != heard {
+            if self.observed_version != heard {
                 self.world.leader.observed = memory.observed().clone();
-                self.heard = heard;
+                self.observed_version = heard;
             }
             self.world.leader.since = memory.since;
         }

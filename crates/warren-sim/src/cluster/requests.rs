@@ -42,7 +42,7 @@ impl Cluster {
         let is_needed = self.world.requests.are_remembered || self.has_analysis();
         if is_needed && !self.is_counting {
             self.is_counting = true;
-            self.later(CELL, ClusterEvent::Cell);
+            self.schedule(CELL, ClusterEvent::Cell);
         }
     }
 
@@ -74,12 +74,12 @@ impl Cluster {
         }
         let mut new = Vec::new();
         if self.world.requests.are_remembered {
-            new.extend(analysed.difference(&self.asked).map(|(name, _)| name.clone()));
+            new.extend(analysed.difference(&self.history_requested).map(|(name, _)| name.clone()));
         }
 
         if self.world.now % millis(READ_EVERY) < millis(CELL) {
             for (node, read) in self.world.read_metrics() {
-                self.send_up(node, ToLeader::Metrics(read));
+                self.send_to_leader(node, ToLeader::Metrics(read));
             }
         }
 
@@ -87,16 +87,16 @@ impl Cluster {
         for node in nodes {
             for service in &new {
                 let history = self.world.history(node, service).cloned().unwrap_or_default();
-                self.send_up(node, ToLeader::History(service.clone(), Box::new(history)));
+                self.send_to_leader(node, ToLeader::History(service.clone(), Box::new(history)));
             }
             for counts in self.world.count_requests(node) {
                 if !self.world.requests.are_lost {
-                    self.send_up(node, ToLeader::Counts(counts));
+                    self.send_to_leader(node, ToLeader::Counts(counts));
                 }
             }
         }
 
-        self.asked = analysed;
+        self.history_requested = analysed;
         self.count_soon();
     }
 }

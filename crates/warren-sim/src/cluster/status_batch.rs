@@ -12,7 +12,7 @@ use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::task::TaskPhase;
 
 /// How long task changes are collected.
-pub(super) const GATHER: Duration = Duration::from_millis(50);
+pub(super) const BATCH_WINDOW: Duration = Duration::from_millis(50);
 
 /// Task changes that must be written to the log, and the agents to inform afterwards.
 #[derive(Clone, Debug, Default)]
@@ -54,7 +54,7 @@ impl Cluster {
         if leader.writing.is_some() {
             return;
         }
-        let batch = std::mem::take(&mut leader.gathered);
+        let batch = std::mem::take(&mut leader.pending_batch);
         if batch.edges.is_empty() {
             return self.acknowledge(manager, batch.acks);
         }
@@ -70,14 +70,14 @@ impl Cluster {
         if let Some(leader) = self.managers[manager].leader_mut() {
             leader.writing = Some(ProposedBatch { index, batch });
         }
-        self.wait_for(manager, index);
+        self.start_propose_timeout(manager, index);
     }
 
     pub(super) fn acknowledge(&mut self, manager: usize, acks: Vec<PendingAck>) {
         for PendingAck { node, session: id, seq } in acks {
             let sessions = self.managers[manager].leader().map(|leader| &leader.sessions);
             if sessions.and_then(|all| all.get(&node)).is_some_and(|session| session.id == id) {
-                self.tell(manager, node, ToAgent::StatusAck(seq));
+                self.send_to_agent(manager, node, ToAgent::StatusAck(seq));
             }
         }
     }

@@ -171,7 +171,7 @@ impl World {
     }
 
     fn change_later(&mut self, task: TaskId, wait: Duration, change: Change) {
-        let number = self.later(wait, NodeEvent::Change(task, change));
+        let number = self.schedule(wait, NodeEvent::Change(task, change));
         if let Some(container) = self.containers.get_mut(&task) {
             container.next = number;
         }

@@ -256,7 +256,7 @@ impl World {
     }
 
     /// Schedules an event. Returns its number.
-    fn later(&mut self, span: Duration, event: NodeEvent) -> u64 {
+    fn schedule(&mut self, span: Duration, event: NodeEvent) -> u64 {
         self.queue.add(self.now + millis(span), event)
     }
 
