@@ -162,66 +162,74 @@ impl FromStr for Fault {
             Some((at, "")) => (Some(at), None),
             Some((at, length)) => (Some(at), Some(span(length)?)),
         };
-        let moment = || at.map_or(Ok(Duration::ZERO), span);
+
+        let start = || at.map_or(Ok(Duration::ZERO), span);
         let node = || -> Result<_, String> {
-            Ok(Disturbance { node: subject.map(str::to_owned), at: moment()?, length })
+            Ok(Disturbance { node: subject.map(str::to_owned), at: start()?, length })
         };
         match kind {
             "node-loss" => Ok(Self::NodeLoss(node()?)),
             "partition" => Ok(Self::Partition(node()?)),
-            "leader-change" => Ok(Self::LeaderChange { at: moment()? }),
+            "leader-change" => Ok(Self::LeaderChange { at: start()? }),
             "quorum-loss" => {
-                Ok(Self::QuorumLoss { at: moment()?, length: length.unwrap_or(QUORUM_LOSS) })
+                Ok(Self::QuorumLoss { at: start()?, length: length.unwrap_or(QUORUM_LOSS) })
             }
             "clock-jump" => {
-                Ok(Self::ClockJump { at: moment()?, length: length.unwrap_or(QUORUM_LOSS) })
+                Ok(Self::ClockJump { at: start()?, length: length.unwrap_or(QUORUM_LOSS) })
             }
             "hook-fails" => Ok(Self::HookFails { url: subject.unwrap_or_default().to_owned() }),
-            "errors" | "404" | "latency" | "jit" | "cache" => answer(text),
-            "metric" => metric(text),
-            kind => behave(text, kind, subject, at),
+            "errors" | "404" | "latency" | "jit" | "cache" => parse_answering(text),
+            "metric" => parse_metric(text),
+            kind => parse_behaviour(text, kind, subject, at),
         }
     }
 }
 
 /// Parses `KIND:REVISION[:PATH]=VALUE`.
-fn answer(text: &str) -> Result<Fault, String> {
+fn parse_answering(text: &str) -> Result<Fault, String> {
     let parse = || {
         let (fault, value) = text.rsplit_once('=')?;
         let mut parts = fault.splitn(3, ':');
-        let (kind, revision, path) = (parts.next()?, parts.next()?.parse().ok()?, parts.next());
+        let kind = parts.next()?;
+        let revision = parts.next()?.parse().ok()?;
+        let path = parts.next();
+
         let share = || value.strip_suffix('%')?.parse().ok();
         let times = |text: &str| text.strip_prefix('x')?.parse().ok().filter(|times| *times > 0);
-        let at_first =
-            || value.split_once('/').and_then(|(by, time)| times(by).zip(span(time).ok()));
+        let warm_up = || {
+            let (factor, length) = value.split_once('/')?;
+            Some((times(factor)?, span(length).ok()?))
+        };
+
         let how = match kind {
             "errors" => Answering::Fail(share()?),
             "404" => Answering::Reject(share()?),
             "latency" => Answering::Slow(times(value)?),
-            "jit" => at_first().map(|(times, time)| Answering::Jit(times, time))?,
-            _ => at_first().map(|(times, time)| Answering::Cache(times, time))?,
+            "jit" => warm_up().map(|(times, time)| Answering::Jit(times, time))?,
+            _ => warm_up().map(|(times, time)| Answering::Cache(times, time))?,
         };
         Some(Fault::Answer { revision, path: path.map(str::to_owned), how })
     };
+
     parse().ok_or_else(|| {
         format!("{text:?}: write it as in errors:v2=50%, latency:v2=x3 or jit:v2=x10/60s")
     })
 }
 
 /// Parses `metric:REVISION:NAME=VALUE`, or `none` for the value.
-fn metric(text: &str) -> Result<Fault, String> {
-    let refuse = || format!("{text:?}: write it as in metric:v2:queue_depth=500");
-    let (metric, value) = text.split_once('=').ok_or_else(refuse)?;
-    let (_, metric) = metric.split_once(':').ok_or_else(refuse)?;
-    let (revision, name) = metric.split_once(':').ok_or_else(refuse)?;
+fn parse_metric(text: &str) -> Result<Fault, String> {
+    let invalid = || format!("{text:?}: write it as in metric:v2:queue_depth=500");
+    let (metric, value) = text.split_once('=').ok_or_else(invalid)?;
+    let (_, metric) = metric.split_once(':').ok_or_else(invalid)?;
+    let (revision, name) = metric.split_once(':').ok_or_else(invalid)?;
     Ok(Fault::Metric {
-        revision: revision.parse().map_err(|_| refuse())?,
-        name: name.parse().map_err(|_| refuse())?,
-        value: (value != "none").then(|| value.parse()).transpose()?,
+        revision: revision.parse().map_err(|_| invalid())?,
+        name: name.parse().map_err(|_| invalid())?,
+        value: if value == "none" { None } else { Some(value.parse()?) },
     })
 }
 
-fn behave(
+fn parse_behaviour(
     text: &str,
     kind: &str,
     subject: Option<&str>,
@@ -234,6 +242,7 @@ fn behave(
         Some(Ok(_) | Err(_)) => return Err(format!("{text:?}: write a share as in crash:v2@50%")),
         None => (100, at.map(span).transpose()?),
     };
+
     let how = match kind {
         "healthy" => Behaviour::Healthy,
         "crash" => Behaviour::Crash { after: at.unwrap_or(Duration::from_secs(1)) },
@@ -249,6 +258,7 @@ fn behave(
             ));
         }
     };
+
     let revision = revision.ok_or_else(|| format!("{text:?}: name a revision, as in {kind}:v2"))?;
     Ok(Fault::Behave { revision, how, percent })
 }
@@ -256,8 +266,8 @@ fn behave(
 /// Parses a duration: `250ms`, `40s`, `5m`, `1h`, `1m30s`.
 pub(crate) fn span(text: &str) -> Result<Duration, String> {
     // No simulation lasts longer.
-    const MOST: Duration = Duration::from_secs(30 * 24 * 3600);
-    let parsed = humantime::parse_duration(text).ok().filter(|time| *time <= MOST);
+    const DURATION_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+    let parsed = humantime::parse_duration(text).ok().filter(|time| *time <= DURATION_MAX);
     parsed.ok_or_else(|| {
         format!(
             "{text:?} is not a duration of up to 30 days: write it as in 250ms, 40s, 5m, 1m30s, 1h"

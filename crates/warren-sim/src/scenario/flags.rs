@@ -9,11 +9,11 @@ use warren_core::spec::{
 use super::span;
 
 /// The flags without a value.
-const ALONE: [&str; 4] = ["analyze", "careful", "gradual", "full"];
+const SWITCHES: [&str; 4] = ["analyze", "careful", "gradual", "full"];
 
 /// The arguments and flags after the command's name.
 pub(super) struct Flags<'a> {
-    pub(super) words: Vec<&'a str>,
+    pub(super) args: Vec<&'a str>,
     flags: Vec<(&'a str, &'a str)>,
 }
 
@@ -32,12 +32,12 @@ pub(super) fn split(line: &str) -> Vec<String> {
 
 impl<'a> Flags<'a> {
     pub(super) fn read(words: &[&'a str]) -> Result<Self, String> {
-        let mut read = Self { words: Vec::new(), flags: Vec::new() };
+        let mut read = Self { args: Vec::new(), flags: Vec::new() };
         let mut rest = words.iter();
         while let Some(word) = rest.next() {
             match word.strip_prefix("--") {
-                None => read.words.push(word),
-                Some(flag) if ALONE.contains(&flag) => read.flags.push((flag, "")),
+                None => read.args.push(word),
+                Some(flag) if SWITCHES.contains(&flag) => read.flags.push((flag, "")),
                 Some(flag) => {
                     let value = rest.next().ok_or_else(|| format!("--{flag} needs a value"))?;
                     read.flags.push((flag, value));
@@ -47,12 +47,12 @@ impl<'a> Flags<'a> {
         Ok(read)
     }
 
-    pub(super) fn word(&self, at: usize) -> Result<&'a str, String> {
-        self.words.get(at).copied().ok_or_else(|| "an argument is missing".to_owned())
+    pub(super) fn arg(&self, at: usize) -> Result<&'a str, String> {
+        self.args.get(at).copied().ok_or_else(|| "an argument is missing".to_owned())
     }
 
     pub(super) fn number<N: FromStr>(&self, at: usize) -> Result<N, String> {
-        number(self.word(at)?)
+        number(self.arg(at)?)
     }
 
     pub(super) fn has(&self, flag: &str) -> bool {
@@ -69,7 +69,7 @@ impl<'a> Flags<'a> {
     }
 
     /// Applies the flags to a specification, the profile first.
-    pub(super) fn change(&self, spec: &mut ServiceSpec) -> Result<(), String> {
+    pub(super) fn apply(&self, spec: &mut ServiceSpec) -> Result<(), String> {
         if let Some(image) = self.value("image") {
             spec.template.image = Image::parse(image).map_err(|error| error.to_string())?;
         }
@@ -80,32 +80,39 @@ impl<'a> Flags<'a> {
         if let Some(attempts) = self.parsed("restart-attempts")? {
             spec.restart.attempts = attempts;
         }
-        if let Some(most) = self.parsed("max-per-node")? {
-            spec.placement.max_per_node = Some(most);
+        if let Some(max) = self.parsed("max-per-node")? {
+            spec.placement.max_per_node = Some(max);
         }
         if let Some(port) = self.value("publish") {
             spec.publish = vec![port.parse()?];
         }
+
         if let Some(name) = self.parsed("profile")? {
             spec.update = profile(name);
         }
         for (flag, value) in &self.flags {
-            change(&mut spec.update, flag, value)?;
+            apply_update_flag(&mut spec.update, flag, value)?;
         }
+
+        // These apply to the steps that the profile and the other flags have produced.
         if let Some(window) = self.value("canary-window").map(span).transpose()? {
             if spec.update.steps.is_empty() {
                 spec.update.steps = UpdateSettings::default_steps(window);
             }
-            spec.update.steps.iter_mut().for_each(|step| step.hold = window);
+            for step in &mut spec.update.steps {
+                step.hold = window;
+            }
         }
         if self.has("analyze") {
-            spec.update.steps.iter_mut().for_each(|step| step.analyze = StepAnalysis::On);
+            for step in &mut spec.update.steps {
+                step.analyze = StepAnalysis::On;
+            }
         }
         Ok(())
     }
 }
 
-fn change(update: &mut UpdateSettings, flag: &str, value: &str) -> Result<(), String> {
+fn apply_update_flag(update: &mut UpdateSettings, flag: &str, value: &str) -> Result<(), String> {
     match flag {
         "strategy" => update.strategy = value.parse()?,
         "canary-steps" => update.steps = value.split(',').map(step).collect::<Result<_, _>>()?,

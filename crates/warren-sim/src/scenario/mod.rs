@@ -29,10 +29,11 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_core::command::{Applied, Command, Rejection, RolloutAction};
-use warren_core::id::{LogIndex, NodeId, RevisionNumber};
+use warren_core::id::{LogIndex, NodeId, RevisionNumber, TaskId};
 use warren_core::objects::event::{Event, EventKind, TaskChange};
 use warren_core::objects::node::Availability;
 use warren_core::objects::service::{Actor, Service};
+use warren_core::objects::task::TaskPhase;
 use warren_core::rollout::{Back, Promotion};
 use warren_core::spec::{Image, RoleName, ServiceName, ServiceSpec};
 use warren_core::time::ClusterTime;
@@ -46,8 +47,12 @@ pub fn play(text: &str) -> String {
 /// Like [`play`], with a different seed.
 #[must_use]
 pub fn play_with_seed(text: &str, seed: u64) -> String {
-    let mut scenario =
-        Scenario { seed, cluster: Cluster::new(3, seed), told: LogIndex(0), by: String::new() };
+    let mut scenario = Scenario {
+        seed,
+        cluster: Cluster::new(3, seed),
+        printed_up_to: LogIndex(0),
+        by: String::new(),
+    };
     let mut out = String::new();
     for line in text.lines() {
         let Some(command) = line.strip_prefix("> ") else {
@@ -56,10 +61,12 @@ pub fn play_with_seed(text: &str, seed: u64) -> String {
             }
             continue;
         };
+
         let _written = writeln!(out, "> {command}");
-        let answer =
+        let output =
             scenario.perform(command).unwrap_or_else(|refusal| format!("error: {refusal}\n"));
-        out.push_str(&answer);
+        out.push_str(&output);
+
         if let Some(broken) = scenario.cluster.broken() {
             let _written = writeln!(out, "BROKEN: {broken}");
             break;
@@ -71,7 +78,7 @@ pub fn play_with_seed(text: &str, seed: u64) -> String {
 /// The seed of all scenarios, so that their output is always the same.
 const SEED: u64 = 1;
 /// The timeout of `wait`.
-const PATIENCE: Duration = Duration::from_secs(4 * 3_600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 /// How often `wait` checks the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -79,71 +86,65 @@ struct Scenario {
     seed: u64,
     cluster: Cluster,
     /// The last log entry whose events were printed.
-    told: LogIndex,
+    printed_up_to: LogIndex,
     by: String,
 }
 
-type Answer = Result<String, String>;
+type Output = Result<String, String>;
 
 impl Scenario {
-    fn perform(&mut self, line: &str) -> Answer {
+    fn perform(&mut self, line: &str) -> Output {
         let words = flags::split(line);
         let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
+
         "ann".clone_into(&mut self.by);
         if let ["as", who, ..] = words[..] {
             who.clone_into(&mut self.by);
             words.drain(..2);
         }
+
         let Some((verb, rest)) = words.split_first() else { return Ok(String::new()) };
         let flags = Flags::read(rest)?;
-        let answer = match *verb {
+        let output = match *verb {
             "cluster" | "advance" | "wait" | "kill" | "start" | "drain" | "activate" | "fault"
             | "turn" | "crash" | "fail" | "requests" | "remember" | "client" | "mute"
-            | "unmute" => self.world(verb, &flags)?,
+            | "unmute" => self.change_environment(verb, &flags)?,
             "now" => {
-                return Ok(format!(
-                    "{}\n",
-                    show::clock(ClusterTime::START.after(self.cluster.elapsed()))
-                ));
+                let now = ClusterTime::START.after(self.cluster.elapsed());
+                return Ok(format!("{}\n", show::clock(now)));
             }
-            "show" | "tasks" | "timeline" | "history" | "dns" => return self.look(verb, &flags),
+            "show" | "tasks" | "timeline" | "history" | "dns" => return self.inspect(verb, &flags),
             verb => self.request(verb, &flags)?,
         };
-        Ok(answer + &self.news())
+        Ok(output + &self.new_events())
     }
 
     /// Runs a command that changes the environment.
-    fn world(&mut self, verb: &str, flags: &Flags<'_>) -> Answer {
+    fn change_environment(&mut self, verb: &str, flags: &Flags<'_>) -> Output {
         match verb {
             "cluster" => {
                 let nodes: u32 = flags.number(0)?;
                 self.cluster = Cluster::new(nodes, self.seed);
-                self.told = self.cluster.state().applied();
+                self.printed_up_to = self.cluster.state().applied();
                 return Ok(format!("{nodes} nodes are up\n"));
             }
-            "advance" => self.cluster.advance(span(flags.word(0)?)?),
-            "wait" => self.wait(flags.word(0)?, &flags.words[1..].join(" "))?,
-            "kill" => self.cluster.disturb(&format!("node-loss:{}", flags.word(0)?).parse()?)?,
+            "advance" => self.cluster.advance(span(flags.arg(0)?)?),
+            "wait" => self.wait(flags.arg(0)?, &flags.args[1..].join(" "))?,
+            "kill" => self.cluster.disturb(&format!("node-loss:{}", flags.arg(0)?).parse()?)?,
             "start" => self.cluster.mend_nodes(),
             "requests" => self.cluster.set_requests(flags.number(0)?),
-            "client" => self.cluster.set_client(flags.word(0)?, flags.number(1)?),
+            "client" => self.cluster.set_client(flags.arg(0)?, flags.number(1)?),
             "mute" | "unmute" => self.cluster.lose_counts(verb == "mute"),
             "remember" => self.cluster.remember_requests(),
-            "drain" | "activate" => {
-                let node = self.node(flags.word(0)?)?;
-                let drain = verb == "drain";
-                let availability = if drain { Availability::Drain } else { Availability::Active };
-                let within = flags.value("within").map(span).transpose()?;
-                let by = self.by();
-                let command = Command::SetAvailability { node, availability, within, by };
-                self.cluster.request(command).map_err(|refusal| refusal.to_string())?;
-            }
+            "drain" => self.set_availability(Availability::Drain, flags)?,
+            "activate" => self.set_availability(Availability::Active, flags)?,
+
             "fault" => {
-                for fault in &flags.words {
+                for fault in &flags.args {
                     self.cluster.disturb(&fault.parse()?)?;
                 }
             }
-            "turn" => match flags.word(0)?.parse()? {
+            "turn" => match flags.arg(0)?.parse()? {
                 Fault::Behave { revision, how, .. } => self.cluster.turn_tasks(revision, how),
                 Fault::NodeLoss(_)
                 | Fault::Partition(_)
@@ -154,29 +155,44 @@ impl Scenario {
                 | Fault::Metric { .. }
                 | Fault::HookFails { .. } => return Err("write it as in turn crash:v2".to_owned()),
             },
+            "fail" => {
+                let task = self.task_in_slot(flags)?;
+                self.cluster.fail_requests(task, flags.number(2)?);
+            }
             _ => {
-                let service = self.service(flags.word(0)?)?;
-                let slot: u32 = flags.number(1)?;
-                let of = |task: &&Arc<warren_core::objects::task::Task>| {
-                    task.is_wanted() && task.slot.0 == slot
-                };
-                let task =
-                    self.cluster.state().tasks_of(service.id).filter(of).map(|task| task.id).last();
-                let task = task.ok_or("no task runs in that slot")?;
-                if verb == "fail" {
-                    self.cluster.fail_requests(task, flags.number(2)?);
-                } else {
-                    self.cluster.kill(task);
-                }
+                let task = self.task_in_slot(flags)?;
+                self.cluster.kill(task);
             }
         }
         Ok(String::new())
     }
 
+    fn set_availability(
+        &mut self,
+        availability: Availability,
+        flags: &Flags<'_>,
+    ) -> Result<(), String> {
+        let node = self.node(flags.arg(0)?)?;
+        let within = flags.value("within").map(span).transpose()?;
+        let command = Command::SetAvailability { node, availability, within, by: self.by() };
+        self.cluster.request(command).map_err(|refusal| refusal.to_string())?;
+        Ok(())
+    }
+
+    /// The task that the arguments `SERVICE SLOT` name.
+    fn task_in_slot(&self, flags: &Flags<'_>) -> Result<TaskId, String> {
+        let service = self.service(flags.arg(0)?)?;
+        let slot: u32 = flags.number(1)?;
+
+        let tasks = self.cluster.state().tasks_of(service.id);
+        let in_slot = tasks.filter(|task| task.is_wanted() && task.slot.0 == slot);
+        in_slot.map(|task| task.id).last().ok_or_else(|| "no task runs in that slot".to_owned())
+    }
+
     /// Advances virtual time until the service's rollout reaches a phase, an outcome, `step N` or a `verdict`, or until
     /// its new revision has `traffic` or `all traffic`.
     fn wait(&mut self, name: &str, until: &str) -> Result<(), String> {
-        let begun = self.cluster.elapsed();
+        let started = self.cluster.elapsed();
         while self.cluster.broken().is_none() {
             let Ok(service) = self.service(name) else {
                 return if until == "gone" {
@@ -185,10 +201,11 @@ impl Scenario {
                     Err("the service is gone".to_owned())
                 };
             };
-            if show::is_so(&self.cluster, &service, until) {
+            if show::has_reached(&self.cluster, &service, until) {
                 return Ok(());
             }
-            if self.cluster.elapsed() - begun >= PATIENCE {
+
+            if self.cluster.elapsed() - started >= WAIT_TIMEOUT {
                 return Err(format!("{name} did not become {until}"));
             }
             self.cluster.advance(POLL_INTERVAL);
@@ -196,15 +213,16 @@ impl Scenario {
         Ok(())
     }
 
-    fn look(&mut self, verb: &str, flags: &Flags<'_>) -> Answer {
+    fn inspect(&mut self, verb: &str, flags: &Flags<'_>) -> Output {
         if verb == "dns" {
             let times: u32 = flags.number(0)?;
-            let name = flags.words.get(1).copied().unwrap_or("web");
+            let name = flags.args.get(1).copied().unwrap_or("web");
             let node = flags.value("at").unwrap_or("node-1");
             let (counts, none) = self.cluster.query(node, name, times);
             return Ok(show::answers(&counts, none));
         }
-        let service = self.service(flags.words.first().copied().unwrap_or("web"))?;
+
+        let service = self.service(flags.args.first().copied().unwrap_or("web"))?;
         Ok(match verb {
             "show" => show::service(&self.cluster, &service),
             "tasks" => show::tasks(&self.cluster, &service),
@@ -214,34 +232,31 @@ impl Scenario {
     }
 
     /// Runs a command of a user.
-    fn request(&mut self, verb: &str, flags: &Flags<'_>) -> Answer {
+    fn request(&mut self, verb: &str, flags: &Flags<'_>) -> Output {
         let command = match verb {
             "create" => self.create(flags)?,
-            "freeze" => {
-                let on = flags.word(0)? == "on";
-                let reason = on.then(|| flags.words[1..].join(" "));
-                let named = flags.value("service").map(|name| self.service(name)).transpose()?;
-                let all = self.cluster.state().freeze().cloned();
-                let holds = named.as_ref().map_or(all, |service| service.frozen.clone());
-                // A new freeze expects that none exists. The end of a freeze names the existing one.
-                let seen = holds.filter(|_| !on);
-                let service = named.map(|service| service.id);
-                Command::SetFreeze { service, reason, by: self.by(), seen }
-            }
+            "freeze" => self.freeze(flags)?,
             verb => {
-                let service = self.service(flags.word(0)?)?;
-                self.about(verb, &service, flags)?
+                let service = self.service(flags.arg(0)?)?;
+                self.service_command(verb, &service, flags)?
             }
         };
+
         match self.cluster.request(command) {
-            Ok(applied) => Ok(answered(&applied)),
+            Ok(applied) => Ok(describe_result(&applied)),
             Err(Rejection::Conflict { .. }) => Err("somebody else has changed it since".to_owned()),
             Err(refusal) => Err(refusal.to_string()),
         }
     }
 
-    fn about(&self, verb: &str, service: &Service, flags: &Flags<'_>) -> Result<Command, String> {
-        let (id, by) = (service.id, self.by());
+    fn service_command(
+        &self,
+        verb: &str,
+        service: &Service,
+        flags: &Flags<'_>,
+    ) -> Result<Command, String> {
+        let id = service.id;
+        let by = self.by();
         let steer = |steer| Ok(Command::SteerRollout { service: id, steer, by: self.by() });
         match verb {
             "update" => self.update(service, flags),
@@ -259,7 +274,8 @@ impl Scenario {
                 by,
                 reason: flags.value("reason").unwrap_or_default().to_owned(),
             }),
-            "pause" => steer(RolloutAction::Pause { reason: flags.words[1..].join(" ") }),
+
+            "pause" => steer(RolloutAction::Pause { reason: flags.args[1..].join(" ") }),
             "resume" => steer(RolloutAction::Resume { reason: String::new() }),
             "retry" => steer(RolloutAction::Retry { reason: String::new() }),
             "promote" => {
@@ -273,26 +289,41 @@ impl Scenario {
             "approve" => {
                 let roles = flags.value("role").map(RoleName::parse).transpose();
                 let roles = roles.map_err(|error| error.to_string())?.into_iter().collect();
-                let comment = flags.words[1..].join(" ");
+                let comment = flags.args[1..].join(" ");
                 steer(RolloutAction::Approve { roles, comment, step: None })
             }
             verb => Err(format!("there is no command {verb:?}")),
         }
     }
 
+    fn freeze(&self, flags: &Flags<'_>) -> Result<Command, String> {
+        let is_on = flags.arg(0)? == "on";
+        let reason = is_on.then(|| flags.args[1..].join(" "));
+        let service = flags.value("service").map(|name| self.service(name)).transpose()?;
+
+        // A new freeze expects that none exists. The end of a freeze names the existing one.
+        let seen = match &service {
+            _ if is_on => None,
+            Some(service) => service.frozen.clone(),
+            None => self.cluster.state().freeze().cloned(),
+        };
+        let service = service.map(|service| service.id);
+        Ok(Command::SetFreeze { service, reason, by: self.by(), seen })
+    }
+
     fn create(&self, flags: &Flags<'_>) -> Result<Command, String> {
         let image = flags.value("image").unwrap_or("web:1");
         let image = Image::parse(image).map_err(|error| error.to_string())?;
-        let name = ServiceName::parse(flags.word(0)?).map_err(|error| error.to_string())?;
+        let name = ServiceName::parse(flags.arg(0)?).map_err(|error| error.to_string())?;
         let mut spec = ServiceSpec::new(name, image);
-        flags.change(&mut spec)?;
+        flags.apply(&mut spec)?;
         let spec = Box::new(spec.checked().map_err(|error| error.to_string())?);
         Ok(Command::CreateService { spec, by: self.by() })
     }
 
     fn update(&self, service: &Service, flags: &Flags<'_>) -> Result<Command, String> {
         let mut spec = service.spec.clone();
-        flags.change(&mut spec)?;
+        flags.apply(&mut spec)?;
         Ok(Command::UpdateService {
             service: service.id,
             expect: flags.parsed("expect")?.map_or(service.generation, warren_core::id::Generation),
@@ -320,26 +351,26 @@ impl Scenario {
     }
 
     /// Describes the events since the last call. For tasks, it includes only failures.
-    fn news(&mut self) -> String {
+    fn new_events(&mut self) -> String {
         let mut out = String::new();
-        for event in self.cluster.state().events().filter(|event| event.index > self.told) {
-            if is_told(event) {
+        for event in self.cluster.state().events().filter(|event| event.index > self.printed_up_to)
+        {
+            if is_printed(event) {
                 let at = show::clock(event.at);
                 let text = event.kind.text(|id| self.cluster.state().host(id));
                 let _written = writeln!(out, "  {at:>7}  {text}");
             }
         }
-        self.told = self.cluster.state().applied();
+        self.printed_up_to = self.cluster.state().applied();
         out
     }
 }
 
-fn is_told(event: &Event) -> bool {
+fn is_printed(event: &Event) -> bool {
     match &event.kind {
         EventKind::Task { change, .. } => match change {
             TaskChange::Reached(phase, _) => {
-                *phase > warren_core::objects::task::TaskPhase::Running
-                    && *phase != warren_core::objects::task::TaskPhase::Stopped
+                *phase > TaskPhase::Running && *phase != TaskPhase::Stopped
             }
             TaskChange::Placed
             | TaskChange::Draining(_)
@@ -361,7 +392,7 @@ fn is_told(event: &Event) -> bool {
     }
 }
 
-fn answered(applied: &Applied) -> String {
+fn describe_result(applied: &Applied) -> String {
     match applied {
         Applied::Queued { behind, rollout, .. } => {
             format!("queued behind {behind}, as {rollout}\n")
@@ -377,8 +408,8 @@ fn answered(applied: &Applied) -> String {
         | Applied::Run { .. }
         | Applied::Release { .. }
         | Applied::Rollout { dropped: None, .. } => String::new(),
-        Applied::Rollout { dropped: Some(of), .. } => {
-            format!("the queued update by {of} was dropped\n")
+        Applied::Rollout { dropped: Some(author), .. } => {
+            format!("the queued update by {author} was dropped\n")
         }
     }
 }

@@ -13,8 +13,10 @@ use warren_core::time::ClusterTime;
 
 /// Formats a time as minutes and seconds.
 pub(super) fn clock(at: ClusterTime) -> String {
-    let seconds = at.as_ms() / 1_000;
-    let (hours, minutes, seconds) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let total = at.as_ms() / 1_000;
+    let hours = total / 3_600;
+    let minutes = total / 60 % 60;
+    let seconds = total % 60;
     if hours > 0 {
         format!("{hours}:{minutes:02}:{seconds:02}")
     } else {
@@ -23,29 +25,33 @@ pub(super) fn clock(at: ClusterTime) -> String {
 }
 
 /// Whether a service's rollout has reached `until`: a phase, an outcome, `step N`, or `settled`.
-pub(super) fn is_so(cluster: &Cluster, service: &Service, until: &str) -> bool {
+pub(super) fn has_reached(cluster: &Cluster, service: &Service, until: &str) -> bool {
     if until == "settled" {
         let waits =
             cluster.report().services.get(&service.id).map_or(0, |report| report.waits.len());
         return service.rollout.is_none() && service.queued.is_none() && waits == 0;
     }
+
     // These are also over if the rollout has skipped them.
-    if let ("traffic" | "all traffic" | "verdict", Some(latest)) = (until, service.latest_rollout())
+    if matches!(until, "traffic" | "all traffic" | "verdict")
+        && let Some(latest) = service.latest_rollout()
     {
         let is_ready =
             |task: &Arc<Task>| task.revision == latest.to && cluster.observed().is_ready(task.id);
         let has_traffic = latest.has_shifted()
             || (!latest.is_beside() && cluster.state().tasks_of(service.id).any(is_ready));
-        let is_there = (until == "traffic" && has_traffic)
+        let is_reached = (until == "traffic" && has_traffic)
             || (until == "all traffic" && latest.phase == Phase::Monitoring);
-        let is_open = until == "verdict" && service.on_probation().is_some();
-        return is_there || (latest.outcome().is_some() && !is_open);
+        let awaits_verdict = until == "verdict" && service.on_probation().is_some();
+        return is_reached || (latest.outcome().is_some() && !awaits_verdict);
     }
+
     if let Some(live) = &service.rollout {
         let step = !live.steps.is_empty() && until == format!("step {}", live.step + 1);
         let paused = until == "paused" && !live.pauses.is_empty();
         return step || paused || live.phase.to_string() == until;
     }
+
     let last = service.past.last().and_then(|last| last.end.as_ref());
     last.is_some_and(|end| end.outcome.to_string() == until)
 }
@@ -61,13 +67,15 @@ pub(super) fn service(cluster: &Cluster, service: &Service) -> String {
         "{name}: {}, {} of {} ready, stable {stable}",
         report.status, report.ready, report.desired
     );
+
     if let Some(live) = &service.rollout {
         let _written = writeln!(out, "  {}", headline(live));
     } else if let Some(last) = service.past.last() {
         let end = last.end.as_ref();
         let outcome = end.map(|end| end.outcome.to_string()).unwrap_or_default();
-        let _written = writeln!(out, "  last rollout: {} is {outcome}", words(last));
+        let _written = writeln!(out, "  last rollout: {} is {outcome}", summary(last));
     }
+
     for (revision, line) in tracks(cluster, service) {
         let _written = writeln!(out, "  {revision}: {line}");
     }
@@ -78,7 +86,7 @@ pub(super) fn service(cluster: &Cluster, service: &Service) -> String {
     out
 }
 
-fn words(rollout: &Rollout) -> String {
+fn summary(rollout: &Rollout) -> String {
     let from = rollout.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string());
     format!("{} from {from} to {} ({})", rollout.kind, rollout.to, rollout.strategy)
 }
@@ -91,7 +99,7 @@ fn headline(live: &Rollout) -> String {
     };
     let attempt =
         if live.attempt > 1 { format!(", attempt {}", live.attempt) } else { String::new() };
-    format!("{}: {}{step}{attempt}", words(live), live.phase)
+    format!("{}: {}{step}{attempt}", summary(live), live.phase)
 }
 
 /// Prints one line for each revision with tasks or a traffic weight.
@@ -99,16 +107,26 @@ fn tracks(cluster: &Cluster, service: &Service) -> BTreeMap<RevisionNumber, Stri
     let tasks: Vec<_> =
         cluster.state().tasks_of(service.id).filter(|task| task.is_live()).collect();
     let shares = &service.split.weights;
-    let revisions: BTreeSet<_> =
-        tasks.iter().map(|task| task.revision).chain(shares.iter().map(|(r, _)| *r)).collect();
+    let revisions: BTreeSet<_> = tasks
+        .iter()
+        .map(|task| task.revision)
+        .chain(shares.iter().map(|(revision, _)| *revision))
+        .collect();
+
     let line = |revision| {
-        let of: Vec<_> = tasks.iter().filter(|task| task.revision == revision).collect();
-        let ready = of.iter().filter(|task| task.serves() && cluster.observed().is_ready(task.id));
-        let leaving = of.iter().filter(|task| task.desired != Desired::Run).count();
+        let of_revision: Vec<_> = tasks.iter().filter(|task| task.revision == revision).collect();
+        let ready =
+            of_revision.iter().filter(|task| task.serves() && cluster.observed().is_ready(task.id));
+        let leaving = of_revision.iter().filter(|task| task.desired != Desired::Run).count();
+
         let share = service.split.weight_of(revision);
         let share = share.map_or_else(String::new, |share| format!("{} of the traffic, ", share));
         let leaving = if leaving > 0 { format!(", {leaving} leaving") } else { String::new() };
-        let tasks = if of.len() == 1 { "1 task".to_owned() } else { format!("{} tasks", of.len()) };
+        let tasks = if of_revision.len() == 1 {
+            "1 task".to_owned()
+        } else {
+            format!("{} tasks", of_revision.len())
+        };
         (revision, format!("{share}{tasks}, {} ready{leaving}", ready.count()))
     };
     revisions.into_iter().map(line).collect()
@@ -124,6 +142,7 @@ pub(super) fn tasks(cluster: &Cluster, service: &Service) -> String {
         .filter(|task| task.is_live())
         .collect();
     tasks.sort_by_key(|task| (task.slot, task.id));
+
     for task in tasks {
         let node = cluster.state().node(task.node).map(|node| node.facts.hostname.to_string());
         let ready = if cluster.observed().is_ready(task.id) { ", ready" } else { "" };
@@ -132,7 +151,8 @@ pub(super) fn tasks(cluster: &Cluster, service: &Service) -> String {
             Desired::Drain { reason, .. } => format!(", out of traffic ({reason})"),
             Desired::Stop { reason } => format!(", stopping ({reason})"),
         };
-        let (slot, revision, phase) = (task.slot, task.revision, task.phase);
+
+        let Task { slot, revision, phase, .. } = task;
         let node = node.unwrap_or_default();
         let _written = writeln!(out, "  {slot}  {revision}  {node}  {phase}{ready}{desired}");
     }
@@ -144,7 +164,7 @@ pub(super) fn timeline(service: &Service) -> String {
     let Some(rollout) = service.rollout.as_ref().or_else(|| service.past.last()) else {
         return "no rollout\n".to_owned();
     };
-    let mut out = format!("{}\n", words(rollout));
+    let mut out = format!("{}\n", summary(rollout));
     for moment in &rollout.timeline {
         let by = if moment.by.is_person() { format!(" (by {})", moment.by) } else { String::new() };
         let text = moment.what.text(rollout.from, rollout.to);
@@ -161,7 +181,7 @@ pub(super) fn history(service: &Service) -> String {
         let outcome = end.map(|end| end.outcome.to_string()).unwrap_or_default();
         let reason = end.map(|end| end.reason.clone()).filter(|reason| !reason.is_empty());
         let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-        let _written = writeln!(out, "  {}, by {}: {outcome}{reason}", words(past), past.by);
+        let _written = writeln!(out, "  {}, by {}: {outcome}{reason}", summary(past), past.by);
     }
     let accepted: Vec<_> = service.accepted.iter().map(ToString::to_string).collect();
     let _written = writeln!(out, "  accepted, in this order: {}", accepted.join(", "));

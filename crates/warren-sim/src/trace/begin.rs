@@ -15,7 +15,7 @@ use warren_core::spec::{
 /// The highest revision number that a model reproduces. Above that, it starts with v1.
 const NUMBERS_MAX: u32 = 300;
 /// The timeout for the start of the stable revision. Tasks of a model normally start in seconds.
-const COME_UP: Duration = Duration::from_secs(3_600);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How often the model checks whether the stable revision is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -32,11 +32,12 @@ impl Simulation {
                 "a simulation has at most {TASKS_MAX} tasks, not {replicas}: simulate it with fewer"
             ));
         }
+
+        // Reproduce the real revision numbers if possible, and otherwise start at v1.
         let (stable, last) = self.numbers;
         if last.0 <= NUMBERS_MAX {
             let (cluster, service) = self.begin_at(stable, last)?;
-            let is_so = find(&cluster, service).is_some_and(|s| s.stable == Some(stable));
-            if is_so {
+            if find(&cluster, service).is_some_and(|service| service.stable == Some(stable)) {
                 return Ok((cluster, service));
             }
         }
@@ -53,36 +54,31 @@ impl Simulation {
         for template in &self.templates {
             create_template(&mut cluster, template.clone())?;
         }
-        let mut made = None;
+
+        let mut created = None;
         for number in (1..=last.0).chain([stable.0]) {
             let mut spec = if number == stable.0 {
                 self.stable.clone()
             } else {
-                another(&self.stable, &format!("revision-{number}"))
+                with_other_image(&self.stable, &format!("revision-{number}"))
             };
             spec.mode = Mode::Replicated { replicas: 0 };
             spec.update =
                 UpdateSettings { analysis: Analysis::Off.into(), ..UpdateSettings::default() };
-            let service = match made {
-                None => {
-                    let spec = Box::new(without_files(spec));
-                    let create = Command::CreateService { spec, by: by() };
-                    let answer = cluster.request(create).map_err(|refusal| refusal.to_string())?;
-                    let Applied::Service { id, .. } = answer else {
-                        return Err("the model does not respond with a service".to_owned());
-                    };
-                    id
-                }
+
+            let service = match created {
+                None => create_service(&mut cluster, spec)?,
                 Some(service) => {
-                    write(&mut cluster, service, spec)?;
+                    update_service(&mut cluster, service, spec)?;
                     service
                 }
             };
-            made = Some(service);
+            created = Some(service);
             settle(&mut cluster, service)?;
         }
-        let service = made.ok_or("a service has one revision at least")?;
-        write(&mut cluster, service, self.stable.clone())?;
+
+        let service = created.ok_or("a service has one revision at least")?;
+        update_service(&mut cluster, service, self.stable.clone())?;
         settle(&mut cluster, service)?;
         Ok((cluster, service))
     }
@@ -95,17 +91,29 @@ impl Simulation {
     ) -> Result<Arc<Rollout>, String> {
         let mut next = self.next.clone();
         if next.template == self.stable.template {
-            next = another(&next, "another version");
+            next = with_other_image(&next, "another version");
         }
-        write(cluster, service, next)?;
+        update_service(cluster, service, next)?;
         let found = find(cluster, service)
             .and_then(|service| service.rollout.clone().or_else(|| service.past.last().cloned()));
         found.ok_or_else(|| "the update starts no rollout".to_owned())
     }
 }
 
+fn create_service(cluster: &mut Cluster, spec: ServiceSpec) -> Result<ServiceId, String> {
+    let create = Command::CreateService { spec: Box::new(without_files(spec)), by: by() };
+    let applied = cluster.request(create).map_err(|refusal| refusal.to_string())?;
+    let Applied::Service { id, .. } = applied else {
+        return Err("the model does not respond with a service".to_owned());
+    };
+    Ok(id)
+}
+
 fn create_template(cluster: &mut Cluster, mut template: AnalysisTemplate) -> Result<(), String> {
-    template.checks.iter_mut().for_each(|check| check.secret = None);
+    for check in &mut template.checks {
+        check.secret = None;
+    }
+
     let name = template.name.clone();
     let template = Some(Box::new(template));
     let create = Command::ChangeAnalysisTemplate { name, template, by: by() };
@@ -117,7 +125,7 @@ fn by() -> Actor {
 }
 
 /// Returns the same specification with a different image.
-fn another(spec: &ServiceSpec, content: &str) -> ServiceSpec {
+fn with_other_image(spec: &ServiceSpec, content: &str) -> ServiceSpec {
     let mut spec = spec.clone();
     spec.template.pinned = Some(PinnedImage(content.to_owned()));
     spec
@@ -126,7 +134,10 @@ fn another(spec: &ServiceSpec, content: &str) -> ServiceSpec {
 /// Returns the same specification without secrets and configs, which a model does not support. Different files still
 /// give a different revision.
 fn without_files(mut spec: ServiceSpec) -> ServiceSpec {
-    spec.update.analysis.metrics.checks.iter_mut().for_each(|check| check.secret = None);
+    for check in &mut spec.update.analysis.metrics.checks {
+        check.secret = None;
+    }
+
     let files = std::mem::take(&mut spec.template.files);
     if !files.is_empty() {
         spec.template.env.insert("files".to_owned(), format!("{files:?}"));
@@ -138,7 +149,11 @@ fn find(cluster: &Cluster, service: ServiceId) -> Option<Arc<Service>> {
     cluster.state().service(service).cloned()
 }
 
-fn write(cluster: &mut Cluster, service: ServiceId, spec: ServiceSpec) -> Result<(), String> {
+fn update_service(
+    cluster: &mut Cluster,
+    service: ServiceId,
+    spec: ServiceSpec,
+) -> Result<(), String> {
     let generation = find(cluster, service).map(|service| service.generation);
     let command = Command::UpdateService {
         service,
@@ -153,17 +168,19 @@ fn write(cluster: &mut Cluster, service: ServiceId, spec: ServiceSpec) -> Result
 
 /// Advances virtual time until nothing is left to do.
 fn settle(cluster: &mut Cluster, id: ServiceId) -> Result<(), String> {
-    let begun = cluster.elapsed();
+    let started = cluster.elapsed();
     loop {
         if let Some(broken) = cluster.broken() {
             return Err(format!("the simulation broke an invariant before the update: {broken}"));
         }
+
         let report = cluster.report_now().services.get(&id).cloned().unwrap_or_default();
         let is_at_rest = find(cluster, id).is_some_and(|service| service.rollout.is_none());
         if is_at_rest && report.waits.is_empty() {
             return Ok(());
         }
-        if cluster.elapsed() - begun >= COME_UP {
+
+        if cluster.elapsed() - started >= STARTUP_TIMEOUT {
             let waits: Vec<_> = report.waits.iter().map(|wait| wait.reason.to_string()).collect();
             return Err(format!(
                 "the current version does not start in the simulation: {}",

@@ -8,7 +8,7 @@ pub use risk::Risk;
 
 use super::cluster::Cluster;
 use super::fault::Fault;
-use risk::Account;
+use risk::RiskMeter;
 use std::time::Duration;
 use warren_core::command::{Command, RolloutAction};
 use warren_core::id::{LogIndex, RevisionNumber, RolloutId, ServiceId};
@@ -31,7 +31,7 @@ pub const TASKS_MAX: u32 = 500;
 /// The maximum number of log entries in a model. A rollout of [`TASKS_MAX`] tasks needs less than a tenth of them.
 const ENTRIES_MAX: u64 = 200_000;
 /// How long a rollout that waits for a user must be idle before the simulation ends.
-const STILL: Duration = Duration::from_secs(3_600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The maximum interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -144,22 +144,29 @@ impl Simulation {
         let (mut cluster, service) = self.begin()?;
         let (first, later): (Vec<_>, Vec<_>) =
             self.faults.iter().map(|(_, fault)| fault).partition(|fault| fault.at().is_zero());
-        first.into_iter().try_for_each(|fault| cluster.disturb(fault))?;
-        let told = cluster.state().applied();
+        for fault in first {
+            cluster.disturb(fault)?;
+        }
+
+        let recorded_up_to = cluster.state().applied();
         let live = self.update(&mut cluster, service)?;
-        let begun = cluster.elapsed();
-        later.into_iter().try_for_each(|fault| cluster.disturb(fault))?;
+        let started = cluster.elapsed();
+        // Their times count from the update.
+        for fault in later {
+            cluster.disturb(fault)?;
+        }
+
         let replicas = cluster.report_now().services.get(&service).map_or(0, |now| now.desired);
         let mut play = Play {
             simulation: self,
             service,
             rollout: live.id,
-            begun,
-            told,
-            done: 0,
-            at_task: None,
-            last_scene: begun,
-            account: Account::default(),
+            started,
+            recorded_up_to,
+            faults_recorded: 0,
+            last_ready: None,
+            last_scene: started,
+            risk: RiskMeter::default(),
             trace: Trace {
                 from: live.from.unwrap_or(live.to),
                 to: live.to,
@@ -174,6 +181,7 @@ impl Simulation {
             },
             cluster,
         };
+
         play.run();
         Ok(play.trace)
     }
@@ -194,15 +202,15 @@ struct Play<'a> {
     cluster: Cluster,
     service: ServiceId,
     rollout: RolloutId,
-    begun: Duration,
+    started: Duration,
     /// The last log entry whose events are in the scenes.
-    told: LogIndex,
+    recorded_up_to: LogIndex,
     /// The number of faults that are already in the scenes.
-    done: usize,
+    faults_recorded: usize,
     /// The ready tasks of the new revision at the last scene of a phase without steps.
-    at_task: Option<u32>,
+    last_ready: Option<u32>,
     last_scene: Duration,
-    account: Account,
+    risk: RiskMeter,
     trace: Trace,
 }
 
@@ -210,44 +218,50 @@ impl Play<'_> {
     fn run(&mut self) {
         let first = self.cluster.steps();
         let finish = loop {
-            self.tell();
-            self.agree();
+            self.record_scenes();
+            self.approve_gates();
             if let Some(finish) = self.finished() {
                 break finish;
             }
             if self.cluster.steps() - first > ENTRIES_MAX {
                 break Finish::TooMuch;
             }
+
             let before = self.cluster.elapsed();
-            let now = self.account.of(&self.cluster, self.trace.to);
+            let now = self.risk.sample(&self.cluster, self.trace.to);
             self.cluster.advance_to_change(POLL_INTERVAL);
-            self.account.add(now, self.cluster.elapsed() - before);
+            self.risk.add(now, self.cluster.elapsed() - before);
         };
+
         // The idle time at the end does not count as part of the rollout.
         self.trace.lasted = match finish {
-            Finish::Waits(_) => self.last_scene - self.begun,
+            Finish::Waits(_) => self.last_scene - self.started,
             Finish::Ended { .. } | Finish::TimeUp(_) | Finish::TooMuch | Finish::Broken(_) => {
                 self.after()
             }
         };
         self.trace.finish = finish;
-        self.trace.risk = self.account.risk();
+        self.trace.risk = self.risk.risk();
     }
 
     fn after(&self) -> Duration {
-        self.cluster.elapsed() - self.begun
+        self.cluster.elapsed() - self.started
     }
 
     /// Gives the approvals that the rollout needs.
-    fn agree(&mut self) {
-        let Some(live) = self.live().filter(|_| self.simulation.approve) else { return };
-        let asked = matches!(live.phase, Phase::Preparing | Phase::Gating);
-        let Some((_, rule)) = live.approval_wanted().filter(|_| asked) else { return };
+    fn approve_gates(&mut self) {
+        let Some(live) = self.live() else { return };
+        let is_at_gate = matches!(live.phase, Phase::Preparing | Phase::Gating);
+        if !self.simulation.approve || !is_at_gate {
+            return;
+        }
+        let Some((_, rule)) = live.approval_wanted() else { return };
+
         let roles = rule.roles.clone();
         let by = Actor::named(format!("approver-{}", live.approvals.len() + 1));
         let comment = String::new();
         let steer = RolloutAction::Approve { roles, comment, step: None };
-        let _agreed =
+        let _result =
             self.cluster.request(Command::SteerRollout { service: self.service, steer, by });
     }
 
@@ -267,22 +281,23 @@ impl Play<'_> {
         if self.live().is_none() {
             let past = self.service()?.past.iter().find(|past| past.id == self.rollout)?;
             let end = past.end.as_ref()?;
-            let (outcome, reason) = (end.outcome, end.reason.clone());
-            return Some(Finish::Ended { outcome, reason });
+            return Some(Finish::Ended { outcome: end.outcome, reason: end.reason.clone() });
         }
         if self.after() >= self.simulation.longest {
             return Some(Finish::TimeUp(self.waits()));
         }
-        let still = self.cluster.elapsed() - self.last_scene >= STILL;
-        let nothing_comes = self.simulation.faults.iter().all(|(_, f)| f.at() <= self.after());
-        (still && nothing_comes && self.needs_a_person()).then(|| Finish::Waits(self.waits()))
+
+        let is_idle = self.cluster.elapsed() - self.last_scene >= IDLE_TIMEOUT;
+        let no_faults_left =
+            self.simulation.faults.iter().all(|(_, fault)| fault.at() <= self.after());
+        (is_idle && no_faults_left && self.needs_operator()).then(|| Finish::Waits(self.waits()))
     }
 
-    fn needs_a_person(&self) -> bool {
+    fn needs_operator(&self) -> bool {
         self.live().is_some_and(|live| {
-            let asked = matches!(live.phase, Phase::Preparing | Phase::Gating);
-            let refused = asked && live.approval_wanted().is_some();
-            !live.pauses.is_empty() || live.phase == Phase::RollbackStalled || refused
+            let is_at_gate = matches!(live.phase, Phase::Preparing | Phase::Gating);
+            let needs_approval = is_at_gate && live.approval_wanted().is_some();
+            !live.pauses.is_empty() || live.phase == Phase::RollbackStalled || needs_approval
         })
     }
 
@@ -296,46 +311,61 @@ impl Play<'_> {
     }
 
     /// Adds scenes for the events since the last call.
-    fn tell(&mut self) {
-        let after = self.after();
-        let mut news = Vec::new();
-        let faults = &self.simulation.faults;
-        let mut come: Vec<_> = faults.iter().filter(|(_, f)| f.at() <= after).collect();
-        come.sort_by_key(|(_, fault)| fault.at());
-        news.extend(come.iter().skip(self.done).map(|(text, _)| format!("fault: {text}")));
-        self.done = come.len();
-        for event in self.cluster.state().events().filter(|event| event.index > self.told) {
-            if let EventKind::Rollout { id, from, to, what, by, .. } = &event.kind {
-                if *id == self.rollout {
-                    let by = if by.name.starts_with("approver") { " (as assumed)" } else { "" };
-                    news.push(format!("{}{by}", what.text(*from, *to)));
-                }
-            } else if let EventKind::Node { .. } = &event.kind {
-                news.push(event.kind.to_string());
-            }
-        }
-        self.told = self.cluster.state().applied();
+    fn record_scenes(&mut self) {
+        let mut events = self.new_events();
         let scene = self.scene();
-        let batch = matches!(scene.phase, Some(Phase::Updating | Phase::RollingBack))
-            && self.at_task.is_some_and(|ready| ready != scene.new.ready);
-        if news.is_empty() && batch {
-            news.push(String::new());
+        let has_progressed = matches!(scene.phase, Some(Phase::Updating | Phase::RollingBack))
+            && self.last_ready.is_some_and(|ready| ready != scene.new.ready);
+        if events.is_empty() && has_progressed {
+            events.push(String::new());
         }
-        if news.is_empty() {
+        if events.is_empty() {
             return;
         }
-        self.at_task = Some(scene.new.ready);
+
+        self.last_ready = Some(scene.new.ready);
         self.last_scene = self.cluster.elapsed();
         // If several events happen at the same moment, only the last scene lists the waits.
         let waits = self.waits();
-        let last = news.len() - 1;
-        for (index, what) in news.into_iter().enumerate() {
+        let last = events.len() - 1;
+        for (index, what) in events.into_iter().enumerate() {
             let waits = if index == last { waits.clone() } else { Vec::new() };
-            self.keep(Scene { what, waits, ..scene.clone() });
+            self.push_scene(Scene { what, waits, ..scene.clone() });
         }
     }
 
-    fn keep(&mut self, scene: Scene) {
+    /// Describes the faults and events since the last call.
+    fn new_events(&mut self) -> Vec<String> {
+        let after = self.after();
+        let mut events = Vec::new();
+        let faults = &self.simulation.faults;
+        let mut started_faults: Vec<_> =
+            faults.iter().filter(|(_, fault)| fault.at() <= after).collect();
+        started_faults.sort_by_key(|(_, fault)| fault.at());
+        events.extend(
+            started_faults
+                .iter()
+                .skip(self.faults_recorded)
+                .map(|(text, _)| format!("fault: {text}")),
+        );
+        self.faults_recorded = started_faults.len();
+
+        for event in self.cluster.state().events().filter(|event| event.index > self.recorded_up_to)
+        {
+            if let EventKind::Rollout { id, from, to, what, by, .. } = &event.kind {
+                if *id == self.rollout {
+                    let by = if by.name.starts_with("approver") { " (as assumed)" } else { "" };
+                    events.push(format!("{}{by}", what.text(*from, *to)));
+                }
+            } else if let EventKind::Node { .. } = &event.kind {
+                events.push(event.kind.to_string());
+            }
+        }
+        self.recorded_up_to = self.cluster.state().applied();
+        events
+    }
+
+    fn push_scene(&mut self, scene: Scene) {
         if self.trace.scenes.len() < SCENES_MAX {
             self.trace.scenes.push(scene);
         } else {
@@ -345,19 +375,24 @@ impl Play<'_> {
 
     fn scene(&self) -> Scene {
         let live = self.live();
-        let (old, new) = (self.tasks(self.trace.from), self.tasks(self.trace.to));
+        let old = self.tasks(self.trace.from);
+        let new = self.tasks(self.trace.to);
         let split = self.service().and_then(|service| service.split.weight_of(self.trace.to));
-        let equal = || match old.ready + new.ready {
+        let by_ready_tasks = || match old.ready + new.ready {
             0 => Weight::ZERO,
             all => Weight::carried_by(new.ready, all),
         };
+
         let steps = live.map_or(0, |live| live.steps.len());
         Scene {
             after: self.after(),
             phase: live.map(|live| live.phase),
-            step: live.filter(|_| steps > 0).map_or(0, |live| live.step + 1),
+            step: match live {
+                Some(live) if steps > 0 => live.step + 1,
+                _ => 0,
+            },
             steps: u32::try_from(steps).unwrap_or(u32::MAX),
-            share: split.unwrap_or_else(equal),
+            share: split.unwrap_or_else(by_ready_tasks),
             old,
             new,
             what: String::new(),

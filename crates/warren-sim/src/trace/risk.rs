@@ -24,7 +24,7 @@ pub struct Risk {
 
 /// The sums behind a [`Risk`].
 #[derive(Clone, Debug, Default)]
-pub(super) struct Account {
+pub(super) struct RiskMeter {
     lost: u64,
     worst: u64,
     met_new: u64,
@@ -32,73 +32,80 @@ pub(super) struct Account {
 
 /// The quality of the DNS answers at one moment, in parts of [`WHOLE`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Now {
+pub(super) struct Sample {
     lost: u64,
     met_new: u64,
 }
 
-impl Now {
+impl Sample {
     fn of(answers: &Answers, cluster: &Cluster, new: RevisionNumber) -> Self {
-        let mut now = Self::default();
+        let mut sample = Self::default();
         if answers.tasks.is_empty() {
-            return Self { lost: WHOLE, ..now };
+            return Self { lost: WHOLE, ..sample };
         }
+
         let mut counts: BTreeMap<RevisionNumber, u64> = BTreeMap::new();
         for revision in answers.tasks.values() {
             *counts.entry(*revision).or_default() += 1;
         }
+
         let split = answers.view.services.values().next();
         let weights = split.map(|split| split.weights.as_slice()).unwrap_or_default();
         let share = |revision: &RevisionNumber| match weights {
             [] => counts.get(revision).copied().unwrap_or(0),
             weights => {
-                let found = weights.iter().find(|(r, _)| r == revision);
+                let found = weights.iter().find(|(weighted, _)| weighted == revision);
                 found.map_or(0, |(_, weight)| u64::from(weight.per_mille()))
             }
         };
+
+        // A revision's share is divided equally among its tasks.
         let whole: u64 = counts.keys().map(share).sum();
         for (task, revision) in &answers.tasks {
             let tasks = counts.get(revision).copied().unwrap_or(1) * whole.max(1);
             let part = share(revision) * WHOLE / tasks.max(1);
             let container = cluster.world.containers.get(task);
             if !container.is_some_and(|container| container.ready) {
-                now.lost += part;
+                sample.lost += part;
             } else if *revision == new {
-                now.met_new += part;
+                sample.met_new += part;
             }
         }
-        now
+        sample
     }
 }
 
-impl Account {
+impl RiskMeter {
     /// Measures the current DNS answers, on average over all nodes that have power.
-    pub(super) fn of(&self, cluster: &Cluster, new: RevisionNumber) -> Now {
-        let (mut now, mut nodes) = (Now::default(), 0);
+    pub(super) fn sample(&self, cluster: &Cluster, new: RevisionNumber) -> Sample {
+        let mut sample = Sample::default();
+        let mut nodes = 0;
         // Most nodes have the same answers.
-        let mut measured: Vec<(&Arc<Answers>, Now)> = Vec::new();
+        let mut measured: Vec<(&Arc<Answers>, Sample)> = Vec::new();
         for node in cluster.world.nodes.values().filter(|node| node.up) {
             let answers = &node.resolver.answers;
             let known = measured.iter().find(|(known, _)| Arc::ptr_eq(known, answers));
-            let one = known.map_or_else(|| Now::of(answers, cluster, new), |(_, one)| *one);
+            let of_node =
+                known.map_or_else(|| Sample::of(answers, cluster, new), |(_, of_node)| *of_node);
             if known.is_none() {
-                measured.push((answers, one));
+                measured.push((answers, of_node));
             }
-            now.lost += one.lost;
-            now.met_new += one.met_new;
+            sample.lost += of_node.lost;
+            sample.met_new += of_node.met_new;
             nodes += 1;
         }
+
         let nodes = nodes.max(1);
-        Now { lost: now.lost / nodes, met_new: now.met_new / nodes }
+        Sample { lost: sample.lost / nodes, met_new: sample.met_new / nodes }
     }
 
     /// Adds a measurement that was valid for `span`.
-    pub(super) fn add(&mut self, now: Now, span: Duration) {
+    pub(super) fn add(&mut self, sample: Sample, span: Duration) {
         let ms = warren_core::time::millis(span);
-        self.lost = self.lost.saturating_add(now.lost.saturating_mul(ms));
-        self.met_new = self.met_new.saturating_add(now.met_new.saturating_mul(ms));
+        self.lost = self.lost.saturating_add(sample.lost.saturating_mul(ms));
+        self.met_new = self.met_new.saturating_add(sample.met_new.saturating_mul(ms));
         if ms > 0 {
-            self.worst = self.worst.max(now.lost);
+            self.worst = self.worst.max(sample.lost);
         }
     }
 
