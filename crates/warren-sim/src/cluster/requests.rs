@@ -3,7 +3,7 @@
 
 use super::message::ToLeader;
 use super::{Cluster, ClusterEvent};
-use crate::world::Page;
+use crate::world::{Page, PersistentClient};
 use std::collections::BTreeSet;
 use warren_core::analysis::judge::CELL;
 use warren_core::id::{NodeId, TaskId};
@@ -18,7 +18,7 @@ impl Cluster {
 
     /// Sets the requests per second of one more client, which only requests `path`.
     pub fn set_client(&mut self, path: &str, per_second: f64) {
-        self.world.requests.client = Some((Page::new(path), per_second));
+        self.world.requests.client = Some(PersistentClient { page: Page::new(path), per_second });
     }
 
     /// Sets whether the reports of all proxies are lost.

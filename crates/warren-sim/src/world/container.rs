@@ -64,37 +64,48 @@ impl Container {
     }
 }
 
+/// How the new tasks of a revision behave.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BehaviourFault {
+    how: Behaviour,
+    /// The percentage of affected tasks.
+    percent: u8,
+}
+
 impl World {
     /// How a new container of this task behaves.
     pub(super) fn behaviour_of(&self, assignment: &Assignment) -> Behaviour {
         let known = self.behaviours.get(&assignment.revision);
-        let (how, percent) = known.copied().unwrap_or_default();
+        let BehaviourFault { how, percent } = known.copied().unwrap_or_default();
         // Select `percent` of the slots, always the same ones.
         let selected = u64::from(assignment.slot.0) * 61 % 100 < u64::from(percent);
         if selected { how } else { Behaviour::Healthy }
     }
 
     pub(super) fn create(&mut self, node: NodeId, assignment: &Assignment) {
-        let (task, service, revision) = (assignment.task, assignment.service, assignment.revision);
-        // The task identifies a simulated container, so it needs no name.
-        let key = ContainerKey(String::new());
-        let state = ContainerState::Created;
         let listed = Listed {
-            key,
-            task,
-            service,
-            revision,
+            // The task identifies a simulated container, so it needs no name.
+            key: ContainerKey(String::new()),
+            task: assignment.task,
+            service: assignment.service,
+            revision: assignment.revision,
             epoch: 0,
-            state,
+            state: ContainerState::Created,
             health: None,
             oom_kills: 0,
             age: Duration::ZERO,
         };
-        let how = self.behaviour_of(assignment);
-        let (unready_at, next) = (self.now, 0);
-        let mounted = Mounted::of(assignment);
-        let container = Container { node, listed, mounted, how, ready: false, unready_at, next };
-        self.containers.insert(task, container);
+
+        let container = Container {
+            node,
+            listed,
+            mounted: Mounted::of(assignment),
+            how: self.behaviour_of(assignment),
+            ready: false,
+            unready_at: self.now,
+            next: 0,
+        };
+        self.containers.insert(assignment.task, container);
     }
 
     pub(super) fn start(&mut self, task: TaskId) {
@@ -103,39 +114,52 @@ impl World {
         let is_run = self.state.task(task).is_some_and(|task| task.slot.is_run());
         let is_repeat = is_run && !self.started_runs.insert(task);
         self.expect(ensure(!is_repeat, "no run starts twice", || task.to_string()));
+
         let Some(container) = self.containers.get_mut(&task) else { return };
         container.listed.state = ContainerState::Running(self.now);
         container.unready_at = self.now;
-        let soon = self.rng.span(500, 1_500);
+
+        let startup = self.rng.span(500, 1_500);
         let (wait, change) = match container.how {
             Behaviour::NeverReady | Behaviour::NoImage => return,
-            Behaviour::Healthy | Behaviour::Flap { .. } => (soon, Change::Ready),
-            Behaviour::Slow { by } => (by + soon, Change::Ready),
+            Behaviour::Healthy | Behaviour::Flap { .. } => (startup, Change::Ready),
+            Behaviour::Slow { by } => (by + startup, Change::Ready),
             Behaviour::Crash { after } if after <= Duration::from_secs(2) => (after, Change::End),
-            Behaviour::Crash { .. } => (soon, Change::Ready),
+            Behaviour::Crash { .. } => (startup, Change::Ready),
         };
         self.change_later(task, wait, change);
     }
 
     pub(super) fn stop(&mut self, task: TaskId) {
-        if let Some(container) = self.containers.get_mut(&task).filter(|c| c.run().is_some()) {
+        if let Some(container) =
+            self.containers.get_mut(&task).filter(|container| container.run().is_some())
+        {
             container.exit(0, self.now);
         }
     }
 
     /// Changes a container, unless another change was scheduled since.
     pub(super) fn change(&mut self, number: u64, task: TaskId, change: Change) {
-        let Some(container) = self.containers.get_mut(&task).filter(|c| c.next == number) else {
+        let Some(container) =
+            self.containers.get_mut(&task).filter(|container| container.next == number)
+        else {
             return;
         };
         let Some(run) = container.run() else { return };
+
         // `true` and `false` exit on their own, as the real commands do.
         let found = self.state.task(task);
         let template = found.and_then(|task| self.state.service(task.service)?.template_of(task));
-        let code =
-            template.and_then(|it| ["true", "false"].iter().position(|word| it.args == [*word]));
+        let exit_code = match template {
+            Some(template) if template.args == ["true"] => Some(0),
+            Some(template) if template.args == ["false"] => Some(1),
+            _ => None,
+        };
+
         let next = match (change, container.how) {
-            (Change::Ready, _) if code.is_some() => Some((Duration::from_secs(5), Change::End)),
+            (Change::Ready, _) if exit_code.is_some() => {
+                Some((Duration::from_secs(5), Change::End))
+            }
             (Change::Ready, how) => {
                 container.ready = true;
                 match how {
@@ -156,11 +180,13 @@ impl World {
                 }
             }
             (Change::End, _) => {
-                container.exit(i32::from(code != Some(0)), self.now);
+                container.exit(exit_code.unwrap_or(1), self.now);
                 None
             }
         };
-        let (node, ready) = (container.node, container.ready);
+
+        let node = container.node;
+        let ready = container.ready;
         if let Some((wait, change)) = next {
             self.change_later(task, wait, change);
         }
@@ -186,17 +212,18 @@ impl World {
 
     /// The current behaviour of new tasks of a revision.
     pub(crate) fn behaviour(&self, revision: RevisionNumber) -> Behaviour {
-        self.behaviours.get(&revision).map(|(how, _)| *how).unwrap_or_default()
+        self.behaviours.get(&revision).map(|fault| fault.how).unwrap_or_default()
     }
 
     /// Sets the behaviour of tasks of a revision that start from now on.
     pub(crate) fn behave(&mut self, revision: RevisionNumber, how: Behaviour, percent: u8) {
-        self.behaviours.insert(revision, (how, percent));
+        self.behaviours.insert(revision, BehaviourFault { how, percent });
     }
 
     /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do so at once.
     pub(crate) fn turn_tasks(&mut self, revision: RevisionNumber, how: Behaviour) {
         self.behave(revision, how, 100);
+
         let mut changes = Vec::new();
         let of_revision = |container: &&mut Container| container.listed.revision == revision;
         for container in self.containers.values_mut().filter(of_revision) {
@@ -205,6 +232,7 @@ impl World {
             if container.run().is_none() {
                 continue;
             }
+
             let change = match (how, container.ready) {
                 (Behaviour::Crash { .. }, _) => Change::End,
                 (Behaviour::Flap { .. } | Behaviour::NeverReady, true) => Change::Unready,
@@ -215,6 +243,7 @@ impl World {
             };
             changes.push((container.listed.task, change));
         }
+
         for (task, change) in changes {
             let wait = self.rng.span(10, 2_000);
             self.change_later(task, wait, change);

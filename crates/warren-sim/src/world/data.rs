@@ -55,11 +55,8 @@ impl World {
     /// Checks I22 for a container that starts, and lets it convert its mounts.
     pub(super) fn open_mounts(&mut self, assignment: &Assignment) {
         let Some(service) = self.state.service(assignment.service) else { return };
-        let format = self
-            .conversions
-            .format
-            .get(&service.id)
-            .and_then(|number| service.revisions.get(number));
+        let converted_by = self.conversions.format.get(&service.id);
+        let format = converted_by.and_then(|number| service.revisions.get(number));
         let is_older = format.is_some_and(|newer| {
             newer.number > assignment.revision && !newer.template.has_image_of(&assignment.template)
         });

@@ -25,6 +25,7 @@ pub(crate) fn let_tasks_report(command: &mut Command) {
     } else {
         return;
     };
+
     for check in checks {
         if matches!(check.source, MetricSource::Scrape(_)) || check.source.is_server() {
             check.source = MetricSource::Scrape(ScrapeTarget::default());
@@ -39,27 +40,49 @@ impl World {
         let mut read = Vec::new();
         for service in self.state.services() {
             let Some(live) = service.measured() else { continue };
-            let metrics = live.rules().into_iter().filter_map(|Rule { check, .. }| {
-                let series = Series { name: series_of(&check)?, ..Series::default() };
-                let usual = good_value(live, &check.name);
-                Some((check.name, series, usual))
-            });
-            let metrics: Vec<_> = metrics.collect();
+            let metrics = reported_metrics(live);
+
             let containers = self.containers.iter();
-            let ready = containers.filter(|(_, one)| one.ready && one.listed.service == service.id);
+            let ready = containers
+                .filter(|(_, container)| container.ready && container.listed.service == service.id);
             for (task, container) in ready {
-                let value = |(name, series, usual): &(MetricName, Series, f64)| {
-                    let set = self.metrics.get(&(container.listed.revision, name.clone()));
-                    let value = set.map_or(Some(*usual), |set| set.map(Amount::value));
-                    Some((series.clone(), value?))
-                };
-                let values: BTreeMap<Series, f64> = metrics.iter().filter_map(value).collect();
-                let (values, problems) = (values.into_iter().collect(), SourceProblems::default());
+                let mut values: BTreeMap<Series, f64> = BTreeMap::new();
+                for metric in &metrics {
+                    let fault = self.metrics.get(&(container.listed.revision, metric.name.clone()));
+                    let value = match fault.copied() {
+                        None => metric.healthy_value,
+                        Some(Some(amount)) => amount.value(),
+                        // The fault is that tasks don't report it.
+                        Some(None) => continue,
+                    };
+                    values.insert(metric.series.clone(), value);
+                }
+
+                let values = values.into_iter().collect();
+                let problems = SourceProblems::default();
                 read.push((container.node, TaskMetrics { task: *task, values, problems }));
             }
         }
         read
     }
+}
+
+/// A metric that tasks report.
+struct ReportedMetric {
+    name: MetricName,
+    series: Series,
+    healthy_value: f64,
+}
+
+fn reported_metrics(live: &Rollout) -> Vec<ReportedMetric> {
+    let mut metrics = Vec::new();
+    for Rule { check, .. } in live.rules() {
+        let Some(name) = series_of(&check) else { continue };
+        let series = Series { name, ..Series::default() };
+        let healthy_value = healthy_value(live, &check.name);
+        metrics.push(ReportedMetric { name: check.name, series, healthy_value });
+    }
+    metrics
 }
 
 /// The name of the series for a metric. `None` if proxies measure it.
@@ -75,27 +98,31 @@ fn series_of(check: &MetricCheck) -> Option<String> {
 
 /// A value that passes its thresholds in every step of a rollout. New versions are healthy unless a fault says
 /// otherwise.
-fn good_value(live: &Rollout, name: &MetricName) -> f64 {
+fn healthy_value(live: &Rollout, name: &MetricName) -> f64 {
     let metrics = &live.settings.analysis.metrics;
     let steps = live.steps.iter().map(|step| &step.analyze).chain([&StepAnalysis::Off]);
     let rules = steps.flat_map(|analyze| rules(metrics, analyze));
-    let (mut least, mut most) = (None::<f64>, None::<f64>);
+
+    // The tightest thresholds of all steps.
+    let mut lower: Option<f64> = None;
+    let mut upper: Option<f64> = None;
     for rule in rules.filter(|rule| rule.check.name == *name) {
         let limits = &rule.check.limits;
         for (bound, limit) in limits.critical.iter().chain(&limits.warning) {
             let limit = limit.value();
             match bound {
-                Bound::Max => most = Some(most.map_or(limit, |most| most.min(limit))),
-                Bound::Min => least = Some(least.map_or(limit, |least| least.max(limit))),
+                Bound::Max => upper = Some(upper.map_or(limit, |upper| upper.min(limit))),
+                Bound::Min => lower = Some(lower.map_or(limit, |lower| lower.max(limit))),
                 // Both revisions have the same value.
                 Bound::RatioMax | Bound::RatioMin | Bound::DeltaMax | Bound::DeltaMin => {}
             }
         }
     }
-    match (least, most) {
-        (Some(least), Some(most)) => f64::midpoint(least, most),
-        (Some(least), None) => f64::midpoint(least, least.max(1.0)),
-        (None, Some(most)) => most - most.abs() / 2.0,
+
+    match (lower, upper) {
+        (Some(lower), Some(upper)) => f64::midpoint(lower, upper),
+        (Some(lower), None) => f64::midpoint(lower, lower.max(1.0)),
+        (None, Some(upper)) => upper - upper.abs() / 2.0,
         (None, None) => 1.0,
     }
 }

@@ -12,13 +12,12 @@ mod smoke;
 pub(crate) mod volume;
 pub(crate) mod worker;
 
-use crate::fault::Behaviour;
 use crate::queue::Queue;
 use check::{Checked, Checker};
-use container::{Change, Container};
+use container::{BehaviourFault, Change, Container};
 use metrics::MetricValues;
-pub(crate) use requests::Page;
 use requests::Requests;
+pub(crate) use requests::{Page, PersistentClient};
 use resolver::Resolver;
 
 use std::collections::BTreeMap;
@@ -110,13 +109,13 @@ pub(crate) struct World {
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     pub(crate) containers: BTreeMap<TaskId, Container>,
     /// The data in the volumes of the nodes.
-    data: volume::Data,
+    data: volume::VolumeData,
     conversions: data::Conversions,
     pub(crate) queue: Queue<NodeEvent>,
     /// Increases with everything that an operator or a client could notice.
     pub(crate) changes: u64,
-    /// The behaviour of new tasks of each revision, and the percentage of affected tasks.
-    behaviours: BTreeMap<RevisionNumber, (Behaviour, u8)>,
+    /// The behaviour of new tasks of each revision.
+    behaviours: BTreeMap<RevisionNumber, BehaviourFault>,
     pub(crate) requests: Requests,
     /// The metrics of tasks that a fault has set.
     pub(crate) metrics: MetricValues,
@@ -146,7 +145,7 @@ impl World {
             leader: LeaderView::default(),
             nodes: BTreeMap::new(),
             containers: BTreeMap::new(),
-            data: volume::Data::new(),
+            data: volume::VolumeData::new(),
             conversions: data::Conversions::default(),
             queue: Queue::default(),
             changes: 0,
@@ -161,6 +160,7 @@ impl World {
             checker: Checker::default(),
             broken: None,
         };
+
         let pool = ipnet::Ipv4Net::new([10, 210, 0, 0].into(), 16).unwrap_or_default();
         let zone = "warren".to_owned();
         let _first = world.set_up(Command::InitCluster {
@@ -169,6 +169,7 @@ impl World {
             pool,
             timings: Timings::STANDARD,
         });
+
         for number in 1..=nodes {
             world.join(number);
         }
@@ -176,7 +177,9 @@ impl World {
     }
 
     fn set_up(&mut self, command: Command) -> Result<Applied, Rejection> {
-        let (index, at, wall) = (LogIndex(self.index + 1), ClusterTime::START, self.wall());
+        let index = LogIndex(self.index + 1);
+        let at = ClusterTime::START;
+        let wall = self.wall();
         self.commit(Entry { index, at, wall, command })
     }
 
@@ -190,15 +193,18 @@ impl World {
             probe_port: 7400,
             ..NodeFacts::example(hostname)
         };
-        let made = self.set_up(Command::RegisterNode {
+
+        let registered = self.set_up(Command::RegisterNode {
             key: name.clone(),
             role: Role::Worker,
             facts: Box::new(facts),
             subnet: None,
             labels: BTreeMap::new(),
         });
-        let Ok(Applied::Node { id }) = made else { return };
-        let (worker, resolver) = (Worker::default(), Resolver::default());
+        let Ok(Applied::Node { id }) = registered else { return };
+
+        let worker = Worker::default();
+        let resolver = Resolver::default();
         let node = Node { name, up: true, reaches: true, session: None, worker, resolver };
         self.nodes.insert(id, node);
     }
@@ -223,14 +229,15 @@ impl World {
         let command = entry.command.clone();
         self.index = entry.index.0;
         self.changes += 1;
-        let answer = self.state.apply(entry);
-        let checked = self.check_entry(&before, &command, answer.as_ref().err());
+        let result = self.state.apply(entry);
+
+        let checked = self.check_entry(&before, &command, result.as_ref().err());
         self.expect(checked);
-        if answer.is_ok() {
+        if result.is_ok() {
             self.forget_data(&command);
             self.conversions.note(&command);
         }
-        answer
+        result
     }
 
     /// Sets the clock forward to `at`, before something changes.

@@ -17,9 +17,10 @@ use warren_core::spec::ServiceName;
 use warren_core::traffic::route::{Backend, Caller, Draw, Route, Routes, Turns};
 
 /// The minimum and maximum response time of a healthy task, in microseconds.
-const RESPONSE_TIME: (u64, u64) = (10_000, 40_000);
+const RESPONSE_US_MIN: u64 = 10_000;
+const RESPONSE_US_MAX: u64 = 40_000;
 /// How long an error takes. Failing is usually much faster than doing the work.
-const FAILURE: Duration = Duration::from_millis(1);
+const FAILURE_LATENCY: Duration = Duration::from_millis(1);
 
 /// How long proxies wait for a response. A request that would take longer hangs.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,13 +32,16 @@ const PAGES: [(&str, u64); 4] =
 
 /// A path, and the endpoint that proxies count it under.
 #[derive(Clone, Debug)]
-pub(crate) struct Page(Arc<str>, Option<HttpEndpoint>);
+pub(crate) struct Page {
+    path: Arc<str>,
+    endpoint: Option<HttpEndpoint>,
+}
 
 impl Page {
     pub(crate) fn new(path: &str) -> Self {
         let mut name = String::new();
         HttpEndpoint::write(&mut name, "GET", path.split('?').next().unwrap_or_default());
-        Self(path.into(), HttpEndpoint::parse(&name))
+        Self { path: path.into(), endpoint: HttpEndpoint::parse(&name) }
     }
 }
 
@@ -47,8 +51,7 @@ pub(crate) struct Requests {
     /// The number of requests per second to each service.
     pub(crate) per_second: f64,
     pages: [Page; PAGES.len()],
-    /// One more client, which requests one page at this rate.
-    pub(crate) client: Option<(Page, f64)>,
+    pub(crate) client: Option<PersistentClient>,
     /// Whether the proxies' reports are lost.
     pub(crate) are_lost: bool,
     turns: BTreeMap<NodeId, Turns>,
@@ -56,7 +59,7 @@ pub(crate) struct Requests {
     /// The paths that have had a successful response.
     worked: BTreeSet<Arc<str>>,
     /// How each revision responds, for one path or all. There's at most one fault of each kind for each.
-    faults: Vec<(RevisionNumber, Option<String>, Answering)>,
+    faults: Vec<ResponseFault>,
     /// When each task that's warming up had its first request, in milliseconds.
     first_requests: BTreeMap<TaskId, u64>,
     /// The percentage of requests that fail, for individual tasks.
@@ -85,6 +88,30 @@ impl Default for Requests {
     }
 }
 
+/// One more client, which keeps requesting the same page.
+#[derive(Clone, Debug)]
+pub(crate) struct PersistentClient {
+    pub(crate) page: Page,
+    pub(crate) per_second: f64,
+}
+
+/// How the tasks of a revision respond to requests.
+#[derive(Clone, Debug)]
+struct ResponseFault {
+    revision: RevisionNumber,
+    /// The affected path, or `None` for all.
+    path: Option<String>,
+    how: Answering,
+}
+
+/// A task's response to one request.
+struct Response {
+    outcome: RequestOutcome,
+    /// The HTTP status of an unsuccessful response, and otherwise 0.
+    status: u16,
+    latency: Duration,
+}
+
 impl World {
     /// Sets how the tasks of a revision respond to requests.
     pub(crate) fn answer(
@@ -94,10 +121,13 @@ impl World {
         how: Answering,
     ) {
         let faults = &mut self.requests.faults;
-        faults.retain(|(of, at, known)| {
-            (*of, at, discriminant(known)) != (revision, &path, discriminant(&how))
-        });
-        faults.push((revision, path, how));
+        let is_replaced = |known: &ResponseFault| {
+            known.revision == revision
+                && known.path == path
+                && discriminant(&known.how) == discriminant(&how)
+        };
+        faults.retain(|known| !is_replaced(known));
+        faults.push(ResponseFault { revision, path, how });
     }
 
     /// What the proxy of a node has counted in one cell.
@@ -106,17 +136,23 @@ impl World {
         if !self.nodes.get(&id).is_some_and(|node| node.up) {
             return Vec::new();
         }
-        let own = self.arrivals(nodes);
+
+        let pages = self.arrivals(nodes);
         let Some(node) = self.nodes.get(&id) else { return Vec::new() };
         let answers = Arc::clone(&node.resolver.answers);
         let routes = Routes::new(&answers.view, id, &BTreeSet::new());
         // Clients use one port of each service.
         let routes: BTreeMap<&ServiceName, &Arc<Route>> =
             routes.iter().map(|route| (&route.service, route)).collect();
-        let counts = routes.into_values().map(|route| self.send_requests(id, route, &own));
-        let counts: Vec<ServiceCounts> = counts.collect();
+
+        let mut counts = Vec::new();
+        for route in routes.into_values() {
+            counts.push(self.send_requests(id, route, &pages));
+        }
         if self.requests.are_remembered {
-            counts.iter().for_each(|counts| self.remember(id, counts));
+            for of_service in &counts {
+                self.record_history(id, of_service);
+            }
         }
         counts
     }
@@ -127,7 +163,7 @@ impl World {
         recorder.map(Recorder::history)
     }
 
-    fn remember(&mut self, node: NodeId, counts: &ServiceCounts) {
+    fn record_history(&mut self, node: NodeId, counts: &ServiceCounts) {
         let service = self.state.service_named(&counts.service);
         let stable = service.and_then(|service| service.stable);
         let key = (node, counts.service.clone());
@@ -149,51 +185,55 @@ impl World {
             let mean = mean + rng.between(0, 999) as f64 / 1000.0;
             (1_u32..).take_while(|count| f64::from(*count) <= mean).count()
         };
-        let client = requests.client.iter();
-        let mut pages: Vec<_> =
-            client.flat_map(|(page, rate)| vec![page.clone(); count(*rate)]).collect();
+
+        let mut pages = match &requests.client {
+            Some(client) => vec![client.page.clone(); count(client.per_second)],
+            None => Vec::new(),
+        };
         for _ in 0..count(requests.per_second) {
+            // A weighted choice: the percentages add up to 100.
             let mut draw = rng.between(0, 99);
-            let is_it =
-                |(_, share): &(_, u64)| draw.checked_sub(*share).map(|rest| draw = rest).is_none();
-            pages.extend(PAGES.iter().position(is_it).map(|at| requests.pages[at].clone()));
+            for (page, (_, percent)) in requests.pages.iter().zip(PAGES) {
+                if draw < percent {
+                    pages.push(page.clone());
+                    break;
+                }
+                draw -= percent;
+            }
         }
+
         rng.shuffle(&mut pages);
         pages
     }
 
     fn send_requests(&mut self, node: NodeId, route: &Route, pages: &[Page]) -> ServiceCounts {
         let mut tasks: BTreeMap<TaskId, TaskCounts> = BTreeMap::new();
-        for Page(path, endpoint) in pages {
-            let random = self.rng.draw();
-            let turns = self.requests.turns.entry(node).or_insert_with(|| Turns::new(random));
-            let draw = Draw { turn: turns.current(route.series()), random };
-            turns.advance();
-            // Each request comes from a different client.
-            let [a, b, c, d, ..] = draw.random.to_le_bytes();
-            let caller = Caller { new_id: Some(draw.random), ..Caller::at([a, b, c, d].into()) };
-            let Some(to) = route.choose(draw, &caller, |_| true, |_| 0) else { break };
-            let (outcome, status, took) = self.serve_request(to, path);
-            let counted = tasks.entry(to.task).or_insert_with(|| TaskCounts {
-                task: to.task,
-                revision: to.revision,
+        for Page { path, endpoint } in pages {
+            let Some(backend) = self.choose_backend(node, route) else { break };
+            let Response { outcome, status, latency } = self.serve_request(&backend, path);
+
+            let counted = tasks.entry(backend.task).or_insert_with(|| TaskCounts {
+                task: backend.task,
+                revision: backend.revision,
                 in_flight: 0,
                 counts: Counts::default(),
                 endpoints: Vec::new(),
                 repeats: Counts::default(),
             });
-            if took >= RESPONSE_TIMEOUT {
+            if latency >= RESPONSE_TIMEOUT {
                 counted.counts.hanging += 1;
                 continue;
             }
             let mut counts = Counts::default();
             counts.record(outcome);
-            counts.latency.record(took);
+            counts.latency.record(latency);
             counted.counts.merge(&counts);
-            if self.is_repeat(node, route, to, path, outcome) {
+            if self.is_repeat(node, route, &backend, path, outcome) {
                 counted.repeats.merge(&counts);
                 continue;
             }
+
+            // Outside a rollout, only errors and lost pages are counted per endpoint.
             if outcome == RequestOutcome::Ok {
                 self.requests.worked.insert(Arc::clone(path));
             }
@@ -216,6 +256,7 @@ impl World {
                 }),
             }
         }
+
         ServiceCounts {
             service: route.service.clone(),
             split_epoch: route.split_epoch,
@@ -224,16 +265,28 @@ impl World {
         }
     }
 
+    fn choose_backend(&mut self, node: NodeId, route: &Route) -> Option<Backend> {
+        let random = self.rng.draw();
+        let turns = self.requests.turns.entry(node).or_insert_with(|| Turns::new(random));
+        let draw = Draw { turn: turns.current(route.series()), random };
+        turns.advance();
+
+        // Each request comes from a different client.
+        let [a, b, c, d, ..] = random.to_le_bytes();
+        let caller = Caller { new_id: Some(random), ..Caller::at([a, b, c, d].into()) };
+        route.choose(draw, &caller, |_| true, |_| 0).copied()
+    }
+
     /// Passes a request of the one persistent client through the node's filter. All other clients only come once.
     fn is_repeat(
         &mut self,
         node: NodeId,
         route: &Route,
-        to: &Backend,
+        backend: &Backend,
         target: &str,
         outcome: RequestOutcome,
     ) -> bool {
-        if self.requests.client.as_ref().is_none_or(|(page, _)| *page.0 != *target) {
+        if self.requests.client.as_ref().is_none_or(|client| *client.page.path != *target) {
             return false;
         }
 
@@ -244,47 +297,56 @@ impl World {
             filter.record_success(&route.service, &request);
         }
         outcome == RequestOutcome::ServerError
-            && filter.record_failure(&route.service, to.revision, &request)
+            && filter.record_failure(&route.service, backend.revision, &request)
     }
 
-    /// How a task responds to one request, with which HTTP status if it's unsuccessful, and how long that takes.
-    fn serve_request(&mut self, to: &Backend, path: &str) -> (RequestOutcome, u16, Duration) {
+    /// How a task responds to one request.
+    fn serve_request(&mut self, backend: &Backend, path: &str) -> Response {
         let Requests { faults, outliers, first_requests, .. } = &mut self.requests;
-        let mut took = Duration::from_micros(self.rng.between(RESPONSE_TIME.0, RESPONSE_TIME.1));
-        let (mut fail, mut reject) =
-            (outliers.get(&to.task).map_or(0, |percent| percent * 10), 0_u64);
+        let mut latency = Duration::from_micros(self.rng.between(RESPONSE_US_MIN, RESPONSE_US_MAX));
+        let mut fail_per_mille = outliers.get(&backend.task).map_or(0, |percent| percent * 10);
+        let mut reject_per_mille = 0_u64;
+
+        // How much of its warm-up the task has completed, from 0 to 1.
         let mut warmed = |time: Duration| {
-            let age = self.now - *first_requests.entry(to.task).or_insert(self.now);
+            let age = self.now - *first_requests.entry(backend.task).or_insert(self.now);
             Duration::from_millis(age).div_duration_f64(time).min(1.0)
         };
-        let applies = |at: &Option<String>| at.as_deref().is_none_or(|at| at == path);
-        for (.., how) in faults.iter().filter(|(of, at, _)| *of == to.revision && applies(at)) {
-            match *how {
-                Answering::Fail(share) => fail = fail.max(share.per_mille().into()),
-                Answering::Reject(share) => reject = reject.max(share.per_mille().into()),
-                Answering::Slow(times) => took = took.saturating_mul(times).min(RESPONSE_TIMEOUT),
+        let applies = |fault: &&ResponseFault| {
+            fault.revision == backend.revision
+                && fault.path.as_deref().is_none_or(|only| only == path)
+        };
+        for fault in faults.iter().filter(applies) {
+            match fault.how {
+                Answering::Fail(share) => {
+                    fail_per_mille = fail_per_mille.max(share.per_mille().into())
+                }
+                Answering::Reject(share) => {
+                    reject_per_mille = reject_per_mille.max(share.per_mille().into())
+                }
+                Answering::Slow(times) => {
+                    latency = latency.saturating_mul(times).min(RESPONSE_TIMEOUT)
+                }
                 Answering::Jit(times, time) => {
-                    took = took
-                        .saturating_mul(times)
-                        .min(RESPONSE_TIMEOUT)
-                        .mul_f64(1.0 - warmed(time))
-                        .max(took)
+                    let cold = latency.saturating_mul(times).min(RESPONSE_TIMEOUT);
+                    latency = cold.mul_f64(1.0 - warmed(time)).max(latency);
                 }
                 Answering::Cache(times, time) if warmed(time) < 1.0 => {
-                    took = took.saturating_mul(times)
+                    latency = latency.saturating_mul(times)
                 }
                 Answering::Cache(..) => {}
             }
         }
+
         let draw = self.rng.between(1, 1000);
-        if !self.containers.get(&to.task).is_some_and(|container| container.ready) {
-            (RequestOutcome::Connect, 0, took)
-        } else if draw <= fail.into() {
-            (RequestOutcome::ServerError, 500, FAILURE)
-        } else if draw + reject > 1000 {
-            (RequestOutcome::ClientError, 404, FAILURE)
+        if !self.containers.get(&backend.task).is_some_and(|container| container.ready) {
+            Response { outcome: RequestOutcome::Connect, status: 0, latency }
+        } else if draw <= fail_per_mille.into() {
+            Response { outcome: RequestOutcome::ServerError, status: 500, latency: FAILURE_LATENCY }
+        } else if draw + reject_per_mille > 1000 {
+            Response { outcome: RequestOutcome::ClientError, status: 404, latency: FAILURE_LATENCY }
         } else {
-            (RequestOutcome::Ok, 0, took)
+            Response { outcome: RequestOutcome::Ok, status: 0, latency }
         }
     }
 }

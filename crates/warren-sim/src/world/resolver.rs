@@ -36,9 +36,10 @@ impl Answers {
         let mut tasks = BTreeMap::new();
         for service in view.services.values() {
             for endpoint in service.endpoints.iter().filter(|endpoint| endpoint.ready) {
-                let all = service.weights.is_empty();
-                let share = service.weights.iter().find(|(r, _)| *r == endpoint.revision);
-                if all || share.is_some_and(|(_, weight)| *weight > Weight::ZERO) {
+                let is_unsplit = service.weights.is_empty();
+                let share =
+                    service.weights.iter().find(|(revision, _)| *revision == endpoint.revision);
+                if is_unsplit || share.is_some_and(|(_, weight)| *weight > Weight::ZERO) {
                     tasks.insert(endpoint.task, endpoint.revision);
                 }
             }
@@ -53,10 +54,10 @@ impl Answers {
 
     /// How long clients may use an answer that contains `task`.
     fn ttl(&self, task: TaskId) -> Duration {
-        let with = |service: &&Arc<ServiceTraffic>| {
+        let has_task = |service: &&Arc<ServiceTraffic>| {
             service.endpoints.iter().any(|endpoint| endpoint.task == task)
         };
-        self.view.services.values().find(with).map_or(Duration::ZERO, |service| service.ttl)
+        self.view.services.values().find(has_task).map_or(Duration::ZERO, |service| service.ttl)
     }
 }
 
@@ -100,6 +101,7 @@ impl World {
         if resolver.received.view.epoch < epoch || end <= self.now {
             return;
         }
+
         let was_cut_off = resolver.is_cut_off(TRAFFIC_LEASE, self.now);
         resolver.confirmed = resolver.confirmed.max(sent);
         if was_cut_off {
@@ -108,7 +110,9 @@ impl World {
             resolver.switch_to(Arc::clone(&resolver.received), self.now);
             self.changes += 1;
         }
-        if !std::mem::replace(&mut resolver.watched, true) {
+
+        if !resolver.watched {
+            resolver.watched = true;
             self.queue.add(end, NodeEvent::Lease(id));
         }
     }

@@ -42,13 +42,8 @@ fn report(state: &State, assignment: &Assignment) -> Report {
     let mut backends =
         state.tasks().filter(|task| task.serves() && task.service != assignment.service);
     let of_backend = backends.find_map(|task| {
-        state
-            .service(task.service)?
-            .revisions
-            .get(&task.revision)?
-            .template
-            .env
-            .get("BACKEND_STATUS")
+        let revision = state.service(task.service)?.revisions.get(&task.revision)?;
+        revision.template.env.get("BACKEND_STATUS")
     });
     let status = assignment.template.env.get("FRONT_PAGE_STATUS").or(of_backend);
     let speed =

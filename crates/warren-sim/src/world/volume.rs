@@ -12,11 +12,11 @@ use warren_core::objects::volume::{VolumeChange, missing};
 use warren_core::spec::VolumeName;
 
 /// The data of each volume, by node.
-pub(super) type Data = BTreeMap<VolumeName, BTreeMap<NodeId, Held>>;
+pub(super) type VolumeData = BTreeMap<VolumeName, BTreeMap<NodeId, DataState>>;
 
 /// The data of a volume on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Held {
+pub(super) enum DataState {
     /// The next task needs it.
     Needed,
     /// An operator has given it up.
@@ -46,7 +46,7 @@ impl World {
     pub(super) fn find_volumes(&self, id: NodeId, assignment: &Assignment) -> Result<(), Failure> {
         let is_there = |name: &VolumeName| {
             let held = self.data.get(name).and_then(|data| data.get(&id));
-            held.is_some_and(|held| *held != Held::Lost)
+            held.is_some_and(|held| *held != DataState::Lost)
         };
         match assignment.existing.iter().find(|name| !is_there(name)) {
             None => Ok(()),
@@ -60,24 +60,25 @@ impl World {
     /// Checks what a container finds in its volumes when it starts. From then on, they have data.
     pub(super) fn mount_volumes(&mut self, task: TaskId) -> Checked {
         let Some(container) = self.containers.get(&task) else { return Ok(()) };
-        let (node, mounted) = (container.node, container.mounted.clone());
+        let node = container.node;
+        let mounted = container.mounted.clone();
         for name in mounted.names {
             let others = self.containers.iter().filter(|(other, found)| {
                 **other != task && found.node == node && found.run().is_some()
             });
-            let writer = others.filter(|(_, found)| found.mounted.names.contains(&name)).count();
+            let writers = others.filter(|(_, found)| found.mounted.names.contains(&name)).count();
             let about = || format!("{task} starts beside another container with {name}");
-            let alone = writer == 0 || !mounted.exclusive;
+            let alone = writers == 0 || !mounted.exclusive;
             ensure(alone, "no two tasks write to the volume of one task", about)?;
 
             let data = self.data.entry(name.clone()).or_default();
             let found = match data.get(&node) {
-                Some(held) => *held != Held::Lost,
-                None => data.values().all(|held| *held == Held::GivenUp),
+                Some(held) => *held != DataState::Lost,
+                None => data.values().all(|held| *held == DataState::GivenUp),
             };
             let about = || format!("{task} starts on {node}, and {name} is {data:?}");
             ensure(found, "no task starts without the data of its volumes", about)?;
-            data.entry(node).or_insert(Held::Needed);
+            data.entry(node).or_insert(DataState::Needed);
         }
         Ok(())
     }
@@ -87,8 +88,10 @@ impl World {
         if let Command::ChangeVolume { name, change: VolumeChange::Forgotten, .. } = command
             && let Some(data) = self.data.get_mut(name)
         {
-            data.retain(|_, held| *held != Held::Lost);
-            data.values_mut().for_each(|held| *held = Held::GivenUp);
+            data.retain(|_, held| *held != DataState::Lost);
+            for held in data.values_mut() {
+                *held = DataState::GivenUp;
+            }
         }
     }
 
@@ -96,10 +99,10 @@ impl World {
     pub(crate) fn lose_disks(&mut self, id: NodeId) {
         let state = &self.state;
         for (name, data) in &mut self.data {
-            let held = data.remove(&id).filter(|held| *held != Held::GivenUp);
+            let held = data.remove(&id).filter(|held| *held != DataState::GivenUp);
             let is_known = state.volume(name).is_some_and(|volume| volume.used.is_some());
             if held.is_some() && is_known {
-                data.insert(id, Held::Lost);
+                data.insert(id, DataState::Lost);
             }
         }
         if let Some(node) = self.nodes.get_mut(&id) {

@@ -5,7 +5,7 @@ use super::{NodeEvent, World};
 use crate::fault::Behaviour;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use warren_core::assignment::{Assignments, Want};
+use warren_core::assignment::{Assignment, Assignments, Want};
 use warren_core::converge::{
     Check, Failure, FailureKind, Inputs, OrphanPolicy, RuntimeStep, TaskState, TaskStatus, converge,
 };
@@ -77,12 +77,14 @@ impl World {
                 lease: LEASES.lease,
             };
             let round = converge(inputs, &mut worker.memories, Tick::from_ms(self.now));
-            let is_news = |(task, status): &(&TaskId, &TaskStatus)| {
+
+            let has_changed = |(task, status): &(&TaskId, &TaskStatus)| {
                 worker.statuses.get(task).is_none_or(|known| known != *status)
             };
-            let news = round.statuses.iter().filter(is_news).map(|(task, _)| *task);
-            worker.unreported.extend(news);
+            let changed = round.statuses.iter().filter(has_changed).map(|(task, _)| *task);
+            worker.unreported.extend(changed);
             worker.statuses = round.statuses;
+
             if round.jobs.is_empty() {
                 return self.wake_later(id, round.wake_at.map(Tick::as_ms));
             }
@@ -107,6 +109,7 @@ impl World {
         let given_up = matches!(want, None | Some(Want::Keep));
         let stops = matches!(steps.front(), Some(RuntimeStep::Stop(..) | RuntimeStep::Kill(_)));
         node.worker.jobs.insert(task, Job { steps, event: 0 });
+
         if given_up && stops {
             let checked = self.check_left(task);
             self.expect(checked);
@@ -125,24 +128,24 @@ impl World {
             return;
         };
         memory.begin(step);
-        let (low, high) = match step {
+
+        let (ms_min, ms_max) = match step {
             RuntimeStep::Fetch => (100, 600),
             RuntimeStep::ScanCreated | RuntimeStep::Scan(_) => (1, 200),
             RuntimeStep::StartCreated | RuntimeStep::Start(_) => (200, 900),
             RuntimeStep::Stop(..) => (50, 1_500),
             RuntimeStep::Create | RuntimeStep::Kill(_) | RuntimeStep::Remove(_) => (1, 20),
         };
-        let wait = self.rng.span(low, high);
+        let wait = self.rng.span(ms_min, ms_max);
         job.event = self.queue.add(self.now + millis(wait), NodeEvent::Step(id, task));
     }
 
     /// Ends the current step of a task's job, unless the job was dropped.
     pub(super) fn end_step(&mut self, number: u64, id: NodeId, task: TaskId) {
         let job = self.nodes.get_mut(&id).and_then(|node| node.worker.jobs.get_mut(&task));
-        let Some(step) = job.filter(|job| job.event == number).and_then(|j| j.steps.pop_front())
-        else {
-            return;
-        };
+        let Some(job) = job.filter(|job| job.event == number) else { return };
+        let Some(step) = job.steps.pop_front() else { return };
+
         let result = self.perform(id, task, &step);
         let Some(worker) = self.nodes.get_mut(&id).map(|node| &mut node.worker) else { return };
         match result {
@@ -159,6 +162,7 @@ impl World {
     fn perform(&mut self, id: NodeId, task: TaskId, step: &RuntimeStep) -> Result<(), Failure> {
         let node = self.nodes.get(&id);
         let assignment = node.and_then(|node| node.worker.assignments.get(&task)).cloned();
+
         match step {
             RuntimeStep::Fetch | RuntimeStep::Create => {
                 let wanted = assignment.filter(|assignment| assignment.want == Want::Run);
@@ -169,15 +173,7 @@ impl World {
                     return Err(Failure { kind: FailureKind::Fatal, message });
                 }
                 if *step == RuntimeStep::Create {
-                    // Like a real agent's marker files, this record survives a power loss, which containers here don't.
-                    if self.started_runs.contains(&task) {
-                        return Err(Failure {
-                            kind: FailureKind::StartedBefore,
-                            message: String::new(),
-                        });
-                    }
-                    self.find_volumes(id, &assignment)?;
-                    self.create(id, &assignment);
+                    self.try_create(id, task, &assignment)?;
                 }
             }
             RuntimeStep::ScanCreated | RuntimeStep::Scan(_) => {
@@ -199,6 +195,22 @@ impl World {
             }
             RuntimeStep::Remove(_) => drop(self.containers.remove(&task)),
         }
+        Ok(())
+    }
+
+    fn try_create(
+        &mut self,
+        id: NodeId,
+        task: TaskId,
+        assignment: &Assignment,
+    ) -> Result<(), Failure> {
+        // Like a real agent's marker files, this record survives a power loss, which containers here don't.
+        if self.started_runs.contains(&task) {
+            return Err(Failure { kind: FailureKind::StartedBefore, message: String::new() });
+        }
+
+        self.find_volumes(id, assignment)?;
+        self.create(id, assignment);
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use warren_core::traffic;
 
 /// The eligible time of a hold, measured independently.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
+pub(super) struct HoldTimer {
     phase: Phase,
     step: u32,
     since: ClusterTime,
@@ -27,9 +27,14 @@ impl World {
         let now = self.time();
         let mut live: Vec<RolloutId> = Vec::new();
         for service in self.state.services() {
-            let Some(rollout) = service.rollout.as_ref().filter(|r| holds(r)) else { continue };
+            let Some(rollout) = service.rollout.as_ref().filter(|rollout| is_holding(rollout))
+            else {
+                continue;
+            };
             live.push(rollout.id);
-            let fresh = Held {
+
+            // The count starts over with each new hold.
+            let fresh = HoldTimer {
                 phase: rollout.phase,
                 step: rollout.step,
                 since: rollout.since,
@@ -39,6 +44,7 @@ impl World {
             if (held.phase, held.step, held.since) != (fresh.phase, fresh.step, fresh.since) {
                 *held = fresh;
             }
+
             let ready = self.state.tasks_of(service.id).filter(|task| {
                 let up = self.state.node(task.node).is_some_and(|node| node.up);
                 task.revision == rollout.to
@@ -50,12 +56,16 @@ impl World {
             let Split { epoch, since, .. } = service.split;
             let settled = traffic::settled_at(&self.state, &self.leader.observed, epoch, since);
             let settled = service.split.weights.is_empty() || settled <= now;
+
             let eligible = rollout.phase == Phase::Standby
-                || (rollout.pauses.is_empty() && settled && ready >= need(service, rollout));
+                || (rollout.pauses.is_empty()
+                    && settled
+                    && ready >= ready_needed(service, rollout));
             if eligible && self.leader.leads {
                 held.counted += passed.min(now.since(rollout.since));
             }
         }
+
         self.checker.held.retain(|id, _| live.contains(id));
     }
 
@@ -78,35 +88,48 @@ impl World {
         ensure(!(frozen && passes), "I11: no gate passes in a freeze", about)?;
 
         // After a retreat to before the first step, that step only begins now.
-        if !is_onward(old, to) || (*to == Transition::Step(0) && old.phase > Phase::Preparing) {
+        if !ends_hold(old, to) || (*to == Transition::Step(0) && old.phase > Phase::Preparing) {
             return Ok(());
         }
+
         // With few requests, a rolling update and `recreate` have nothing to wait for.
         let is_quiet = matches!(old.strategy, Strategy::Rolling | Strategy::Recreate)
             && self.requests.per_second <= 2.0;
-        if holds(old) && old.skip == Skip::None && !is_quiet {
+        if is_holding(old) && old.skip == Skip::None && !is_quiet {
             let counted =
                 self.checker.held.get(&old.id).map_or(Duration::ZERO, |held| held.counted);
             let length = length_of(old);
             let about = || format!("{} was {} for {counted:?} of {length:?}", old.id, old.phase);
             ensure(counted + self.delayed >= length, "I14: a hold takes its eligible time", about)?;
         }
+
         if !matches!(to, Transition::Step(_) | Transition::Accept) {
             return Ok(());
         }
+        self.check_passed_gate(service, old, to)
+    }
+
+    /// Checks that nothing stood in the way of a rollout that takes its next step or is accepted.
+    fn check_passed_gate(&self, service: &Service, old: &Rollout, to: &Transition) -> Checked {
         let is_capped = *to == Transition::Accept && old.ceiling(service.spec.advance).is_some();
         ensure(!is_capped, "I21: no version is accepted below `finished`", || old.id.to_string())?;
         let paused = !old.pauses.is_empty();
         ensure(!paused, "a paused rollout does not continue", || old.id.to_string())?;
+
         let waits = old.approval_wanted().is_some() && old.phase > Phase::Preparing;
-        let asks = waits && (old.phase != Phase::Promoting && old.phase != Phase::Scaling);
-        ensure(!asks, "I11: no gate passes without its approvals", || old.id.to_string())?;
+        let needs_approval =
+            waits && (old.phase != Phase::Promoting && old.phase != Phase::Scaling);
+        ensure(!needs_approval, "I11: no gate passes without its approvals", || {
+            old.id.to_string()
+        })?;
         self.check_skipped(old, to)?;
+
         let called = old.called.as_ref();
-        let regardless = old.settings.failure_action == FailureAction::Continue;
-        let answered =
-            called.is_none_or(|c| c.pending.is_empty() && (c.failed.is_none() || regardless));
-        ensure(answered, "I11: no gate passes before its hooks", || old.id.to_string())
+        let ignores_failure = old.settings.failure_action == FailureAction::Continue;
+        let hooks_passed = called.is_none_or(|calls| {
+            calls.pending.is_empty() && (calls.failed.is_none() || ignores_failure)
+        });
+        ensure(hooks_passed, "I11: no gate passes before its hooks", || old.id.to_string())
     }
 
     /// Checks that a promotion to the end stops at steps that need an approval.
@@ -115,15 +138,16 @@ impl World {
         if old.phase <= Phase::Preparing {
             return ensure(*next == 0, "a rollout begins with its first step", || next.to_string());
         }
+
         let skipped = (old.step + 1)..*next;
-        let asks =
+        let needs_approval =
             |step: u32| old.steps.get(step as usize).is_some_and(|step| step.approve.is_some());
-        let jumped = skipped.into_iter().any(asks);
+        let jumped = skipped.into_iter().any(needs_approval);
         ensure(!jumped, "I11: no step that people agree to is skipped", || old.id.to_string())
     }
 }
 
-fn holds(rollout: &Rollout) -> bool {
+fn is_holding(rollout: &Rollout) -> bool {
     matches!(rollout.phase, Phase::Holding | Phase::Monitoring | Phase::Standby)
 }
 
@@ -137,7 +161,7 @@ fn length_of(rollout: &Rollout) -> Duration {
 }
 
 /// The number of ready tasks that a hold needs in order to count.
-fn need(service: &Service, rollout: &Rollout) -> u32 {
+fn ready_needed(service: &Service, rollout: &Rollout) -> u32 {
     let Mode::Replicated { replicas } = service.spec.mode else { return 0 };
     if rollout.is_beside() {
         rollout.weight.ceil_of(replicas).max(1).min(replicas)
@@ -147,7 +171,7 @@ fn need(service: &Service, rollout: &Rollout) -> u32 {
 }
 
 /// Whether a transition ends the hold of the current step.
-fn is_onward(old: &Rollout, to: &Transition) -> bool {
+fn ends_hold(old: &Rollout, to: &Transition) -> bool {
     match to {
         Transition::Step(_) | Transition::Accept => true,
         // In the last step, this only restarts the hold, because the service was scaled.

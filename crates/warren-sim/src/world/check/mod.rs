@@ -6,11 +6,11 @@ mod tasks;
 mod traffic;
 
 use super::World;
-use holds::Held;
+use holds::HoldTimer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use traffic::GoneBack;
+use traffic::RollbackDeadline;
 use warren_core::State;
 use warren_core::command::{Command, Rejection};
 use warren_core::id::{RolloutId, ServiceId};
@@ -23,9 +23,9 @@ use warren_core::rollout::{Outcome, Rollout, Transition};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Checker {
     /// The eligible time of each rollout's hold, measured independently.
-    held: BTreeMap<RolloutId, Held>,
+    held: BTreeMap<RolloutId, HoldTimer>,
     /// The rollbacks whose failed revision must soon disappear from DNS answers.
-    gone_back: Vec<GoneBack>,
+    rollback_deadlines: Vec<RollbackDeadline>,
 }
 
 pub(super) type Checked = Result<(), Violation>;
@@ -45,6 +45,7 @@ impl World {
         if *command == Command::Checkpoint {
             return Ok(());
         }
+
         let about = |broken: Violation| Violation {
             about: format!("{} (after {command:?})", broken.about),
             ..broken
@@ -52,6 +53,7 @@ impl World {
         if refused.is_some() {
             return self.check_refused(before).map_err(about);
         }
+
         invariant::check(&self.state).map_err(about)?;
         self.check_services(before, command).map_err(about)?;
         self.check_tasks(before, command).map_err(about)
@@ -75,6 +77,7 @@ impl World {
             if Arc::ptr_eq(was, now) {
                 continue;
             }
+
             check_stable(was, now, command)?;
             check_ended(was, now)?;
             if let (Some(old), Some(new)) = (&was.rollout, &now.rollout)
@@ -92,13 +95,12 @@ impl World {
     /// L4: every wait has a reason, and either a timer or a named user ends it.
     pub(crate) fn check_plan(&self, plan: &Plan) -> Checked {
         for service in self.state.services() {
-            let Some(live) = service.rollout.as_ref().filter(|_| !service.deleting) else {
-                continue;
-            };
+            let Some(live) = &service.rollout else { continue };
             let concerns = |command: &Command| service_of(command) == Some(service.id);
-            if plan.commands.iter().any(concerns) {
+            if service.deleting || plan.commands.iter().any(concerns) {
                 continue;
             }
+
             let report = plan.report.services.get(&service.id);
             let waits = report.is_some_and(|report| !report.waits.is_empty());
             let about = || format!("{} is {} and waits for nothing", live.id, live.phase);
@@ -149,7 +151,8 @@ fn check_ended(was: &Service, now: &Service) -> Checked {
     for old in &was.past {
         let kept = now.past.iter().find(|kept| kept.id == old.id);
         let is_alert = |kept: &Rollout| {
-            let (alert, timeline) = (kept.alert.clone(), kept.timeline.clone());
+            let alert = kept.alert.clone();
+            let timeline = kept.timeline.clone();
             old.alert.is_none()
                 && alert.is_some()
                 && *kept == Rollout { alert, timeline, ..Rollout::clone(old) }
@@ -157,6 +160,7 @@ fn check_ended(was: &Service, now: &Service) -> Checked {
         let same = kept.is_none_or(|kept| Arc::ptr_eq(kept, old) || kept == old || is_alert(kept));
         ensure(same, "I18: an ended rollout is immutable", || old.id.to_string())?;
     }
+
     let Some(old) = &was.rollout else { return Ok(()) };
     if now.rollout.as_ref().is_some_and(|new| new.id == old.id) {
         return Ok(());
@@ -164,14 +168,15 @@ fn check_ended(was: &Service, now: &Service) -> Checked {
     let ended = now.past.iter().find(|ended| ended.id == old.id);
     let end = ended.and_then(|ended| ended.end.as_ref());
     ensure(end.is_some(), "I18: a rollout that ended is kept", || old.id.to_string())?;
+
     let outcome = end.map(|end| end.outcome);
     let back = old.phase.is_back();
-    let fits = match outcome {
+    let is_allowed = match outcome {
         Some(Outcome::RolledBack | Outcome::Superseded | Outcome::Cancelled) => true,
         Some(Outcome::Completed | Outcome::Failed) => !back,
         None => false,
     };
-    ensure(fits, "I20: a rollback ends as one", || format!("{} ended {outcome:?}", old.id))
+    ensure(is_allowed, "I20: a rollback ends as one", || format!("{} ended {outcome:?}", old.id))
 }
 
 /// Checks one change of a rollout: I12, I13, I18 and I20.
@@ -179,19 +184,24 @@ fn check_rollout(old: &Rollout, new: &Rollout, command: &Command) -> Checked {
     let about = || {
         format!("{}: {} step {} to {} step {}", old.id, old.phase, old.step, new.phase, new.step)
     };
+
     let same_attempt = old.attempt == new.attempt;
     ensure(new.attempt >= old.attempt, "I13: attempts are counted up", about)?;
     let retreats = matches!(command, Command::MoveRollout { to: Transition::Retreat { .. }, .. });
     ensure(!same_attempt || retreats || new.step >= old.step, "I12: steps go forward", about)?;
+
     let kept = old.failed_slots.keys().all(|slot| new.failed_slots.contains_key(slot));
     ensure(!same_attempt || kept, "I13: failed slots are not forgotten", about)?;
     let given = new.approvals.starts_with(&old.approvals);
     ensure(given, "I13: approvals are not forgotten", about)?;
+
     let fixed = old.from == new.from && old.to == new.to && old.steps == new.steps;
     ensure(fixed && old.settings == new.settings, "a rollout keeps what it was begun with", about)?;
+
     let stays = !old.phase.is_back() || new.phase.is_back();
     ensure(stays, "I20: a rollback is never reversed", about)?;
     ensure(old.abort.is_none() || new.abort.is_some(), "I20: an abort is final", about)?;
-    let told = old.phase == new.phase || old.timeline != new.timeline;
-    ensure(told, "I18: a change of phase is in the timeline", about)
+
+    let is_recorded = old.phase == new.phase || old.timeline != new.timeline;
+    ensure(is_recorded, "I18: a change of phase is in the timeline", about)
 }

@@ -108,6 +108,7 @@ impl World {
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
         let limits = limits_of(service, replicas);
         let live = service.active_rollout();
+
         let beside = live.is_some_and(|live| live.is_beside()) || !service.split.weights.is_empty();
         let is_back = live.is_some_and(|live| live.is_rollback());
         let wanted = if beside || (is_back && limits.order == Order::StartFirst) {
@@ -115,14 +116,15 @@ impl World {
         } else {
             replicas
         };
-        let most = wanted.saturating_add(limits.surge);
+        let max = wanted.saturating_add(limits.surge);
+
         let counts = |task: &&Arc<Task>| match limits.order {
             Order::StartFirst => task.is_wanted(),
             Order::StopFirst => task.is_live(),
         };
         let count = self.state.tasks_of(id).filter(counts).count();
-        let about = || format!("{count} tasks, {most} at most");
-        ensure(count <= most as usize, "I3: no more tasks than surge allows", about)
+        let about = || format!("{count} tasks, {max} at most");
+        ensure(count <= max as usize, "I3: no more tasks than surge allows", about)
     }
 
     /// I2: a planned stop leaves enough ready tasks, except for a drain past its deadline or of a shared volume's node.
@@ -134,21 +136,21 @@ impl World {
             return Ok(());
         }
         let limits = limits_of(service, replicas);
+
         let shares: Vec<(Option<RevisionNumber>, u32)> = if service.split.weights.is_empty() {
             vec![(None, replicas)]
         } else {
             let shares = service.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO);
             shares.map(|(revision, weight)| (Some(*revision), weight.ceil_of(replicas))).collect()
         };
+
         for (revision, need) in shares {
-            let (was, now) = (
-                self.serving(before, service.id, revision),
-                self.serving(&self.state, service.id, revision),
-            );
-            let least = need.saturating_sub(limits.unavailable).min(was);
+            let was = self.serving(before, service.id, revision);
+            let now = self.serving(&self.state, service.id, revision);
+            let min = need.saturating_sub(limits.unavailable).min(was);
             let which = revision.map_or_else(|| "all".to_owned(), |revision| revision.to_string());
-            let about = || format!("{was} of {which} served, {now} do, {least} must");
-            ensure(now >= least, "I2: enough tasks stay ready", about)?;
+            let about = || format!("{was} of {which} served, {now} do, {min} must");
+            ensure(now >= min, "I2: enough tasks stay ready", about)?;
         }
         Ok(())
     }
@@ -156,8 +158,8 @@ impl World {
     fn serving(&self, state: &State, id: ServiceId, revision: Option<RevisionNumber>) -> u32 {
         let serves = |task: &&Arc<Task>| {
             let up = state.node(task.node).is_some_and(|node| node.up);
-            let of = revision.is_none_or(|revision| task.revision == revision);
-            of && up && task.serves() && self.leader.observed.is_ready(task.id)
+            let is_of_revision = revision.is_none_or(|revision| task.revision == revision);
+            is_of_revision && up && task.serves() && self.leader.observed.is_ready(task.id)
         };
         u32::try_from(state.tasks_of(id).filter(serves).count()).unwrap_or(u32::MAX)
     }
@@ -171,10 +173,11 @@ impl World {
         reason: StopReason,
     ) -> Checked {
         // Before a rollout starts, all tasks return to the stable revision.
-        let begun = service.active_rollout().is_none_or(|live| live.phase > Phase::Preparing);
-        if reason != StopReason::Replaced || !begun {
+        let has_started = service.active_rollout().is_none_or(|live| live.phase > Phase::Preparing);
+        if reason != StopReason::Replaced || !has_started {
             return Ok(());
         }
+
         for task in tasks.iter().filter_map(|id| before.task(*id)) {
             let slots = before.tasks_of(service.id).filter(|other| {
                 other.is_wanted() && other.slot == task.slot && other.revision == task.revision
@@ -196,10 +199,11 @@ impl World {
                 continue;
             }
             let runs = self.containers.get(&task.id).is_some_and(|container| container.ready);
-            let heard = self.leader.observed.tasks.get(&task.id);
-            if !runs || heard.is_some_and(|heard| heard.ready_since.is_none()) {
+            let observed = self.leader.observed.tasks.get(&task.id);
+            if !runs || observed.is_some_and(|observed| observed.ready_since.is_none()) {
                 continue;
             }
+
             // The leader waits for a silent DNS server until its node is down. By then its traffic lease has long
             // expired.
             let deadlines = SilenceDeadlines::of(&self.state);
@@ -222,9 +226,11 @@ impl World {
             if resolver.is_cut_off(silence, self.now) {
                 continue;
             }
-            let names = resolver.answers.tasks.contains_key(&task);
+
+            let is_answered = resolver.answers.tasks.contains_key(&task);
             let about = || format!("{task} is still answered by {}", node.name);
-            ensure(!names, "I6: no task stops before it is out of traffic", about)?;
+            ensure(!is_answered, "I6: no task stops before it is out of traffic", about)?;
+
             let expires = resolver.expires.get(&task).copied().unwrap_or(0);
             let late = if expires == 0 { 0 } else { expires + millis(TTL_SLACK) };
             let left = late.saturating_sub(self.now);

@@ -16,13 +16,13 @@ use warren_core::units::Weight;
 
 /// The maximum time to inform DNS servers, in milliseconds. It covers two network hops and other work at the same
 /// moment.
-const TELLING: u64 = 500;
+const PROPAGATION_MS: u64 = 500;
 /// How long DNS answers may still contain an unready task, in milliseconds.
-const UNREADY: u64 = 1_000;
+const UNREADY_MS_MAX: u64 = 1_000;
 
 /// An immediate rollback.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct GoneBack {
+pub(super) struct RollbackDeadline {
     service: ServiceId,
     from: RevisionNumber,
     to: RevisionNumber,
@@ -38,46 +38,17 @@ impl World {
         if was.split == now.split || now.deleting || replicas == 0 {
             return Ok(());
         }
-        let ready = self.ready_of(now.id);
-        let (old, new) = (shares(was, &ready), shares(now, &ready));
-        let share = |of: &BTreeMap<_, u64>, revision| of.get(&revision).copied().unwrap_or(0);
-        let live = now.rollout.as_ref().or(was.rollout.as_ref());
-        if let Some((live, ceiling)) =
-            now.rollout.as_ref().and_then(|it| Some((it, it.ceiling(now.spec.advance)?)))
+
+        if let Some(live) = &now.rollout
+            && let Some(ceiling) = live.ceiling(now.spec.advance)
         {
             let fits = now.split.weight_of(live.to).is_none_or(|weight| weight <= ceiling);
             ensure(fits, "I21: no split exceeds `advance`", || live.id.to_string())?;
         }
-        let missing = live.map_or(0, |live| live.settings.max_unavailable.floor_of(replicas));
-        let nobody = ready.values().all(|count| *count == 0);
-        for (revision, weight) in now.split.weights.iter().filter(|(_, w)| *w > Weight::ZERO) {
-            let (count, weight) = (share_count(&ready, *revision), u64::from(weight.per_mille()));
-            let before = match was.split.weight_of(*revision) {
-                Some(weight) => u64::from(weight.per_mille()),
-                None => share(&old, *revision),
-            };
-            let rises =
-                weight > before && was.split.weight_of(*revision) != now.split.weight_of(*revision);
-            let about = || format!("{revision} gets {weight} per mille with {count} ready tasks");
-            ensure(count > 0 || nobody || !rises, "I4: a share needs a ready task", about)?;
-            let others = ready.iter().any(|(r, count)| r != revision && *count > 0);
-            let carried = u64::from(count + 1 + missing) * 1000 >= weight * u64::from(replicas);
-            let fits = !rises || !others || carried;
-            ensure(fits, "I5: a share is no more than its ready tasks carry", about)?;
-        }
-        let known = [now.stable, Some(now.current)];
-        let back = was.rollout.as_ref().filter(|live| live.abort.is_some()).map(|live| live.to);
-        for (revision, weight) in &new {
-            let goes = back == Some(*revision) || !known.contains(&Some(*revision));
-            let before = share(&old, *revision);
-            let about = || format!("{revision} went from {before} to {weight} per mille");
-            ensure(
-                !goes || *weight <= before,
-                "I8: a rollback gives the new revision no more traffic",
-                about,
-            )?;
-        }
-        Ok(())
+
+        let ready = self.ready_of(now.id);
+        check_capacity(was, now, &ready, replicas)?;
+        check_rolled_back(was, now, &ready)
     }
 
     fn ready_of(&self, id: ServiceId) -> BTreeMap<RevisionNumber, u32> {
@@ -93,35 +64,54 @@ impl World {
     /// L3: after an immediate rollback, no DNS answer contains the failed revision once the traffic lease has passed.
     pub(super) fn note_rollback(&mut self, was: &Service, now: &Service) {
         let (Some(old), Some(new)) = (&was.rollout, &now.rollout) else { return };
-        let Some(abort) = new.abort.as_ref().filter(|_| old.abort.is_none()) else { return };
-        let Mode::Replicated { replicas } = now.spec.mode else { return };
-        let Some(from) = new.from.filter(|_| new.is_beside() && abort.back == Back::Immediate)
-        else {
+        let Some(abort) = &new.abort else { return };
+        if old.abort.is_some() || !new.is_beside() || abort.back != Back::Immediate {
             return;
-        };
-        if share_count(&self.ready_of(now.id), from) >= replicas {
-            let due = self.now + millis(TRAFFIC_LEASE) + TELLING;
-            self.checker.gone_back.push(GoneBack { service: now.id, from, to: new.to, due });
+        }
+
+        let Mode::Replicated { replicas } = now.spec.mode else { return };
+        let Some(from) = new.from else { return };
+        if ready_count(&self.ready_of(now.id), from) >= replicas {
+            let due = self.now + millis(TRAFFIC_LEASE) + PROPAGATION_MS;
+            self.checker.rollback_deadlines.push(RollbackDeadline {
+                service: now.id,
+                from,
+                to: new.to,
+                due,
+            });
         }
     }
 
     /// Checks I19 and L3 as time passes.
     pub(super) fn check_answers(&mut self) -> Checked {
         self.check_unready()?;
-        let due: Vec<_> =
-            self.checker.gone_back.iter().filter(|b| b.due <= self.now).copied().collect();
-        self.checker.gone_back.retain(|back| back.due > self.now);
+
+        let due: Vec<_> = self
+            .checker
+            .rollback_deadlines
+            .iter()
+            .filter(|rollback| rollback.due <= self.now)
+            .copied()
+            .collect();
+        self.checker.rollback_deadlines.retain(|back| back.due > self.now);
+
         for back in due {
-            let aims = self.state.service(back.service).is_some_and(|s| s.current == back.from);
-            let well = share_count(&self.ready_of(back.service), back.from) > 0;
-            if !aims || !well || !self.leader.leads {
+            let is_target = self
+                .state
+                .service(back.service)
+                .is_some_and(|service| service.current == back.from);
+            let has_ready_task = ready_count(&self.ready_of(back.service), back.from) > 0;
+            if !is_target || !has_ready_task || !self.leader.leads {
                 continue;
             }
+
             for node in self.nodes.values().filter(|node| node.up && node.session.is_some()) {
                 let answered = &node.resolver.answers.tasks;
-                let of = |id| self.state.task(id).is_some_and(|task| task.service == back.service);
-                let found =
-                    answered.iter().find(|(task, revision)| **revision == back.to && of(**task));
+                let is_of_service =
+                    |id| self.state.task(id).is_some_and(|task| task.service == back.service);
+                let found = answered
+                    .iter()
+                    .find(|(task, revision)| **revision == back.to && is_of_service(**task));
                 let about = || format!("{} answers with {}", node.name, back.to);
                 ensure(found.is_none(), "L3: a rollback moves traffic within seconds", about)?;
             }
@@ -130,24 +120,27 @@ impl World {
     }
 
     fn check_unready(&self) -> Checked {
-        if !self.leader.leads || self.now < self.leader.since.at + 4 * UNREADY {
+        if !self.leader.leads || self.now < self.leader.since.at + 4 * UNREADY_MS_MAX {
             return Ok(());
         }
-        let hears = |node: &Node| {
-            node.up && node.session.is_some_and(|since| self.now > since + 2 * UNREADY)
+
+        let is_connected = |node: &Node| {
+            node.up && node.session.is_some_and(|since| self.now > since + 2 * UNREADY_MS_MAX)
         };
         let late = |container: &Container| {
-            let late = !container.ready && self.now > container.unready_at + UNREADY;
-            late && self.nodes.get(&container.node).is_some_and(hears)
+            let late = !container.ready && self.now > container.unready_at + UNREADY_MS_MAX;
+            late && self.nodes.get(&container.node).is_some_and(is_connected)
         };
+
         // Most nodes have the same answers.
         let mut checked: Vec<&Arc<Answers>> = Vec::new();
-        for node in self.nodes.values().filter(|node| hears(node)) {
+        for node in self.nodes.values().filter(|node| is_connected(node)) {
             let answers = &node.resolver.answers;
             if checked.iter().any(|known| Arc::ptr_eq(known, answers)) {
                 continue;
             }
             checked.push(answers);
+
             let found =
                 answers.tasks.keys().find(|task| self.containers.get(task).is_some_and(late));
             let about = || format!("{} answers with {found:?}", node.name);
@@ -157,7 +150,65 @@ impl World {
     }
 }
 
-fn share_count(ready: &BTreeMap<RevisionNumber, u32>, revision: RevisionNumber) -> u32 {
+/// I4 and I5: a revision's weight only rises as far as its ready tasks can carry.
+fn check_capacity(
+    was: &Service,
+    now: &Service,
+    ready: &BTreeMap<RevisionNumber, u32>,
+    replicas: u32,
+) -> Checked {
+    let old = shares(was, ready);
+    let live = now.rollout.as_ref().or(was.rollout.as_ref());
+    let missing = live.map_or(0, |live| live.settings.max_unavailable.floor_of(replicas));
+    let none_ready = ready.values().all(|count| *count == 0);
+
+    for (revision, weight) in now.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO)
+    {
+        let count = ready_count(ready, *revision);
+        let weight = u64::from(weight.per_mille());
+        let before = match was.split.weight_of(*revision) {
+            Some(weight) => u64::from(weight.per_mille()),
+            None => old.get(revision).copied().unwrap_or(0),
+        };
+        let rises =
+            weight > before && was.split.weight_of(*revision) != now.split.weight_of(*revision);
+
+        let about = || format!("{revision} gets {weight} per mille with {count} ready tasks");
+        ensure(count > 0 || none_ready || !rises, "I4: a share needs a ready task", about)?;
+
+        let others = ready.iter().any(|(other, count)| other != revision && *count > 0);
+        let carried = u64::from(count + 1 + missing) * 1000 >= weight * u64::from(replicas);
+        let fits = !rises || !others || carried;
+        ensure(fits, "I5: a share is no more than its ready tasks carry", about)?;
+    }
+    Ok(())
+}
+
+/// I8: the share of a revision that is on its way out never rises.
+fn check_rolled_back(
+    was: &Service,
+    now: &Service,
+    ready: &BTreeMap<RevisionNumber, u32>,
+) -> Checked {
+    let old = shares(was, ready);
+    let new = shares(now, ready);
+    let known = [now.stable, Some(now.current)];
+    let back = was.rollout.as_ref().filter(|live| live.abort.is_some()).map(|live| live.to);
+
+    for (revision, weight) in &new {
+        let is_leaving = back == Some(*revision) || !known.contains(&Some(*revision));
+        let before = old.get(revision).copied().unwrap_or(0);
+        let about = || format!("{revision} went from {before} to {weight} per mille");
+        ensure(
+            !is_leaving || *weight <= before,
+            "I8: a rollback gives the new revision no more traffic",
+            about,
+        )?;
+    }
+    Ok(())
+}
+
+fn ready_count(ready: &BTreeMap<RevisionNumber, u32>, revision: RevisionNumber) -> u32 {
     ready.get(&revision).copied().unwrap_or(0)
 }
 
@@ -172,15 +223,19 @@ fn shares(
         let part = |count: u32| u64::from(count) * 1000 / all.max(1);
         return ready.iter().map(|(revision, count)| (*revision, part(*count))).collect();
     }
+
     // The share of a revision without ready tasks goes to the others.
-    let has = |revision| share_count(ready, revision) > 0;
-    let all: u64 =
-        weights.iter().filter(|(r, _)| has(*r)).map(|(_, w)| u64::from(w.per_mille())).sum();
+    let has_ready_task = |revision| ready_count(ready, revision) > 0;
+    let all: u64 = weights
+        .iter()
+        .filter(|(revision, _)| has_ready_task(*revision))
+        .map(|(_, weight)| u64::from(weight.per_mille()))
+        .sum();
     let part = |(revision, weight): &(RevisionNumber, Weight)| {
         let weight = u64::from(weight.per_mille());
         let share = if all == 0 {
             weight
-        } else if has(*revision) {
+        } else if has_ready_task(*revision) {
             weight * 1000 / all
         } else {
             0
