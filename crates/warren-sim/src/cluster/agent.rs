@@ -5,7 +5,7 @@
 use super::leader::Leader;
 use super::message::{ToAgent, ToLeader};
 use super::{Cluster, ClusterEvent};
-use crate::world::resolver::Answers;
+use crate::world::Answers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ struct Link {
     lost: Directions<bool>,
 }
 
-/// The session of a simulated agent. Its [`Worker`](crate::world::worker::Worker) runs the tasks.
+/// The session of a simulated agent. Its [`Worker`](crate::world::state::Worker) runs the tasks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agent {
     link: Option<Link>,

@@ -1,6 +1,6 @@
 //! The messages between a leader and the agents.
 
-use crate::world::resolver::Answers;
+use crate::world::Answers;
 use std::sync::Arc;
 use warren_core::analysis::checks::TaskMetrics;
 use warren_core::analysis::judge::History;

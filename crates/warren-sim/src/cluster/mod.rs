@@ -26,8 +26,7 @@ pub use faults::{ClusterFault, FaultTrigger};
 
 use crate::fault::Behaviour;
 use crate::queue::Queue;
-use crate::world::World;
-use crate::world::metrics::let_tasks_report;
+use crate::world::{World, let_tasks_report};
 use agent::Agent;
 use entry::{LogEntry, Origin};
 use faults::DelayedFault;

@@ -1,7 +1,7 @@
 //! The effect of a rollout on clients: the fraction of DNS answers that point to a task that isn't serving.
 
 use crate::cluster::Cluster;
-use crate::world::resolver::Answers;
+use crate::world::Answers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

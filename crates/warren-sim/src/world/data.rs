@@ -1,46 +1,11 @@
 //! Images that convert their mounts. A container does so at its `start` or its `stop`, if `CONVERTS_AT` says so.
 
 use super::World;
-use super::check::ensure;
-use std::collections::BTreeMap;
+use super::state::ensure;
 use warren_core::assignment::Assignment;
-use warren_core::command::Command;
 use warren_core::converge::Fingerprint;
-use warren_core::id::{NodeId, RevisionNumber, ServiceId};
-use warren_core::objects::app::AppChange;
+use warren_core::id::NodeId;
 use warren_core::time::Tick;
-
-/// What has happened to the mounts of each service.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Conversions {
-    writes: BTreeMap<ServiceId, u64>,
-    /// The revision that converted them last.
-    format: BTreeMap<ServiceId, RevisionNumber>,
-    /// Whether the last thing that a user asked for was a rollback.
-    is_allowed: bool,
-}
-
-impl Conversions {
-    pub(super) fn note(&mut self, command: &Command) {
-        if let Command::RollbackService { .. }
-        | Command::ChangeApp { change: AppChange::Rollback { .. }, .. } = command
-        {
-            self.is_allowed = true;
-        } else if let Command::UpdateService { .. }
-        | Command::ChangeApp { change: AppChange::Release { .. }, .. } = command
-        {
-            self.is_allowed = false;
-        }
-    }
-
-    /// Lets a container convert its mounts, if it does so at this `moment`.
-    pub(super) fn convert(&mut self, assignment: &Assignment, moment: &str) {
-        if assignment.template.env.get("CONVERTS_AT").is_some_and(|when| when == moment) {
-            *self.writes.entry(assignment.service).or_default() += 1;
-            self.format.insert(assignment.service, assignment.revision);
-        }
-    }
-}
 
 impl World {
     pub(super) fn scan_mounts(&mut self, id: NodeId, assignment: &Assignment) {

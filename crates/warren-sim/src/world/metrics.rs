@@ -5,14 +5,9 @@ use super::World;
 use std::collections::BTreeMap;
 use warren_core::analysis::checks::{Rule, Series, SourceProblems, TaskMetrics, rules};
 use warren_core::command::Command;
-use warren_core::id::{NodeId, RevisionNumber};
+use warren_core::id::NodeId;
 use warren_core::rollout::Rollout;
-use warren_core::spec::{
-    Amount, Bound, MetricCheck, MetricName, MetricSource, ScrapeTarget, StepAnalysis,
-};
-
-/// The values that faults have set, for all tasks of a revision. Absent if the tasks do not report the metric.
-pub(crate) type MetricValues = BTreeMap<(RevisionNumber, MetricName), Option<Amount>>;
+use warren_core::spec::{Bound, MetricCheck, MetricName, MetricSource, ScrapeTarget, StepAnalysis};
 
 /// Replaces the sources of the metrics in a command by those that a model has.
 pub(crate) fn let_tasks_report(command: &mut Command) {

@@ -1,8 +1,7 @@
 //! The volumes of simulated nodes. Their data outlives containers and power failures, but not the loss of a disk.
 
 use super::World;
-use super::check::{Checked, ensure};
-use std::collections::BTreeMap;
+use super::state::{Checked, DataState, ensure};
 use std::sync::Arc;
 use warren_core::assignment::Assignment;
 use warren_core::command::Command;
@@ -10,36 +9,6 @@ use warren_core::converge::{Failure, FailureKind};
 use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::volume::{VolumeChange, missing};
 use warren_core::spec::VolumeName;
-
-/// The data of each volume, by node.
-pub(super) type VolumeData = BTreeMap<VolumeName, BTreeMap<NodeId, DataState>>;
-
-/// The data of a volume on one node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum DataState {
-    /// The next task needs it.
-    Needed,
-    /// An operator has given it up.
-    GivenUp,
-    /// The next task needs it, but the disk is lost.
-    Lost,
-}
-
-/// The volumes of a container.
-#[derive(Clone, Debug)]
-pub(super) struct Mounted {
-    names: Vec<VolumeName>,
-    /// Whether each of them is for one task at a time. Tasks of a service may share other volumes.
-    exclusive: bool,
-}
-
-impl Mounted {
-    pub(super) fn of(assignment: &Assignment) -> Self {
-        let template = &assignment.template;
-        let exclusive = template.exclusive_volume(u32::MAX).is_some();
-        Self { names: template.volumes(assignment.slot).collect(), exclusive }
-    }
-}
 
 impl World {
     /// Like a real runtime, refuses to create a volume that had data.

@@ -1,13 +1,14 @@
 //! The tasks of a simulated node. As on a real node, core's [`converge`] decides what to start and stop. Here, a step
 //! takes a random time, and only a missing image or volume makes it fail.
 
-use super::{NodeEvent, World};
+use super::World;
+use super::state::{Job, NodeEvent};
 use crate::fault::Behaviour;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use warren_core::assignment::{Assignment, Assignments, Want};
 use warren_core::converge::{
-    Check, Failure, FailureKind, Inputs, OrphanPolicy, RuntimeStep, TaskState, TaskStatus, converge,
+    Check, Failure, FailureKind, Inputs, OrphanPolicy, RuntimeStep, TaskStatus, converge,
 };
 use warren_core::id::{NodeId, TaskId};
 use warren_core::time::{Tick, millis};
@@ -15,36 +16,6 @@ use warren_core::timings::LEASES;
 
 /// The pause between the attempts of a smoke test.
 const SMOKE_PAUSE_MS: u64 = 2_000;
-
-/// The part of an agent that runs the tasks of its node.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Worker {
-    /// The assignments that the node has accepted.
-    pub(crate) assignments: Arc<Assignments>,
-    /// How many containers without an assignment may stop at once, as the leader last said.
-    pub(crate) stop_allowance: Option<u32>,
-    pub(super) memories: BTreeMap<TaskId, TaskState>,
-    jobs: BTreeMap<TaskId, Job>,
-    pub(crate) statuses: BTreeMap<TaskId, TaskStatus>,
-    /// The tasks whose status the agent still has to report.
-    pub(crate) unreported: BTreeSet<TaskId>,
-    /// When the worker next rechecks its tasks.
-    wake_at: Option<u64>,
-}
-
-/// The steps that are left of a task's job, and the number of the event that ends the first one.
-#[derive(Clone, Debug)]
-struct Job {
-    steps: VecDeque<RuntimeStep>,
-    event: u64,
-}
-
-impl Worker {
-    /// The worker after a restart of its node. It still has its last assignments.
-    pub(super) fn restarted(&self) -> Self {
-        Self { assignments: Arc::clone(&self.assignments), ..Self::default() }
-    }
-}
 
 impl World {
     /// Gives a node new assignments.

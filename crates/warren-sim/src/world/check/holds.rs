@@ -1,7 +1,7 @@
 //! Checks of holds and gates: I11 and I14.
 
-use super::{Checked, ensure};
 use crate::world::World;
+use crate::world::state::{Checked, HoldTimer, ensure};
 use std::time::Duration;
 use warren_core::State;
 use warren_core::command::Command;
@@ -9,17 +9,7 @@ use warren_core::id::RolloutId;
 use warren_core::objects::service::{Service, Split};
 use warren_core::rollout::{Phase, Rollout, Skip, Transition};
 use warren_core::spec::{FailureAction, Mode, Strategy};
-use warren_core::time::ClusterTime;
 use warren_core::traffic;
-
-/// The eligible time of a hold, measured independently.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct HoldTimer {
-    phase: Phase,
-    step: u32,
-    since: ClusterTime,
-    counted: Duration,
-}
 
 impl World {
     /// Adds the elapsed time to all holds whose conditions are met.

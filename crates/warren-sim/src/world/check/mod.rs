@@ -6,33 +6,16 @@ mod tasks;
 mod traffic;
 
 use super::World;
-use holds::HoldTimer;
-use std::collections::BTreeMap;
+use super::state::{Checked, ensure};
 use std::sync::Arc;
 use std::time::Duration;
-use traffic::RollbackDeadline;
 use warren_core::State;
 use warren_core::command::{Command, Rejection};
-use warren_core::id::{RolloutId, ServiceId};
+use warren_core::id::ServiceId;
 use warren_core::invariant::{self, Violation};
 use warren_core::objects::service::Service;
 use warren_core::plan::Plan;
 use warren_core::rollout::{Outcome, Rollout, Transition};
-
-/// The checks' state.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Checker {
-    /// The eligible time of each rollout's hold, measured independently.
-    held: BTreeMap<RolloutId, HoldTimer>,
-    /// The rollbacks whose failed revision must soon disappear from DNS answers.
-    rollback_deadlines: Vec<RollbackDeadline>,
-}
-
-pub(super) type Checked = Result<(), Violation>;
-
-pub(super) fn ensure(holds: bool, what: &'static str, about: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err(Violation { what, about: about() }) }
-}
 
 impl World {
     /// Checks the effect of a log entry.

@@ -1,7 +1,7 @@
 //! Checks of tasks: I2, I3, I6 and I9.
 
-use super::{Checked, ensure};
 use crate::world::World;
+use crate::world::state::{Checked, ensure};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_core::State;

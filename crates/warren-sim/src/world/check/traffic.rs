@@ -1,9 +1,7 @@
 //! Checks of traffic: I4, I5, I8, I19 and L3.
 
-use super::{Checked, ensure};
-use crate::world::container::Container;
-use crate::world::resolver::Answers;
-use crate::world::{Node, World};
+use crate::world::World;
+use crate::world::state::{Answers, Checked, Container, Node, RollbackDeadline, ensure};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_core::id::{RevisionNumber, ServiceId};
@@ -19,16 +17,6 @@ use warren_core::units::Weight;
 const PROPAGATION_MS: u64 = 500;
 /// How long DNS answers may still contain an unready task, in milliseconds.
 const UNREADY_MS_MAX: u64 = 1_000;
-
-/// An immediate rollback.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RollbackDeadline {
-    service: ServiceId,
-    from: RevisionNumber,
-    to: RevisionNumber,
-    /// The time from which no DNS server may return `to`.
-    due: u64,
-}
 
 impl World {
     /// I4, I5 and I8: a revision gets only as much traffic as it can carry, and a revision that is rolled back never
