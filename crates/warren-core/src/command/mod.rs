@@ -37,7 +37,7 @@ use crate::spec::{
     AnalysisTemplate, AppName, FileKind, FileName, FileVersion, Image, LabelKey, MetricName,
     PinnedImage, RoleName, ServiceSpec, VolumeName,
 };
-use crate::state::ClusterId;
+use crate::state::cluster::ClusterId;
 use crate::time::{ClusterTime, WallTime};
 use crate::timings::Timings;
 use ipnet::Ipv4Net;

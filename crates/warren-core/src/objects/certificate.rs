@@ -2,8 +2,8 @@
 //!
 //! Private keys arrive sealed, and core never sees the key that opens them.
 
+use crate::objects::actor::Actor;
 use crate::objects::secret::StoredContent;
-use crate::objects::service::Actor;
 use crate::spec::{RouteHost, RouteTls, ServiceName};
 use crate::time::{ClusterTime, WallTime};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! The credentials in the replicated state: the cluster's CA, join tokens and access tokens.
 
+use crate::objects::actor::Actor;
 use crate::objects::image::PUSHED;
 use crate::objects::node::Role;
-use crate::objects::service::Actor;
 use crate::spec::{Image, RouteHost};
 use crate::spec::{LabelKey, RoleName};
 use crate::time::WallTime;

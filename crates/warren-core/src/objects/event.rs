@@ -2,10 +2,10 @@
 
 use crate::feature_level::FeatureLevel;
 use crate::id::{LogIndex, NodeId, RevisionNumber, RolloutId, ServiceId, Slot, TaskId};
+use crate::objects::actor::Actor;
 use crate::objects::app::AppEvent;
 use crate::objects::node::{Availability, Role};
 use crate::objects::run::{Cause, RunEnd};
-use crate::objects::service::Actor;
 use crate::objects::task::{Incident, StopReason, TaskPhase};
 use crate::objects::volume::VolumeChange;
 use crate::rollout::RolloutEvent;

@@ -1,8 +1,8 @@
 //! Logins for container registries. Unlike a secret, a login can't be mounted, so a deployer can use it but not read
 //! it.
 
+use crate::objects::actor::Actor;
 use crate::objects::secret::StoredContent;
-use crate::objects::service::Actor;
 use crate::spec::Image;
 use crate::time::{ClusterTime, WallTime};
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //!
 //! The content of a secret arrives sealed, and core never sees the key that opens it.
 
-use crate::objects::service::Actor;
+use crate::objects::actor::Actor;
 use crate::spec::{FileKind, FileName, FileVersion, LabelKey};
 use crate::time::WallTime;
 use serde::{Deserialize, Serialize};

@@ -15,7 +15,7 @@ mod baselines;
 mod ceiling;
 mod certificates;
 mod changes;
-mod cluster;
+pub(crate) mod cluster;
 mod data;
 mod epoch;
 mod freezes;
