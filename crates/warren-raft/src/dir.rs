@@ -57,6 +57,7 @@ impl StoreDir {
         match kind {
             StoreKind::Redb => self.root.join("log.redb"),
             StoreKind::Sled => self.root.join("log.sled"),
+            #[cfg(any(test, feature = "testing"))]
             StoreKind::Memory(_) => PathBuf::from("memory"),
         }
     }

@@ -38,6 +38,7 @@ mod watchdog;
 mod watermark;
 
 pub use contacts::Silence;
+#[cfg(any(test, feature = "testing"))]
 pub use db::memory::MemoryDisk;
 pub use db::{Key, LogDb, Op};
 pub use error::{

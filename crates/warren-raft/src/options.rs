@@ -1,5 +1,6 @@
 //! The options of a node's Raft.
 
+#[cfg(any(test, feature = "testing"))]
 use crate::db::memory::MemoryDisk;
 use crate::transport::Transport;
 use std::fmt;
@@ -13,7 +14,7 @@ use warren_core::timings::Timings;
 /// The options for [`crate::start`].
 #[derive(Clone)]
 pub struct Options {
-    /// The node's data directory. Raft uses only the subdirectory `raft` in it. Unused with [`StoreKind::Memory`].
+    /// The node's data directory. Raft uses only the subdirectory `raft` in it.
     pub data_dir: PathBuf,
     /// The storage engine of the log.
     pub store: StoreKind,
@@ -39,7 +40,8 @@ pub enum StoreKind {
     Redb,
     /// A sled directory, with an additional fdatasync at each commit.
     Sled,
-    /// Memory, for simulations: nothing survives the process.
+    /// Memory, for tests: nothing survives the process.
+    #[cfg(any(test, feature = "testing"))]
     Memory(MemoryDisk),
 }
 
@@ -50,6 +52,7 @@ impl StoreKind {
         match self {
             Self::Redb => "redb",
             Self::Sled => "sled",
+            #[cfg(any(test, feature = "testing"))]
             Self::Memory(_) => "memory",
         }
     }

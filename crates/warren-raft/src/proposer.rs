@@ -266,10 +266,12 @@ impl Proposer {
     fn check_space(&self) -> Result<(), StorageFault> {
         match &self.store {
             StoreKind::Redb | StoreKind::Sled => dir::check_space(&self.path),
+            #[cfg(any(test, feature = "testing"))]
             StoreKind::Memory(disk) if disk.is_full() => {
                 let error = std::io::ErrorKind::StorageFull.into();
                 Err(dir::io_fault("write to", &self.path, error))
             }
+            #[cfg(any(test, feature = "testing"))]
             StoreKind::Memory(_) => Ok(()),
         }
     }

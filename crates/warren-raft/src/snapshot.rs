@@ -1,5 +1,6 @@
 //! Stores snapshots of the state. Each is a file with a checksum, written atomically.
 
+#[cfg(any(test, feature = "testing"))]
 use crate::db::memory::MemoryDisk;
 use crate::dir::{io_fault, sync_dir, write_durably};
 use crate::error::StorageFault;
@@ -20,6 +21,7 @@ pub(crate) enum SnapshotStore {
     /// As files `<index>.snapshot` in a directory.
     Dir(PathBuf),
     /// In memory.
+    #[cfg(any(test, feature = "testing"))]
     Memory(MemoryDisk),
 }
 
@@ -46,14 +48,13 @@ impl SnapshotStore {
     /// # Errors
     /// The snapshot cannot be written. The older one still exists.
     pub(crate) fn save(&self, index: u64, bytes: Vec<u8>) -> Result<(), StorageFault> {
-        let dir = match self {
-            Self::Dir(dir) => dir,
-            Self::Memory(disk) => {
-                let saved = disk.save_snapshot(bytes);
-                return saved.map_err(|error| io_fault("write to", Path::new("memory"), error));
-            }
-        };
+        #[cfg(any(test, feature = "testing"))]
+        if let Self::Memory(disk) = self {
+            let saved = disk.save_snapshot(bytes);
+            return saved.map_err(|error| io_fault("write to", Path::new("memory"), error));
+        }
 
+        let dir = self.path();
         let path = dir.join(file_name(index));
         write_durably(&path, &bytes).map_err(|error| io_fault("write", &path, error))?;
 
@@ -70,12 +71,12 @@ impl SnapshotStore {
     /// # Errors
     /// The snapshot cannot be read.
     pub(crate) fn load(&self) -> Result<Option<(PathBuf, Vec<u8>)>, StorageFault> {
-        let dir = match self {
-            Self::Dir(dir) => dir,
-            Self::Memory(disk) => {
-                return Ok(disk.snapshot().map(|bytes| (PathBuf::from("memory"), bytes)));
-            }
-        };
+        #[cfg(any(test, feature = "testing"))]
+        if let Self::Memory(disk) = self {
+            return Ok(disk.snapshot().map(|bytes| (PathBuf::from("memory"), bytes)));
+        }
+
+        let dir = self.path();
         let Some((_, path)) = list(dir)?.into_iter().max() else { return Ok(None) };
         let bytes = fs::read(&path).map_err(|error| io_fault("read", &path, error))?;
         Ok(Some((path, bytes)))
@@ -90,6 +91,7 @@ impl SnapshotStore {
     pub(crate) fn path(&self) -> &Path {
         match self {
             Self::Dir(dir) => dir,
+            #[cfg(any(test, feature = "testing"))]
             Self::Memory(_) => Path::new("memory"),
         }
     }

@@ -1,8 +1,10 @@
 //! Starts a manager from its data directory.
 
+use crate::db::LogDb;
+#[cfg(any(test, feature = "testing"))]
+use crate::db::memory::MemoryDisk;
 use crate::db::redb::RedbLog;
 use crate::db::sled::SledLog;
-use crate::db::{LogDb, memory::MemoryDisk};
 use crate::dir::{self, StoreDir};
 use crate::error::{FaultCell, StartError, StorageFault};
 use crate::log_store::LogStore;
@@ -147,6 +149,7 @@ fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Confi
 async fn open(options: &Options, faults: FaultCell) -> Result<Opened, StartError> {
     let node = options.node;
     let kind = options.store.clone();
+    #[cfg(any(test, feature = "testing"))]
     if let StoreKind::Memory(disk) = &kind {
         return open_memory(disk, faults);
     }
@@ -158,6 +161,7 @@ async fn open(options: &Options, faults: FaultCell) -> Result<Opened, StartError
     opened.await.map_err(|error| StartError::Engine(error.to_string()))?
 }
 
+#[cfg(any(test, feature = "testing"))]
 fn open_memory(disk: &MemoryDisk, faults: FaultCell) -> Result<Opened, StartError> {
     let (alive, released) = watch::channel(());
     let path = PathBuf::from("memory");
@@ -231,6 +235,7 @@ pub fn open_engine(kind: &StoreKind, path: &Path) -> io::Result<Arc<dyn LogDb>> 
     Ok(match kind {
         StoreKind::Redb => Arc::new(RedbLog::open(path)?),
         StoreKind::Sled => Arc::new(SledLog::open(path)?),
+        #[cfg(any(test, feature = "testing"))]
         StoreKind::Memory(disk) => Arc::new(disk.clone()),
     })
 }

@@ -1,6 +1,7 @@
 //! The storage engine interface: log records by index, plus a few named values. The trait is small so that each engine
 //! fits in one file.
 
+#[cfg(any(test, feature = "testing"))]
 pub(crate) mod memory;
 pub(crate) mod redb;
 pub(crate) mod sled;
