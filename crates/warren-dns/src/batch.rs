@@ -20,11 +20,17 @@ pub(crate) struct Batch {
     sending: MultiHeaders<SockaddrStorage>,
     /// One byte longer than the longest query, so that longer ones are detected.
     queries: Vec<[u8; QUERY_BYTES_MAX + 1]>,
-    received: Vec<(usize, Option<SockaddrStorage>)>,
+    received: Vec<Datagram>,
     answers: Vec<[u8; RESPONSE_BYTES_MAX]>,
     /// The length of each answer. `receivers` has its destination.
     lengths: Vec<usize>,
     receivers: Vec<Option<SockaddrStorage>>,
+}
+
+/// Describes one of the packets in [`Batch::queries`].
+struct Datagram {
+    length: usize,
+    sender: Option<SockaddrStorage>,
 }
 
 impl Batch {
@@ -50,7 +56,10 @@ impl Batch {
             self.queries.iter_mut().map(|query| [IoSliceMut::new(query)]).collect();
         let flags = MsgFlags::MSG_WAITFORONE;
         let messages = recvmmsg(socket, &mut self.receiving, slices.iter_mut(), flags, None)?;
-        self.received.extend(messages.map(|message| (message.bytes, message.address)));
+
+        for message in messages {
+            self.received.push(Datagram { length: message.bytes, sender: message.address });
+        }
         Ok(())
     }
 
@@ -63,7 +72,8 @@ impl Batch {
     ) -> usize {
         self.lengths.clear();
         self.receivers.clear();
-        for (query, (length, sender)) in self.queries.iter().zip(&self.received) {
+
+        for (query, Datagram { length, sender }) in self.queries.iter().zip(&self.received) {
             let Some(client) = sender.as_ref().and_then(socket_address) else { continue };
             if *length > QUERY_BYTES_MAX {
                 continue;
@@ -74,6 +84,7 @@ impl Batch {
                 self.receivers.push(*sender);
             }
         }
+
         self.send(socket)
     }
 
@@ -85,6 +96,7 @@ impl Batch {
             let slices: Vec<_> =
                 answers.map(|(answer, length)| [IoSlice::new(&answer[..*length])]).collect();
             let receivers = &self.receivers[next..];
+
             let flags = MsgFlags::MSG_DONTWAIT;
             match sendmmsg(socket, &mut self.sending, &slices, receivers, [], flags) {
                 Ok(sent) => next += sent.count(),

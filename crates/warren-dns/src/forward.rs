@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 /// The timeout per upstream. Clients retry after 5s, so a second upstream must have answered by then.
-const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The overall timeout for a forwarded query.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
 /// Maximum number of queries waiting for upstreams. The slow path has room for more, so it can still answer for the
@@ -39,19 +39,21 @@ impl Forwarder {
         if upstreams.is_empty() {
             return None;
         }
-        let server = |upstream: &SocketAddr| {
+
+        let mut servers = Vec::new();
+        for upstream in upstreams {
             let mut server = NameServerConfig::udp_and_tcp(upstream.ip());
             for connection in &mut server.connections {
                 connection.port = upstream.port();
             }
-            server
-        };
-        let servers = upstreams.iter().map(server).collect();
+            servers.push(server);
+        }
         let config = ResolverConfig::from_parts(None, Vec::new(), servers);
         let mut builder =
             TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+
         let options = builder.options_mut();
-        options.timeout = ATTEMPT_MAX;
+        options.timeout = ATTEMPT_TIMEOUT;
         options.attempts = 1;
         options.cache_size = CACHE_ANSWERS_MAX;
         options.positive_max_ttl = Some(TTL_MAX);
@@ -61,6 +63,7 @@ impl Forwarder {
         // 0x20 encoding: a spoofed answer must also match the name's randomized case.
         options.case_randomization = true;
         options.max_active_requests = QUERIES_MAX;
+
         match builder.build() {
             Ok(resolver) => Some(Self { resolver, permits: Semaphore::new(QUERIES_MAX) }),
             Err(error) => {
@@ -71,7 +74,7 @@ impl Forwarder {
     }
 
     /// Answers one query from the cache or from the upstreams.
-    pub(crate) async fn ask(&self, query: &LowerQuery) -> Reply {
+    pub(crate) async fn forward(&self, query: &LowerQuery) -> Reply {
         if is_meta(query.query_type()) {
             return Reply::code(ResponseCode::Refused);
         }
@@ -79,11 +82,13 @@ impl Forwarder {
             metrics::forwarded("busy", Duration::ZERO);
             return Reply::code(ResponseCode::ServFail);
         };
+
         let start = Instant::now();
         let mut name = hickory_proto::rr::Name::clone(query.name());
         name.set_fqdn(true);
-        let asked = timeout(QUERY_TIMEOUT, self.resolver.lookup(name, query.query_type())).await;
-        let (reply, result) = match asked {
+        let lookup = timeout(QUERY_TIMEOUT, self.resolver.lookup(name, query.query_type())).await;
+
+        let (reply, result) = match lookup {
             Ok(Ok(found)) => {
                 let mut reply = Reply::code(ResponseCode::NoError);
                 reply.answers.extend_from_slice(found.answers());

@@ -27,14 +27,14 @@ pub(crate) struct Limiter {
     buckets: Vec<Bucket>,
     hasher: RandomState,
     start: Instant,
-    above: u32,
+    limited_queries: u32,
 }
 
 #[derive(Clone, Copy)]
 struct Bucket {
     /// The tokens left at time `at`.
-    left: f64,
-    /// When `left` was last updated, in seconds since `start`.
+    tokens: f64,
+    /// When `tokens` was last updated, in seconds since `start`.
     at: f64,
 }
 
@@ -47,10 +47,10 @@ impl Limiter {
         let buckets = if answers_per_second == 0 { 0 } else { BUCKETS };
         Self {
             rate,
-            buckets: vec![Bucket { left: rate.max(1.0), at: 0.0 }; buckets],
+            buckets: vec![Bucket { tokens: rate.max(1.0), at: 0.0 }; buckets],
             hasher: RandomState::new(),
             start: now,
-            above: 0,
+            limited_queries: 0,
         }
     }
 
@@ -59,17 +59,20 @@ impl Limiter {
         if self.buckets.is_empty() {
             return RateLimitAction::Answer;
         }
+
         let slot = self.hasher.hash_one(network(client)) % BUCKETS as u64;
         let bucket = &mut self.buckets[usize::try_from(slot).unwrap_or_default()];
         let at = now.saturating_duration_since(self.start).as_secs_f64();
-        bucket.left = (bucket.left + (at - bucket.at) * self.rate).min(self.rate.max(1.0));
+        bucket.tokens = (bucket.tokens + (at - bucket.at) * self.rate).min(self.rate.max(1.0));
         bucket.at = at;
-        if bucket.left >= 1.0 {
-            bucket.left -= 1.0;
+
+        if bucket.tokens >= 1.0 {
+            bucket.tokens -= 1.0;
             return RateLimitAction::Answer;
         }
-        self.above = self.above.wrapping_add(1);
-        if self.above.is_multiple_of(TRUNCATED_EVERY) {
+
+        self.limited_queries = self.limited_queries.wrapping_add(1);
+        if self.limited_queries.is_multiple_of(TRUNCATED_EVERY) {
             RateLimitAction::Truncate
         } else {
             RateLimitAction::Drop

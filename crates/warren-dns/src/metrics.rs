@@ -49,7 +49,7 @@ pub(crate) struct Tally {
 }
 
 struct Count {
-    since: u64,
+    unflushed: u64,
     total: Counter,
 }
 
@@ -77,7 +77,7 @@ impl Tally {
             (false, true) => &mut self.found,
             (false, false) => &mut self.empty,
         };
-        count.since += 1;
+        count.unflushed += 1;
     }
 
     pub(crate) fn dropped(&mut self, reason: Dropped, count: usize) {
@@ -87,7 +87,7 @@ impl Tally {
             Dropped::Outdated => &mut self.outdated,
             Dropped::Unsendable => &mut self.unsendable,
         };
-        counter.since += count as u64;
+        counter.unflushed += count as u64;
     }
 
     /// Flushes the counts to the shared counters and records the batch's duration.
@@ -96,9 +96,9 @@ impl Tally {
         let queries = [&mut self.found, &mut self.empty, &mut self.empty_v6];
         let dropped = [&mut self.busy, &mut self.limited, &mut self.outdated, &mut self.unsendable];
         for count in queries.into_iter().chain(dropped) {
-            if count.since > 0 {
-                count.total.increment(count.since);
-                count.since = 0;
+            if count.unflushed > 0 {
+                count.total.increment(count.unflushed);
+                count.unflushed = 0;
             }
         }
     }
@@ -106,7 +106,7 @@ impl Tally {
 
 impl Count {
     fn new(total: Counter) -> Self {
-        Self { since: 0, total }
+        Self { unflushed: 0, total }
     }
 }
 

@@ -19,7 +19,7 @@ pub type Readiness = watch::Receiver<Arc<BTreeMap<TaskId, bool>>>;
 
 /// Poll interval while waiting for in-flight answers from the previous view. A batch takes less than this unless the
 /// machine is busy.
-const ANSWERING: Duration = Duration::from_millis(1);
+const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Publishes every new view to the sockets.
 pub(crate) struct Publisher {
@@ -43,7 +43,7 @@ pub enum TrafficLease {
 
 impl TrafficLease {
     /// When the lease expires; `None` means never.
-    fn ends(&mut self) -> Option<Instant> {
+    fn expiry(&mut self) -> Option<Instant> {
         match self {
             Self::Always => None,
             // Without a lease, the view may date from before a restart, so it counts as expired.
@@ -64,47 +64,52 @@ impl TrafficLease {
 
 impl Publisher {
     pub(crate) async fn run(mut self) {
-        let mut ends = self.lease.ends();
-        let mut cut_off = ends.is_some_and(|at| at <= Instant::now());
-        self.publish(cut_off, ends).await;
+        let mut expiry = self.lease.expiry();
+        let mut cut_off = expiry.is_some_and(|at| at <= Instant::now());
+        self.publish(cut_off, expiry).await;
+
         loop {
             // If a sender is gone, its last value stays valid.
-            let lapse = ends.unwrap_or_else(Instant::now);
+            let lapse = expiry.unwrap_or_else(Instant::now);
             let renewed = tokio::select! {
                 Ok(()) = self.views.changed() => false,
                 Ok(()) = self.readiness.changed() => false,
                 () = self.lease.changed() => true,
-                () = sleep_until(lapse), if ends.is_some() && !cut_off => {
+                () = sleep_until(lapse), if expiry.is_some() && !cut_off => {
                     tracing::warn!("no leader responds, answering with stable versions only");
                     false
                 }
             };
-            ends = self.lease.ends();
-            let was_cut_off =
-                std::mem::replace(&mut cut_off, ends.is_some_and(|at| at <= Instant::now()));
+
+            let was_cut_off = cut_off;
+            expiry = self.lease.expiry();
+            cut_off = expiry.is_some_and(|at| at <= Instant::now());
+
             if renewed && cut_off == was_cut_off {
-                self.shared.set_valid_until(if cut_off { None } else { ends });
+                self.shared.set_valid_until(if cut_off { None } else { expiry });
             } else {
-                self.publish(cut_off, ends).await;
+                self.publish(cut_off, expiry).await;
             }
         }
     }
 
-    async fn publish(&mut self, cut_off: bool, ends: Option<Instant>) {
+    async fn publish(&mut self, cut_off: bool, expiry: Option<Instant>) {
         let mut view = self.views.borrow_and_update().clone();
         if cut_off {
             view = Arc::new(view.cut_off());
         }
         let readiness = self.readiness.borrow_and_update().clone();
+
         let mut previous = self.shared.published.load_full();
         let next = Published::new(&view, &readiness, Some(&previous));
         self.shared.published.store(Arc::new(next));
         // The stable view is valid without a lease.
-        self.shared.set_valid_until(if cut_off { None } else { ends });
+        self.shared.set_valid_until(if cut_off { None } else { expiry });
+
         // Wait for threads that still hold the old view: their answers may include a task that will stop once this view
         // is acknowledged.
         while Arc::get_mut(&mut previous).is_none() {
-            sleep(ANSWERING).await;
+            sleep(IN_FLIGHT_POLL_INTERVAL).await;
         }
         self.acked.send_replace(view.epoch);
         metrics::published(view.epoch, view.services.len(), cut_off);

@@ -26,6 +26,7 @@ impl Published {
         let down = readiness.iter().filter(|(_, ready)| !**ready).map(|(task, _)| *task);
         let down: BTreeSet<_> = down.collect();
         let index = Index::new(view, &down, previous.map(|published| &published.index));
+
         let mut zone = Vec::new();
         for label in index.zone().split('.').filter(|label| !label.is_empty()) {
             // A label has at most 63 bytes, which was checked when the zone was created.
@@ -33,6 +34,7 @@ impl Published {
             zone.extend_from_slice(label.as_bytes());
         }
         zone.push(0);
+
         let names = view.services.keys().map(|service| service.as_str().as_bytes());
         Self { index, zone, slots: names.map(last_answers::slot).collect() }
     }

@@ -28,9 +28,9 @@ pub(crate) struct Shared {
     pub(crate) own_dns: ArcSwap<Vec<std::net::IpAddr>>,
     pub(crate) slow: Arc<Semaphore>,
     pub(crate) last_answers: LastAnswers,
-    /// When the published view expires, in milliseconds since `begun`.
-    until: AtomicU64,
-    begun: std::time::Instant,
+    /// When the published view expires, in milliseconds since `started`.
+    valid_until_ms: AtomicU64,
+    started: std::time::Instant,
 }
 
 impl Shared {
@@ -39,25 +39,29 @@ impl Shared {
         view: &TrafficView,
         readiness: &BTreeMap<TaskId, bool>,
     ) -> Self {
-        let published = ArcSwap::from_pointee(Published::new(view, readiness, None));
-        let slow = Arc::new(Semaphore::new(SLOW_MAX));
-        let (forwarder, until) = (ArcSwapOption::empty(), AtomicU64::new(u64::MAX));
-        let begun = Instant::now().into_std();
-        let last_answers = LastAnswers::default();
-        let own_dns = ArcSwap::default();
-        Self { options, published, forwarder, own_dns, slow, last_answers, until, begun }
+        Self {
+            options,
+            published: ArcSwap::from_pointee(Published::new(view, readiness, None)),
+            forwarder: ArcSwapOption::empty(),
+            own_dns: ArcSwap::default(),
+            slow: Arc::new(Semaphore::new(SLOW_MAX)),
+            last_answers: LastAnswers::default(),
+            valid_until_ms: AtomicU64::new(u64::MAX),
+            started: Instant::now().into_std(),
+        }
     }
 
     /// Sets when the published view expires; `None` means never.
-    pub(crate) fn set_valid_until(&self, ends: Option<Instant>) {
-        let ends = ends.map(|at| millis(at.into_std().saturating_duration_since(self.begun)));
-        self.until.store(ends.unwrap_or(u64::MAX), Ordering::Release);
+    pub(crate) fn set_valid_until(&self, expiry: Option<Instant>) {
+        let expiry = expiry.map(|at| millis(at.into_std().saturating_duration_since(self.started)));
+        self.valid_until_ms.store(expiry.unwrap_or(u64::MAX), Ordering::Release);
     }
 
     /// Whether the published view is valid at `now`. A process that was suspended finds queued queries before it
     /// notices that its lease has expired.
     pub(crate) fn is_valid(&self, now: std::time::Instant) -> bool {
-        millis(now.saturating_duration_since(self.begun)) < self.until.load(Ordering::Acquire)
+        millis(now.saturating_duration_since(self.started))
+            < self.valid_until_ms.load(Ordering::Acquire)
     }
 
     /// Forwards to all upstreams except this server's own addresses, which would create a forwarding loop.

@@ -106,7 +106,7 @@ async fn decide(
                 && shared.options.is_local(client.ip())
                 && !shared.own_dns.load().contains(&client.ip().to_canonical()) =>
         {
-            forwarder.ask(query).await
+            forwarder.forward(query).await
         }
         (None, Some(_) | None) => Reply::code(ResponseCode::Refused),
     }

@@ -70,7 +70,9 @@ impl Sockets {
     /// TCP socket and at least one UDP socket.
     pub fn from_fds(fds: impl IntoIterator<Item = OwnedFd>) -> io::Result<Self> {
         let refuse = |problem: &str| io::Error::new(io::ErrorKind::InvalidInput, problem);
-        let (mut tcp, mut udp) = (Vec::new(), Vec::new());
+
+        let mut tcp = Vec::new();
+        let mut udp = Vec::new();
         for fd in fds {
             let socket = Socket::from(fd);
             match socket.r#type()? {
@@ -79,8 +81,11 @@ impl Sockets {
                 _ => return Err(refuse("a socket neither listens for TCP nor receives UDP")),
             }
         }
-        let listener = tcp.pop().filter(|_| tcp.is_empty() && !udp.is_empty());
-        let tcp = listener.ok_or_else(|| refuse("not one TCP socket and at least one for UDP"))?;
+        if tcp.len() != 1 || udp.is_empty() {
+            return Err(refuse("not one TCP socket and at least one for UDP"));
+        }
+
+        let tcp = tcp.remove(0);
         let address = address_of(&tcp)?;
         for socket in &udp {
             if address_of(socket)? != address {

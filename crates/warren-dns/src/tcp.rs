@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// few KiB. At the limit, the client with the most connections loses its oldest.
 const CONNECTIONS_MAX: usize = 128;
 /// Timeout for idle connections and unread answers. RFC 7766 recommends a few seconds.
-const IDLE_MAX: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum query size over TCP. Warren's clients send no more than a question and a few options.
 const QUERY_BYTES_MAX: u16 = 4096;
 /// Maximum queries per connection, so that no client can hold one forever.
@@ -31,63 +31,73 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves one listener until `shutdown`, then gives open connections a short grace period.
 pub(crate) async fn run(shared: Arc<Shared>, listener: TcpListener, shutdown: CancellationToken) {
-    let mut connections = JoinSet::new();
+    let mut tasks = JoinSet::new();
     // Oldest first.
-    let mut clients: Vec<(IpAddr, AbortHandle)> = Vec::with_capacity(CONNECTIONS_MAX);
+    let mut connections: Vec<Connection> = Vec::with_capacity(CONNECTIONS_MAX);
+
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
-            Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            Some(_) = tasks.join_next(), if !tasks.is_empty() => continue,
             accepted = listener.accept() => accepted,
         };
-        match accepted {
-            Ok((stream, client)) => {
-                clients.retain(|(_, connection)| !connection.is_finished());
-                if clients.len() >= CONNECTIONS_MAX {
-                    let (client, connection) = clients.remove(oldest_of_busiest(&clients));
-                    connection.abort();
-                    tracing::debug!(%client, "too many dns connections, closing the oldest of a client");
-                }
-                let shared = shared.clone();
-                let connection = connections.spawn(async move {
-                    if let Err(error) = serve(&shared, stream, client).await {
-                        tracing::debug!(%error, %client, "dns connection ended");
-                    }
-                });
-                clients.push((client.ip(), connection));
-            }
+        let (stream, client) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a dns connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
             }
+        };
+
+        connections.retain(|connection| !connection.task.is_finished());
+        if connections.len() >= CONNECTIONS_MAX {
+            let Connection { client, task } = connections.remove(oldest_of_busiest(&connections));
+            task.abort();
+            tracing::debug!(%client, "too many dns connections, closing the oldest of a client");
         }
+
+        let shared = shared.clone();
+        let task = tasks.spawn(async move {
+            if let Err(error) = serve(&shared, stream, client).await {
+                tracing::debug!(%error, %client, "dns connection ended");
+            }
+        });
+        connections.push(Connection { client: client.ip(), task });
     }
+
     drop(listener);
-    let ended = async { while connections.join_next().await.is_some() {} };
-    let _ = timeout(IDLE_MAX, ended).await;
+    let drained = async { while tasks.join_next().await.is_some() {} };
+    let _ = timeout(IDLE_TIMEOUT, drained).await;
+}
+
+struct Connection {
+    client: IpAddr,
+    task: AbortHandle,
 }
 
 /// Returns the position of the oldest connection of the client that has the most.
-fn oldest_of_busiest(clients: &[(IpAddr, AbortHandle)]) -> usize {
+fn oldest_of_busiest(connections: &[Connection]) -> usize {
     let mut counts = BTreeMap::new();
-    for (client, _) in clients {
-        *counts.entry(client).or_insert(0_usize) += 1;
+    for connection in connections {
+        *counts.entry(connection.client).or_insert(0_usize) += 1;
     }
-    let most = counts.into_iter().max_by_key(|(_, count)| *count).map(|(client, _)| client);
-    clients.iter().position(|(client, _)| Some(client) == most).unwrap_or(0)
+
+    let busiest = counts.into_iter().max_by_key(|(_, count)| *count).map(|(client, _)| client);
+    connections.iter().position(|connection| Some(connection.client) == busiest).unwrap_or(0)
 }
 
 async fn serve(shared: &Shared, mut stream: TcpStream, client: SocketAddr) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let first = RandomState::new().hash_one(client);
     for draw in (0..QUERIES_MAX as u64).map(|count| first.wrapping_add(count)) {
-        let length = timeout(IDLE_MAX, stream.read_u16()).await??;
+        let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
         if length > QUERY_BYTES_MAX {
             let message = format!("a query of {length} bytes is above {QUERY_BYTES_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         let mut query = vec![0; usize::from(length)];
-        timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
+        timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
         let answer = {
             let permit = shared.slow.acquire().await;
             let answer = slow::respond(shared, query, client, Transport::Tcp, draw).await;
@@ -98,7 +108,7 @@ async fn serve(shared: &Shared, mut stream: TcpStream, client: SocketAddr) -> io
         let Some(answer) = answer else { return Ok(()) };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
         let framed = [length.to_be_bytes().as_slice(), &answer].concat();
-        timeout(IDLE_MAX, stream.write_all(&framed)).await??;
+        timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await??;
     }
     Ok(())
 }

@@ -75,7 +75,7 @@ impl Worker {
                     self.tally.dropped(Dropped::Unsendable, lost);
                     self.tally.flush(now.elapsed());
                 }
-                Err(error) if is_pause(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot read dns queries");
                     std::thread::park_timeout(ERROR_PAUSE);
@@ -92,11 +92,13 @@ impl Worker {
         let socket = self.socket.clone();
         let recursion = self.shared.forwarder.load().is_some();
         let is_valid = self.shared.is_valid(now);
+
         batch.answer(socket.as_raw_fd(), |packet, client, out| {
             if !is_valid {
                 self.tally.dropped(Dropped::Outdated, 1);
                 return None;
             }
+
             let action = if self.shared.options.is_local(client.ip()) {
                 RateLimitAction::Answer
             } else {
@@ -113,12 +115,14 @@ impl Worker {
                     return None;
                 }
             }
+
             self.draw = self.draw.wrapping_add(1);
             let answered = fast::answer(packet, client.ip(), &published, recursion, self.draw, out);
             let Some(answered) = answered else {
                 self.hand_over(packet, client);
                 return None;
             };
+
             if answered.names_tasks {
                 let slot = published.slots[answered.service];
                 self.shared.last_answers.note(slot, published.index.epoch());
@@ -152,6 +156,6 @@ impl Worker {
 }
 
 /// Whether a read timed out ([`READ_TIMEOUT`]) or was interrupted by a signal.
-fn is_pause(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }

@@ -24,6 +24,10 @@ const TYPE_A: u16 = 1;
 const TYPE_SOA: u16 = 6;
 const TYPE_AAAA: u16 = 28;
 const TYPE_OPT: u16 = 41;
+// The offsets of the record counts in the header (RFC 1035, section 4.1.1).
+const ANCOUNT: usize = 6;
+const NSCOUNT: usize = 8;
+const ARCOUNT: usize = 10;
 /// A compression pointer. The offset of the name is added to it.
 const POINTER: u16 = 0xc000;
 /// A compression pointer to the question's name, which follows the header.
@@ -44,6 +48,7 @@ pub(crate) fn answer(
         TYPE_AAAA => true,
         _ => return None,
     };
+
     let index = &published.index;
     let (zone, pool) = match question.before_zone(&published.zone) {
         Some((zone, [Some(service), None])) => {
@@ -56,6 +61,7 @@ pub(crate) fn answer(
         _ => (0, index.short_pool(index.unalias(client, question.only_label()?))),
     };
     let (pool, ttl, service) = pool?;
+
     let found = !v6 && pool.ready() > 0;
     let mut writer = Writer { out, at: 0 };
     writer.head(packet, &question, recursion);
@@ -65,6 +71,7 @@ pub(crate) fn answer(
         writer.soa(zone, published.index.epoch());
     }
     writer.opt(question.opt);
+
     let names_tasks = found && pool.has_tasks();
     Some(Answered { length: writer.at, v6, found, names_tasks, service })
 }
@@ -104,18 +111,22 @@ impl Question {
         if !plain || extra > 1 {
             return None;
         }
+
         let name_bytes = name_bytes(rest)?;
         let (raw, rest) = rest.split_at_checked(name_bytes)?;
         let (fixed, rest) = rest.split_first_chunk::<4>()?;
-        let [kind, class] = [[fixed[0], fixed[1]], [fixed[2], fixed[3]]].map(u16::from_be_bytes);
+        let kind = u16::from_be_bytes([fixed[0], fixed[1]]);
+        let class = u16::from_be_bytes([fixed[2], fixed[3]]);
         if class != CLASS_IN {
             return None;
         }
+
         let opt = match (extra, rest) {
             (0, []) => None,
             (1, rest) => Some(Opt::read(rest)?),
             _ => return None,
         };
+
         let mut name = [0; NAME_BYTES_MAX];
         name[..name_bytes].copy_from_slice(raw);
         // Length bytes are below the ASCII letters, so this only changes the labels.
@@ -217,7 +228,7 @@ impl Writer<'_> {
             self.put_u32(ttl);
             self.put_u16(4);
             self.put(&target.address.octets());
-            self.count(6);
+            self.count(ANCOUNT);
         }
     }
 
@@ -230,17 +241,22 @@ impl Writer<'_> {
         self.put_u16(TYPE_SOA);
         self.put_u16(CLASS_IN);
         self.put_u32(negative);
+        // RDLENGTH is filled in below.
         let length = self.at;
         self.put_u16(0);
+
         self.put_u16(zone);
         // The mailbox is the root, which means that there is none.
         self.put(&[0]);
         self.put_u32(serial(epoch));
-        SOA_TIMES.iter().for_each(|seconds| self.put_u32(*seconds));
+        for seconds in SOA_TIMES {
+            self.put_u32(seconds);
+        }
         self.put_u32(negative);
+
         let written = u16::try_from(self.at - length - 2).unwrap_or_default();
         self.out[length..length + 2].copy_from_slice(&written.to_be_bytes());
-        self.count(8);
+        self.count(NSCOUNT);
     }
 
     fn opt(&mut self, asked: Option<Opt>) {
@@ -250,7 +266,7 @@ impl Writer<'_> {
         self.put_u16(PAYLOAD_BYTES_MAX);
         let flags = if opt.dnssec_ok { 0x80 } else { 0 };
         self.put(&[0, 0, flags, 0, 0, 0]);
-        self.count(10);
+        self.count(ARCOUNT);
     }
 }
 
