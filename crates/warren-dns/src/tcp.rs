@@ -3,8 +3,8 @@
 //! This module has its own accept loop, because hickory's has no limit on connections.
 
 use crate::reply::Transport;
+use crate::resolver;
 use crate::shared::Shared;
-use crate::slow;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -100,7 +100,7 @@ async fn serve(shared: &Shared, mut stream: TcpStream, client: SocketAddr) -> io
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
         let answer = {
             let permit = shared.slow.acquire().await;
-            let answer = slow::respond(shared, query, client, Transport::Tcp, draw).await;
+            let answer = resolver::respond(shared, query, client, Transport::Tcp, draw).await;
             drop(permit);
             answer
         };

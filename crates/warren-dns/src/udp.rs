@@ -6,8 +6,8 @@ use crate::fast;
 use crate::limit::{Limiter, RateLimitAction};
 use crate::metrics::{Dropped, Tally};
 use crate::reply::Transport;
+use crate::resolver;
 use crate::shared::Shared;
-use crate::slow;
 use nix::sys::socket::MsgFlags;
 use socket2::Socket;
 use std::hash::{BuildHasher, RandomState};
@@ -142,7 +142,8 @@ impl Worker {
         let (shared, socket) = (self.shared.clone(), self.socket.clone());
         let (packet, draw) = (packet.to_vec(), self.draw);
         let answering = async move {
-            if let Some(answer) = slow::respond(&shared, packet, client, Transport::Udp, draw).await
+            if let Some(answer) =
+                resolver::respond(&shared, packet, client, Transport::Udp, draw).await
             {
                 let flags = MsgFlags::MSG_DONTWAIT.bits();
                 if let Err(error) = socket.send_to_with_flags(&answer, &client.into(), flags) {

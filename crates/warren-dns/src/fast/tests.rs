@@ -3,8 +3,8 @@
 use super::*;
 use crate::options::Options;
 use crate::reply::Transport;
+use crate::resolver;
 use crate::shared::Shared;
-use crate::slow;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use proptest::prelude::*;
@@ -81,7 +81,7 @@ fn fast(shared: &Shared, packet: &[u8], draw: u64) -> Option<Vec<u8>> {
 fn slow(shared: &Shared, packet: &[u8], transport: Transport, draw: u64) -> Option<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let client = SocketAddr::from(([127, 0, 0, 1], 5353));
-    runtime.block_on(slow::respond(shared, packet.to_vec(), client, transport, draw))
+    runtime.block_on(resolver::respond(shared, packet.to_vec(), client, transport, draw))
 }
 
 #[test]
