@@ -25,6 +25,11 @@ use warren_core::traffic::{Endpoint, ServiceTraffic, TTL, TrafficView};
 use warren_core::units::Weight;
 use warren_dns::{Options, Server, Sockets, TrafficLease};
 
+/// Warren without its fast path.
+const RESOLVER: &str = "resolver";
+/// Warren's resolver in hickory-server's own socket loop.
+const HICKORY: &str = "hickory";
+
 const WORKERS: usize = 2;
 const SERVICES: u16 = 1000;
 const ROUNDS: usize = 3;
@@ -39,8 +44,8 @@ const TICKS: f64 = 100.0;
 
 fn main() -> ExitCode {
     // The server under test is this same binary, re-executed.
-    if std::env::args().any(|argument| argument == "--serve") {
-        serve();
+    if let Some(variant) = std::env::args().skip_while(|argument| argument != "--serve").nth(1) {
+        serve(&variant);
         return ExitCode::SUCCESS;
     }
     let missing: Vec<_> = [("dnsperf", "dnsperf"), ("knotd", "knot"), ("nsd", "nsd")]
@@ -55,7 +60,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let scratch = tempfile::tempdir().unwrap();
-    let mut peers = vec![Peer::ours()];
+    let mut peers = vec![Peer::ours("warren"), Peer::ours(RESOLVER), Peer::ours(HICKORY)];
     peers.extend(found("knotd").map(|program| Peer::knot(&program, scratch.path())));
     peers.extend(found("nsd").map(|program| Peer::nsd(&program, scratch.path())));
     let loads = [
@@ -83,9 +88,9 @@ impl Drop for Peer {
 }
 
 impl Peer {
-    fn ours() -> Self {
+    fn ours(name: &'static str) -> Self {
         let mut process = Command::new(std::env::current_exe().unwrap())
-            .arg("--serve")
+            .args(["--serve", name])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -93,7 +98,7 @@ impl Peer {
         let mut line = [0; 64];
         let length = process.stdout.as_mut().unwrap().read(&mut line).unwrap();
         let address = std::str::from_utf8(&line[..length]).unwrap().trim().parse().unwrap();
-        Self { name: "warren", address, process }.ready()
+        Self { name, address, process }.ready()
     }
 
     fn knot(program: &Path, scratch: &Path) -> Self {
@@ -339,7 +344,7 @@ fn view() -> TrafficView {
 }
 
 /// Serves the view until this process is killed or its parent is gone.
-fn serve() {
+fn serve(variant: &str) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
@@ -352,13 +357,24 @@ fn serve() {
             workers,
             local: Vec::new(),
             foreign_answers_per_second: 1000,
+            fast_path: variant != RESOLVER,
         };
         let (_views, views) = watch::channel(Arc::new(view()));
         let (_readiness, readiness) = watch::channel(Arc::default());
         let mut server = Server::new(options, views, readiness, TrafficLease::Always);
         let sockets = Sockets::bind(SocketAddr::from(([127, 0, 0, 1], 0)), workers).unwrap();
         let address = sockets.address();
-        server.add(sockets).unwrap();
+
+        let mut hickory = hickory_server::server::Server::new(server.handler());
+        if variant == HICKORY {
+            for udp in sockets.into_fds().into_iter().skip(1).map(UdpSocket::from) {
+                udp.set_nonblocking(true).unwrap();
+                hickory.register_socket(udp.try_into().unwrap());
+            }
+        } else {
+            server.add(sockets).unwrap();
+        }
+
         say(&format!("{address}\n"));
         let parent = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0]));
         let _ = parent.await;

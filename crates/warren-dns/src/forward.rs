@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The overall timeout for a forwarded query.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
-/// Maximum number of queries waiting for upstreams. The slow path has room for more, so it can still answer for the
+/// Maximum number of queries waiting for upstreams. The resolver has room for more, so it can still answer for the
 /// zone while upstreams are unresponsive.
 const QUERIES_MAX: usize = 192;
 /// Cache capacity. Each answer takes about 1 KiB.

@@ -1,14 +1,17 @@
 //! Answers DNS queries from a published view.
 //!
-//! Nearly every query asks for an address in the zone and takes the fast path: a dedicated thread reads queries in
-//! batches, answers them in place without a lock, and sends the answers in batches. Everything else (other types, other
-//! names, TCP, unusual packets) takes the slow path through hickory, which has a limit on concurrent queries. On both
-//! paths, [`warren_core::traffic::dns`] decides the answer.
+//! The resolver is a hickory-server `RequestHandler`, and can answer every query. Warren's own socket loops feed it,
+//! because they limit connections, queries in flight and response rates.
+//!
+//! Nearly every query asks for the address of a service. An optional fast path answers those in place, in batches and
+//! without a lock, and property tests hold it equal to the resolver. For both, [`warren_core::traffic::dns`] decides
+//! the answer.
 //!
 //! # What this crate must not know
 //! Raft, sessions, containers, where views come from and who waits for an acknowledgement.
 
 mod batch;
+mod dispatch;
 mod error;
 mod fast;
 mod forward;
@@ -18,6 +21,7 @@ pub mod metrics;
 mod options;
 mod publish;
 mod published;
+mod records;
 mod reply;
 mod resolver;
 mod server;

@@ -1,8 +1,9 @@
 //! DNS server metrics.
 
-use crate::reply::{Answered, Reply, Transport};
+use crate::reply::{Answered, Reply};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
+use hickory_server::net::xfer::Protocol;
 use metrics::{Counter, Histogram};
 use std::time::Duration;
 
@@ -110,34 +111,25 @@ impl Count {
     }
 }
 
-pub(crate) fn answered(transport: Transport, kind: RecordType, reply: &Reply) {
+/// Counts a response. `kind` is `None` if the question couldn't be read.
+pub(crate) fn answered(protocol: Protocol, kind: Option<RecordType>, reply: &Reply) {
     let qtype = match kind {
-        RecordType::A => "A",
-        RecordType::AAAA => "AAAA",
-        RecordType::SRV => "SRV",
-        RecordType::PTR => "PTR",
-        RecordType::TXT => "TXT",
-        RecordType::SOA => "SOA",
-        RecordType::ANY => "ANY",
-        _ => "other",
+        Some(RecordType::A) => "A",
+        Some(RecordType::AAAA) => "AAAA",
+        Some(RecordType::SRV) => "SRV",
+        Some(RecordType::PTR) => "PTR",
+        Some(RecordType::TXT) => "TXT",
+        Some(RecordType::SOA) => "SOA",
+        Some(RecordType::ANY) => "ANY",
+        Some(_) => "other",
+        None => "unread",
     };
     let rcode = match reply.code {
         ResponseCode::NoError if reply.answers.is_empty() => "NODATA",
         code => name(code),
     };
-    count(transport, qtype, rcode);
-}
+    let path = if protocol == Protocol::Udp { "udp" } else { "tcp" };
 
-/// Counts a packet that was rejected without parsing its question.
-pub(crate) fn refused(transport: Transport, code: ResponseCode) {
-    count(transport, "unread", name(code));
-}
-
-fn count(transport: Transport, qtype: &'static str, rcode: &'static str) {
-    let path = match transport {
-        Transport::Udp => "udp",
-        Transport::Tcp => "tcp",
-    };
     warren_dns_queries_total(qtype, rcode, path).increment(1);
 }
 

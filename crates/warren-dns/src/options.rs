@@ -4,6 +4,8 @@ use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 
+/// The largest UDP payload that this server sends and accepts, chosen to avoid IP fragmentation.
+pub(crate) const PAYLOAD_BYTES_MAX: u16 = 1232;
 /// Maximum number of upstreams, matching what libc takes from `resolv.conf`.
 const UPSTREAMS_MAX: usize = 3;
 const DNS_PORT: u16 = 53;
@@ -22,6 +24,8 @@ pub struct Options {
     /// The rate limit and burst size for each external network (/24, or /56 for IPv6), in answers per second; 0 means
     /// no limit. It keeps attackers from using this server for reflection attacks.
     pub foreign_answers_per_second: u32,
+    /// Whether common queries bypass the resolver. Their answers are the same either way.
+    pub fast_path: bool,
 }
 
 impl Options {

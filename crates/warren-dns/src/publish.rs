@@ -158,6 +158,7 @@ mod tests {
             workers: NonZeroUsize::MIN,
             local: Vec::new(),
             foreign_answers_per_second: 0,
+            fast_path: true,
         };
         let shared = Arc::new(Shared::new(options, &view(1), &BTreeMap::new()));
         let publisher = Publisher {

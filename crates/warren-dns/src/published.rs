@@ -2,6 +2,7 @@
 
 use crate::last_answers;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use warren_core::id::TaskId;
 use warren_core::traffic::TrafficView;
 use warren_core::traffic::dns::Index;
@@ -15,6 +16,8 @@ pub(crate) struct Published {
     pub(crate) zone: Vec<u8>,
     /// Each service's slot in [`last_answers::LastAnswers`], in index order.
     pub(crate) slots: Vec<usize>,
+    /// The addresses that stand for a service rather than a task.
+    pub(crate) virtual_addresses: BTreeSet<Ipv4Addr>,
 }
 
 impl Published {
@@ -36,7 +39,10 @@ impl Published {
         zone.push(0);
 
         let names = view.services.keys().map(|service| service.as_str().as_bytes());
-        Self { index, zone, slots: names.map(last_answers::slot).collect() }
+        let slots = names.map(last_answers::slot).collect();
+        let virtual_addresses =
+            view.services.values().filter_map(|service| service.virtual_address).collect();
+        Self { index, zone, slots, virtual_addresses }
     }
 
     /// The service that one of the cluster's names belongs to. `labels` are the whole name, with or without the zone.

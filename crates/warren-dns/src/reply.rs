@@ -1,16 +1,9 @@
-//! The answer types of the fast and slow paths, and the transports that carry them.
+//! The answer types of the resolver and of the fast path.
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Record;
 
-/// The transport of a query.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Transport {
-    Udp,
-    Tcp,
-}
-
-/// A slow-path answer, before encoding.
+/// The resolver's answer, before encoding.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) code: ResponseCode,

@@ -3,9 +3,11 @@
 use crate::last_answers;
 use crate::options::Options;
 use crate::publish::{Publisher, Readiness, TrafficLease, Views};
+use crate::resolver::Resolver;
 use crate::shared::Shared;
 use crate::sockets::Sockets;
 use crate::{tcp, udp};
+use hickory_server::server::RequestHandler;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -57,6 +59,13 @@ impl Server {
         self.addresses.insert(address, stop);
         self.forward();
         Ok(())
+    }
+
+    /// Returns the resolver, for use with hickory-server's own `Server`. Queries that arrive that way aren't subject to
+    /// this server's limits on connections and response rates.
+    #[must_use]
+    pub fn handler(&self) -> impl RequestHandler + use<> {
+        Resolver { shared: self.shared.clone() }
     }
 
     /// Closes an address's sockets within a second. Queries that have already arrived are still answered.

@@ -6,6 +6,7 @@ use crate::options::Options;
 use crate::published::Published;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,9 +16,9 @@ use warren_core::id::TaskId;
 use warren_core::time::millis;
 use warren_core::traffic::TrafficView;
 
-/// Maximum concurrent slow-path queries across all sockets. Each takes a few tens of microseconds unless it waits for
+/// Maximum concurrent resolver queries across all sockets. Each takes a few tens of microseconds unless it waits for
 /// an upstream. Beyond this, it's better to let clients retry.
-const SLOW_MAX: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 
 /// State shared by all sockets.
 pub(crate) struct Shared {
@@ -26,7 +27,10 @@ pub(crate) struct Shared {
     pub(crate) forwarder: ArcSwapOption<Forwarder>,
     /// Clients whose queries are never forwarded.
     pub(crate) own_dns: ArcSwap<Vec<std::net::IpAddr>>,
-    pub(crate) slow: Arc<Semaphore>,
+    /// One permit for each query that the resolver is working on.
+    pub(crate) in_flight: Arc<Semaphore>,
+    /// The seed with which the resolver chooses the endpoints of its next answer.
+    pub(crate) next_draw: AtomicU64,
     pub(crate) last_answers: LastAnswers,
     /// When the published view expires, in milliseconds since `started`.
     valid_until_ms: AtomicU64,
@@ -44,7 +48,8 @@ impl Shared {
             published: ArcSwap::from_pointee(Published::new(view, readiness, None)),
             forwarder: ArcSwapOption::empty(),
             own_dns: ArcSwap::default(),
-            slow: Arc::new(Semaphore::new(SLOW_MAX)),
+            next_draw: AtomicU64::new(RandomState::new().hash_one(0)),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             last_answers: LastAnswers::default(),
             valid_until_ms: AtomicU64::new(u64::MAX),
             started: Instant::now().into_std(),

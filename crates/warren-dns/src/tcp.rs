@@ -2,11 +2,10 @@
 //!
 //! This module has its own accept loop, because hickory's has no limit on connections.
 
-use crate::reply::Transport;
-use crate::resolver;
+use crate::dispatch;
 use crate::shared::Shared;
+use hickory_server::net::xfer::Protocol;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -87,10 +86,10 @@ fn oldest_of_busiest(connections: &[Connection]) -> usize {
     connections.iter().position(|connection| Some(connection.client) == busiest).unwrap_or(0)
 }
 
-async fn serve(shared: &Shared, mut stream: TcpStream, client: SocketAddr) -> io::Result<()> {
+async fn serve(shared: &Arc<Shared>, mut stream: TcpStream, client: SocketAddr) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let first = RandomState::new().hash_one(client);
-    for draw in (0..QUERIES_MAX as u64).map(|count| first.wrapping_add(count)) {
+
+    for _ in 0..QUERIES_MAX {
         let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
         if length > QUERY_BYTES_MAX {
             let message = format!("a query of {length} bytes is above {QUERY_BYTES_MAX}");
@@ -98,12 +97,11 @@ async fn serve(shared: &Shared, mut stream: TcpStream, client: SocketAddr) -> io
         }
         let mut query = vec![0; usize::from(length)];
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut query)).await??;
-        let answer = {
-            let permit = shared.slow.acquire().await;
-            let answer = resolver::respond(shared, query, client, Transport::Tcp, draw).await;
-            drop(permit);
-            answer
-        };
+
+        let permit = shared.in_flight.acquire().await;
+        let answer = dispatch::respond(shared, query, client, Protocol::Tcp).await;
+        drop(permit);
+
         // Close the connection after an invalid query, because the following bytes can't be parsed.
         let Some(answer) = answer else { return Ok(()) };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;

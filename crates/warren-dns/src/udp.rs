@@ -2,12 +2,12 @@
 //! of waiting for readiness and then reading.
 
 use crate::batch::Batch;
+use crate::dispatch;
 use crate::fast;
 use crate::limit::{Limiter, RateLimitAction};
 use crate::metrics::{Dropped, Tally};
-use crate::reply::Transport;
-use crate::resolver;
 use crate::shared::Shared;
+use hickory_server::net::xfer::Protocol;
 use nix::sys::socket::MsgFlags;
 use socket2::Socket;
 use std::hash::{BuildHasher, RandomState};
@@ -52,8 +52,8 @@ struct Worker {
     /// The seed for choosing endpoints, incremented for each query.
     draw: u64,
     tally: Tally,
-    /// In-flight slow-path queries, bounded by the semaphore.
-    slow: JoinSet<()>,
+    /// The queries that the resolver is working on, bounded by [`Shared::in_flight`].
+    resolving: JoinSet<()>,
     runtime: Handle,
 }
 
@@ -62,7 +62,15 @@ impl Worker {
         let rate = shared.options.foreign_answers_per_second;
         let limiter = Limiter::new(rate, shared.options.workers.get(), Instant::now());
         let draw = RandomState::new().hash_one(0);
-        Self { shared, socket, limiter, draw, tally: Tally::new(), slow: JoinSet::new(), runtime }
+        Self {
+            shared,
+            socket,
+            limiter,
+            draw,
+            tally: Tally::new(),
+            resolving: JoinSet::new(),
+            runtime,
+        }
     }
 
     fn run(mut self, stop: &CancellationToken) {
@@ -116,10 +124,15 @@ impl Worker {
                 }
             }
 
+            if !self.shared.options.fast_path {
+                self.resolve(packet, client);
+                return None;
+            }
+
             self.draw = self.draw.wrapping_add(1);
             let answered = fast::answer(packet, client.ip(), &published, recursion, self.draw, out);
             let Some(answered) = answered else {
-                self.hand_over(packet, client);
+                self.resolve(packet, client);
                 return None;
             };
 
@@ -132,19 +145,28 @@ impl Worker {
         })
     }
 
-    /// Passes a packet to the slow path, unless that is full.
-    fn hand_over(&mut self, packet: &[u8], client: SocketAddr) {
-        while self.slow.try_join_next().is_some() {}
-        let Ok(permit) = self.shared.slow.clone().try_acquire_owned() else {
+    /// Passes a packet to the resolver, which responds in a task of its own.
+    fn resolve(&mut self, packet: &[u8], client: SocketAddr) {
+        while self.resolving.try_join_next().is_some() {}
+
+        let in_flight = self.shared.in_flight.clone();
+        let permit = if self.shared.options.fast_path {
+            // Waiting would hold up the queries that the fast path can answer.
+            in_flight.try_acquire_owned().ok()
+        } else {
+            // A burst can wait in the socket's buffer. Forwarded queries never hold all permits, so this is brief.
+            self.runtime.block_on(in_flight.acquire_owned()).ok()
+        };
+        let Some(permit) = permit else {
             self.tally.dropped(Dropped::Busy, 1);
             return;
         };
-        let (shared, socket) = (self.shared.clone(), self.socket.clone());
-        let (packet, draw) = (packet.to_vec(), self.draw);
-        let answering = async move {
-            if let Some(answer) =
-                resolver::respond(&shared, packet, client, Transport::Udp, draw).await
-            {
+
+        let shared = self.shared.clone();
+        let socket = self.socket.clone();
+        let packet = packet.to_vec();
+        let respond = async move {
+            if let Some(answer) = dispatch::respond(&shared, packet, client, Protocol::Udp).await {
                 let flags = MsgFlags::MSG_DONTWAIT.bits();
                 if let Err(error) = socket.send_to_with_flags(&answer, &client.into(), flags) {
                     tracing::debug!(%error, %client, "cannot send a dns answer");
@@ -152,7 +174,7 @@ impl Worker {
             }
             drop(permit);
         };
-        self.slow.spawn_on(answering, &self.runtime);
+        self.resolving.spawn_on(respond, &self.runtime);
     }
 }
 

@@ -38,6 +38,7 @@ fn options(upstreams: Vec<SocketAddr>) -> Options {
         workers: NonZeroUsize::new(2).unwrap(),
         local: Vec::new(),
         foreign_answers_per_second: 0,
+        fast_path: true,
     }
 }
 
@@ -179,6 +180,48 @@ fn view_of(epoch: u64, web: ServiceTraffic) -> TrafficView {
 
 fn view() -> TrafficView {
     view_of(1, web(vec![endpoint(1, 1, true), endpoint(2, 1, true), endpoint(3, 2, false)]))
+}
+
+/// Checks that the server at `dns.address` knows the versions of `web`, and follows their weights.
+async fn assert_serves_weighted_versions(dns: &Running) {
+    let canary = Ipv4Addr::new(10, 210, 1, 2);
+    let mut traffic = web(vec![endpoint(1, 1, true), endpoint(2, 2, true)]);
+    traffic.incoming = Some(RevisionNumber(2));
+    traffic.weights = vec![
+        (RevisionNumber(1), Weight::from_per_mille(800).unwrap()),
+        (RevisionNumber(2), Weight::from_per_mille(200).unwrap()),
+    ];
+    dns.publish(view_of(2, traffic)).await;
+
+    assert_eq!(dns.addresses("canary.web.warren.").await, [canary]);
+    let unknown = dns.ask("nobody.warren.", RecordType::A).await;
+    assert_eq!(unknown.metadata.response_code, ResponseCode::NXDomain);
+
+    let mut to_canary = 0;
+    for _ in 0..1000 {
+        if dns.addresses("web.warren.").await == [canary] {
+            to_canary += 1;
+        }
+    }
+    // More than six standard deviations on each side.
+    assert!((120..=280).contains(&to_canary), "{to_canary} of 1000");
+}
+
+#[tokio::test]
+async fn resolver_serves_the_zone_without_the_fast_path() {
+    let dns = start(Options { fast_path: false, ..options(Vec::new()) }, view()).await;
+    assert_serves_weighted_versions(&dns).await;
+}
+
+#[tokio::test]
+async fn resolver_serves_the_zone_in_hickorys_own_server() {
+    let mut dns = start(options(Vec::new()), view()).await;
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    dns.address = socket.local_addr().unwrap();
+    let mut hickory = hickory_server::server::Server::new(dns.server.handler());
+    hickory.register_socket(socket);
+
+    assert_serves_weighted_versions(&dns).await;
 }
 
 #[tokio::test]

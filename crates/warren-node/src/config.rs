@@ -85,6 +85,8 @@ pub struct NodeConfig {
     pub dns: SocketAddr,
     /// The DNS servers for names outside the zone.
     pub dns_upstreams: Upstreams,
+    /// Whether common DNS queries bypass the resolver.
+    pub dns_fast_path: bool,
     /// The addresses to bind published ports on. Empty means all of the machine's addresses.
     pub publish_addresses: Vec<IpAddr>,
     /// Whether the node is an entry point: it serves the published ports and the routes of services.
@@ -169,6 +171,7 @@ impl NodeConfig {
             metrics_alias_prefix: String::new(),
             dns: local(7453),
             dns_upstreams: Upstreams::Host,
+            dns_fast_path: true,
             publish_addresses: Vec::new(),
             ingress: true,
             dashboard: false,

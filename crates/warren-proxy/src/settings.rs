@@ -62,6 +62,7 @@ impl Settings {
                 workers,
                 local,
                 foreign_answers_per_second: dns.foreign_answers_per_second,
+                fast_path: dns.fast_path,
             },
         })
     }
@@ -92,6 +93,7 @@ mod tests {
             workers: 2,
             local_networks: vec!["10.210.0.0/16".to_owned()],
             foreign_answers_per_second: 500,
+            fast_path: true,
         };
         internal::DataPlaneSettings {
             node_id: 7,

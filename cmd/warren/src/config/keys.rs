@@ -75,6 +75,9 @@ pub const KEYS: &[Key] = &[
     key("dns_upstreams", "ADDRESSES", "",
         "DNS servers for names outside the cluster, separated by commas. By default, Warren uses those of \
          `/etc/resolv.conf`. With `off`, it refuses such names."),
+    key("dns_fast_path", "ON|OFF", "on",
+        "Whether common DNS queries take a shortcut around the resolver. The answers are the same, so turn it off only \
+         to rule it out as the cause of a problem."),
     key("publish_address", "IP", "",
         "Address to open published ports and routes of services on (repeatable); by default, all addresses of the \
          machine. Nodes that share a machine need different addresses."),

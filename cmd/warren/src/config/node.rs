@@ -65,6 +65,7 @@ pub fn node_config(settings: &Settings) -> Result<NodeConfig> {
         metrics_alias_prefix: read.with("metrics_alias_prefix", metrics_prefix)?,
         dns: read.with("dns", address)?,
         dns_upstreams: read.with("dns_upstreams", upstreams)?,
+        dns_fast_path: read.one_of("dns_fast_path", &[("on", true), ("off", false)])?,
         publish_addresses: read.with("publish_address", publish_addresses)?,
         ingress: read.one_of("ingress", &[("on", true), ("off", false)])?,
         dashboard: read.one_of("dashboard", &[("on", true), ("off", false)])?,

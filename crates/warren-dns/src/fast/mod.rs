@@ -1,22 +1,18 @@
 //! The fast path: answers address queries in place.
 //!
 //! It parses only as much of a packet as it needs. Anything but a plain address query for a known service goes to the
-//! slow path, which supports the rest of DNS.
+//! resolver, which supports the rest of DNS.
 
 use crate::batch::RESPONSE_BYTES_MAX;
+use crate::options::PAYLOAD_BYTES_MAX;
 use crate::published::Published;
+use crate::records::{SOA_TIMES, serial};
 use crate::reply::Answered;
 use std::net::IpAddr;
 use warren_core::traffic::dns::{Pool, TTL_NEGATIVE};
 
 /// The length of a DNS header.
-pub(crate) const HEADER_BYTES: usize = 12;
-/// The largest UDP payload that this server sends and accepts, chosen to avoid IP fragmentation.
-pub(crate) const PAYLOAD_BYTES_MAX: u16 = 1232;
-/// The SOA record's refresh, retry and expire times, in seconds. These are just conventional values, since no secondary
-/// transfers this zone.
-pub(crate) const SOA_TIMES: [u32; 3] = [3600, 600, 86_400];
-
+const HEADER_BYTES: usize = 12;
 const NAME_BYTES_MAX: usize = 255;
 const LABEL_BYTES_MAX: u8 = 63;
 const CLASS_IN: u16 = 1;
@@ -24,6 +20,8 @@ const TYPE_A: u16 = 1;
 const TYPE_SOA: u16 = 6;
 const TYPE_AAAA: u16 = 28;
 const TYPE_OPT: u16 = 41;
+/// The EDNS option code of DNS cookies (RFC 7873).
+const OPTION_COOKIE: u8 = 10;
 // The offsets of the record counts in the header (RFC 1035, section 4.1.1).
 const ANCOUNT: usize = 6;
 const NSCOUNT: usize = 8;
@@ -33,7 +31,7 @@ const POINTER: u16 = 0xc000;
 /// A compression pointer to the question's name, which follows the header.
 const POINTER_TO_QUESTION: u16 = POINTER + 12;
 
-/// Answers a packet in place if it's a plain address query for a known name. Returns `None` if it needs the slow path.
+/// Answers a packet in place if it's a plain address query for a known name. Returns `None` if it needs the resolver.
 pub(crate) fn answer(
     packet: &[u8],
     client: IpAddr,
@@ -165,7 +163,15 @@ impl Opt {
             && u16::from_be_bytes(kind) == TYPE_OPT
             && version == 0
             && options.len() == usize::from(u16::from_be_bytes([high, low]));
-        plain.then_some(Self { dnssec_ok: flags & 0x80 != 0 })
+
+        // `dig` sends a cookie, which a server may ignore. The resolver has to validate any other option.
+        let can_ignore_options = match options {
+            [] => true,
+            [0, OPTION_COOKIE, 0, length, cookie @ ..] => cookie.len() == usize::from(*length),
+            _ => false,
+        };
+
+        (plain && can_ignore_options).then_some(Self { dnssec_ok: flags & 0x80 != 0 })
     }
 }
 
@@ -268,12 +274,6 @@ impl Writer<'_> {
         self.put(&[0, 0, flags, 0, 0, 0]);
         self.count(ARCOUNT);
     }
-}
-
-/// The zone's serial: the low 32 bits of the traffic epoch, wrapping as serials do.
-pub(crate) fn serial(epoch: u64) -> u32 {
-    let [_, _, _, _, low @ ..] = epoch.to_be_bytes();
-    u32::from_be_bytes(low)
 }
 
 #[cfg(test)]

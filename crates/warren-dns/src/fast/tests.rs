@@ -1,22 +1,25 @@
-//! Checks the fast path against hickory and the slow path, for arbitrary packets.
+//! Checks the fast path against the resolver, for arbitrary packets.
 
 use super::*;
+use crate::dispatch;
 use crate::options::Options;
-use crate::reply::Transport;
-use crate::resolver;
 use crate::shared::Shared;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::rr::{Name, RData, RecordType};
+use hickory_server::net::xfer::Protocol;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
 use warren_core::traffic::{Endpoint, ServiceTraffic, TTL_LIVE, TrafficView};
 
-/// `web` with nine ready tasks of v1 and two of v2, weighted 900 to 100, and `down` with none.
+/// `web` with nine ready tasks of v1 and two of v2, weighted 900 to 100; `vip`, the same with a virtual address; and
+/// `down` with no task.
 fn view() -> TrafficView {
     let endpoint = |task: u8| Endpoint {
         task: TaskId(task.into()),
@@ -37,25 +40,29 @@ fn view() -> TrafficView {
         endpoints: (1..=11).map(endpoint).collect(),
         ..ServiceTraffic::default()
     };
+    let vip = ServiceTraffic { virtual_address: Some(Ipv4Addr::new(10, 211, 0, 1)), ..web.clone() };
     let named = |(name, traffic)| (ServiceName::parse(name).unwrap(), Arc::new(traffic));
     TrafficView {
         pool: None,
         proxies: Arc::default(),
         epoch: (1 << 32) + 7,
         zone: "warren".to_owned(),
-        services: [("web", web), ("down", ServiceTraffic::default())].map(named).into(),
+        services: [("web", web), ("vip", vip), ("down", ServiceTraffic::default())]
+            .map(named)
+            .into(),
         hosts: BTreeMap::new(),
     }
 }
 
-fn shared() -> Shared {
+fn shared() -> Arc<Shared> {
     let options = Options {
         upstreams: Vec::new(),
         workers: NonZeroUsize::MIN,
         local: Vec::new(),
         foreign_answers_per_second: 0,
+        fast_path: true,
     };
-    Shared::new(options, &view(), &BTreeMap::new())
+    Arc::new(Shared::new(options, &view(), &BTreeMap::new()))
 }
 
 fn query(name: &str, kind: RecordType, edns: Option<u16>) -> Message {
@@ -78,10 +85,11 @@ fn fast(shared: &Shared, packet: &[u8], draw: u64) -> Option<Vec<u8>> {
     Some(out[..answered.length].to_vec())
 }
 
-fn slow(shared: &Shared, packet: &[u8], transport: Transport, draw: u64) -> Option<Vec<u8>> {
+fn resolve(shared: &Arc<Shared>, packet: &[u8], transport: Protocol, draw: u64) -> Option<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let client = SocketAddr::from(([127, 0, 0, 1], 5353));
-    runtime.block_on(resolver::respond(shared, packet.to_vec(), client, transport, draw))
+    shared.next_draw.store(draw, Ordering::Relaxed);
+    runtime.block_on(dispatch::respond(shared, packet.to_vec(), client, transport))
 }
 
 #[test]
@@ -101,7 +109,7 @@ fn plain_query_is_answered_in_place_preserving_case() {
 }
 
 #[test]
-fn short_names_skip_the_slow_path_which_a_silent_upstream_can_fill() {
+fn short_names_skip_the_resolver_which_a_silent_upstream_can_fill() {
     let shared = shared();
     for (kind, records) in [(RecordType::A, 8), (RecordType::AAAA, 0)] {
         let packet = query("Web.", kind, None).to_vec().unwrap();
@@ -112,7 +120,7 @@ fn short_names_skip_the_slow_path_which_a_silent_upstream_can_fill() {
 }
 
 #[test]
-fn unusual_queries_are_left_to_the_slow_path() {
+fn unusual_queries_are_left_to_the_resolver() {
     let shared = shared();
     let plain = query("web.warren.", RecordType::A, Some(1232)).to_vec().unwrap();
     assert!(fast(&shared, &plain, 1).is_some());
@@ -162,8 +170,9 @@ fn rate_limited_client_gets_a_truncated_answer() {
 
 fn any_query() -> impl Strategy<Value = Message> {
     let name = prop_oneof![
-        5 => "(v1\\.|v2\\.|stable\\.|canary\\.|v9\\.|t3\\.)?(web|down|WEB|other)\\.(warren|WARREN)\\.",
+        5 => "(v1\\.|v2\\.|stable\\.|canary\\.|v9\\.|t3\\.)?(web|down|WEB|x|vip)\\.(warren|WARREN)\\.",
         1 => "[a-zA-Z0-9_]{1,20}(\\.[a-z]{1,9}){0,3}\\.",
+        2 => "(web|WEB|down|other|vip)\\.",
         1 => Just("warren.".to_owned()),
     ];
     let kind = prop_oneof![
@@ -171,11 +180,20 @@ fn any_query() -> impl Strategy<Value = Message> {
         2 => Just(RecordType::AAAA),
         1 => any::<u16>().prop_map(RecordType::from),
     ];
-    (name, kind, prop::option::of(0..5000_u16), any::<bool>(), any::<bool>()).prop_map(
-        |(name, kind, edns, recursion, checking)| {
+    // These codes include client subnet, which hickory validates, and cookies.
+    let option = (7..12_u16, prop::collection::vec(any::<u8>(), 0..10));
+    let edns = prop::option::of(0..5000_u16);
+
+    (name, kind, edns, prop::option::of(option), any::<bool>(), any::<bool>()).prop_map(
+        |(name, kind, edns, option, recursion, checking)| {
             let mut message = query(&name, kind, edns);
             message.metadata.recursion_desired = recursion;
             message.metadata.checking_disabled = checking;
+            if let Some(edns) = &mut message.edns
+                && let Some((code, value)) = option
+            {
+                edns.options_mut().insert(EdnsOption::Unknown(code, value));
+            }
             message
         },
     )
@@ -199,8 +217,8 @@ fn any_mutation() -> impl Strategy<Value = Vec<u8>> {
     )
 }
 
-fn sane(packet: &[u8], answer: &[u8], transport: Transport) -> Result<(), TestCaseError> {
-    prop_assert!(transport == Transport::Tcp || answer.len() <= usize::from(PAYLOAD_BYTES_MAX));
+fn sane(packet: &[u8], answer: &[u8], transport: Protocol) -> Result<(), TestCaseError> {
+    prop_assert!(transport == Protocol::Tcp || answer.len() <= usize::from(PAYLOAD_BYTES_MAX));
     let parsed = Message::from_vec(answer);
     prop_assert!(parsed.is_ok(), "{parsed:?}");
     prop_assert_eq!(&answer[..2], &packet[..2]);
@@ -208,36 +226,49 @@ fn sane(packet: &[u8], answer: &[u8], transport: Transport) -> Result<(), TestCa
     Ok(())
 }
 
+/// If the fast path answers this packet, checks that the resolver responds the same and returns true.
+fn assert_paths_agree(packet: &[u8], draw: u64) -> bool {
+    let shared = shared();
+    let published = shared.published.load();
+    let mut out = [0; RESPONSE_BYTES_MAX];
+    let client = IpAddr::from([127, 0, 0, 1]);
+    let Some(answered) = answer(packet, client, &published, false, draw, &mut out) else {
+        return false;
+    };
+    let fast = &out[..answered.length];
+    sane(packet, fast, Protocol::Udp).unwrap();
+
+    // Records compare equal whatever their TTLs, but their text includes them.
+    let text = |response: &[u8]| Message::from_vec(response).unwrap().to_string().to_lowercase();
+    let resolved = resolve(&shared, packet, Protocol::Udp, draw).unwrap();
+    assert_eq!(Message::from_vec(fast).unwrap(), Message::from_vec(&resolved).unwrap());
+    assert_eq!(text(fast), text(&resolved));
+
+    let must_drain = shared.last_answers.last(published.slots[answered.service]) > 0;
+    assert_eq!(answered.names_tasks, must_drain);
+    true
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// The two paths differ only in speed.
     #[test]
-    fn fast_and_slow_paths_agree(message in any_query(), draw: u64) {
-        let shared = shared();
-        let packet = message.to_vec().unwrap();
-        if let Some(answer) = fast(&shared, &packet, draw) {
-            let ours = Message::from_vec(&answer).unwrap();
-            let theirs = slow(&shared, &packet, Transport::Udp, draw).unwrap();
-            prop_assert_eq!(ours, Message::from_vec(&theirs).unwrap());
-            sane(&packet, &answer, Transport::Udp)?;
-        }
+    fn fast_path_equals_the_resolver(message in any_query(), draw: u64) {
+        assert_paths_agree(&message.to_vec().unwrap(), draw);
     }
 
     #[test]
     fn mutated_packets_get_valid_answers_or_none(packet in any_mutation(), draw: u64) {
         let shared = shared();
-        if let Some(answer) = fast(&shared, &packet, draw) {
-            sane(&packet, &answer, Transport::Udp)?;
-        }
-        for transport in [Transport::Udp, Transport::Tcp] {
-            if let Some(answer) = slow(&shared, &packet, transport, draw) {
+        assert_paths_agree(&packet, draw);
+        for transport in [Protocol::Udp, Protocol::Tcp] {
+            if let Some(answer) = resolve(&shared, &packet, transport, draw) {
                 sane(&packet, &answer, transport)?;
             }
         }
         let mut out = [0; RESPONSE_BYTES_MAX];
         if let Some(length) = truncated(&packet, &mut out) {
-            sane(&packet, &out[..length], Transport::Udp)?;
+            sane(&packet, &out[..length], Protocol::Udp)?;
         }
     }
 
@@ -246,9 +277,9 @@ proptest! {
         let shared = shared();
         prop_assert_eq!(truncated(&packet, &mut [0; RESPONSE_BYTES_MAX]), None);
         prop_assert_eq!(fast(&shared, &packet, draw), None);
-        if let Some(answer) = slow(&shared, &packet, Transport::Udp, draw) {
+        if let Some(answer) = resolve(&shared, &packet, Protocol::Udp, draw) {
             prop_assert!(answer.len() <= packet.len().max(HEADER_BYTES));
-            sane(&packet, &answer, Transport::Udp)?;
+            sane(&packet, &answer, Protocol::Udp)?;
         }
     }
 }
@@ -258,7 +289,7 @@ fn the_longest_name_is_answered() {
     let mut view = view();
     let label = "z".repeat(63);
     view.zone = [label.as_str(), &label, &label, &"y".repeat(57)].join(".");
-    let shared = Shared::new(shared().options, &view, &BTreeMap::new());
+    let shared = Shared::new(shared().options.clone(), &view, &BTreeMap::new());
     for kind in [RecordType::A, RecordType::AAAA] {
         let packet = query(&format!("web.{}.", view.zone), kind, Some(1232)).to_vec().unwrap();
         assert_eq!(packet[12..].len(), 255 + 4 + 11);
@@ -270,23 +301,15 @@ fn the_longest_name_is_answered() {
     }
 }
 
-/// The slow path parses with hickory, so it's an independent check of whatever the fast path chooses to answer.
+/// The resolver parses with hickory, so it's an independent check of whatever the fast path chooses to answer.
 #[test]
 fn fuzz_dns_query() {
-    let shared = shared();
     warren_fuzz::check("dns_query", |packet| {
         let mut out = [0; RESPONSE_BYTES_MAX];
         if let Some(length) = truncated(packet, &mut out) {
             assert!(length <= packet.len(), "a rate-limited response must not amplify");
-            sane(packet, &out[..length], Transport::Udp).unwrap();
+            sane(packet, &out[..length], Protocol::Udp).unwrap();
         }
-        let Some(ours) = fast(&shared, packet, 1) else { return false };
-        sane(packet, &ours, Transport::Udp).unwrap();
-        // The fast path skips EDNS options, so unlike hickory it doesn't notice malformed ones.
-        if Message::from_vec(packet).is_ok() {
-            let theirs = slow(&shared, packet, Transport::Udp, 1).unwrap();
-            assert_eq!(Message::from_vec(&ours).unwrap(), Message::from_vec(&theirs).unwrap());
-        }
-        true
+        assert_paths_agree(packet, 1)
     });
 }

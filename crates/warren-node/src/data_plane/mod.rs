@@ -285,6 +285,7 @@ fn settings(config: &NodeConfig, sockets: &SocketSettings) -> Result<internal::D
         workers: u32::try_from(sockets.workers.get()).unwrap_or(u32::MAX),
         local_networks: vec![sockets.pool.to_string()],
         foreign_answers_per_second: FOREIGN_ANSWERS_PER_SECOND,
+        fast_path: config.dns_fast_path,
     };
     let mut settings = internal::DataPlaneSettings {
         node_id: sockets.node.0,
