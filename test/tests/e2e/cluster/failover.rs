@@ -14,7 +14,7 @@ use warren_test::load::Load;
 use warren_test::rollout::Web;
 use warren_test::{binary, wait};
 
-use super::{SOON, joined, three_managers_with};
+use super::{SOON, ensure_store, joined, three_managers_on};
 
 /// Three tasks on average on each of the four nodes.
 const REPLICAS: u32 = 3;
@@ -22,11 +22,16 @@ const REPLICAS: u32 = 3;
 // req: A27
 #[tokio::test]
 async fn rollouts_survive_failover_and_no_request_fails() {
-    leaders_killed().await.unwrap();
+    leaders_killed("redb").await.unwrap();
 }
 
-async fn leaders_killed() -> anyhow::Result<()> {
-    let mut managers = three_managers_with(&[REAL_TIMINGS]).await?;
+#[tokio::test]
+async fn rollouts_survive_failover_on_sled() {
+    leaders_killed("sled").await.unwrap();
+}
+
+async fn leaders_killed(store: &str) -> anyhow::Result<()> {
+    let mut managers = three_managers_on(store, &[REAL_TIMINGS]).await?;
     let names = ["rolling", "canary", "blue", BAD];
     // Clients use a resolver that's never stopped, since they'd have no fallback if it hung.
     let worker = joined(&managers[0], "worker", "w1").await?;
@@ -46,6 +51,7 @@ async fn leaders_killed() -> anyhow::Result<()> {
     for watch in watches {
         watch.ended_well().await?;
     }
+    ensure_store(&managers[0], store).await?;
     ended_well(&webs, &load, &managers[0]).await
 }
 

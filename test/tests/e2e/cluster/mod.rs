@@ -56,16 +56,35 @@ pub(crate) async fn three_managers() -> anyhow::Result<Vec<Node>> {
 
 /// Like [`three_managers`], with more arguments of `warren up` for the one that creates the cluster.
 async fn three_managers_with(arguments: &[&str]) -> anyhow::Result<Vec<Node>> {
-    let arguments = [&["--hostname", "m1"], arguments].concat();
-    let first = Node::start_with(Runtime::Process, &arguments).await?;
-    let second = joined(&first, "manager", "m2").await?;
-    let third = joined(&first, "manager", "m3").await?;
-    let managers = vec![first, second, third];
+    three_managers_on("redb", arguments).await
+}
+
+/// Like [`three_managers_with`], with this storage engine on each of them.
+async fn three_managers_on(store: &str, arguments: &[&str]) -> anyhow::Result<Vec<Node>> {
+    let arguments = [&["--hostname", "m1", "--store", store], arguments].concat();
+    let mut managers = vec![Node::start_with(Runtime::Process, &arguments).await?];
+
+    for name in ["m2", "m3"] {
+        let first = &managers[0];
+        let token = token(first, "manager").await?;
+        let join =
+            ["--join", first.listen(), "--token", &token, "--hostname", name, "--store", store];
+        let manager = Node::start_with(Runtime::Process, &join).await?;
+        managers.push(manager);
+    }
+
     // The leader counts a new voter before the voter itself has heard of it, and until then it wouldn't campaign.
     for manager in &managers {
         voters(manager, 3).await?;
     }
     Ok(managers)
+}
+
+/// Checks the storage engine of the manager that responds to `node`'s commands.
+async fn ensure_store(node: &Node, store: &str) -> anyhow::Result<()> {
+    let info = node.json(&["cluster", "info"]).await?;
+    ensure!(info["store"] == store, "{info}");
+    Ok(())
 }
 
 /// Waits until `node` reports this many voters.

@@ -25,7 +25,7 @@ mod nightly {
     use warren_test::rollout::Web;
     use warren_test::{binary, wait};
 
-    use crate::cluster::{SOON, joined, leader, node_named, three_managers_with};
+    use crate::cluster::{SOON, ensure_store, joined, leader, node_named, three_managers_on};
     use crate::node::tasks;
 
     const OLD: u32 = FeatureLevel::OURS.0;
@@ -36,8 +36,18 @@ mod nightly {
 
     #[tokio::test]
     async fn rolling_upgrade_fails_no_request_and_restarts_no_task() -> anyhow::Result<()> {
-        let (old, new) = (binary::warren()?, next_release()?);
-        let mut nodes = three_managers_with(&[warren_test::cluster::REAL_WAITS]).await?;
+        rolling_upgrade("redb").await
+    }
+
+    #[tokio::test]
+    async fn rolling_upgrade_on_sled() -> anyhow::Result<()> {
+        rolling_upgrade("sled").await
+    }
+
+    async fn rolling_upgrade(store: &str) -> anyhow::Result<()> {
+        let old = binary::warren()?;
+        let new = next_release()?;
+        let mut nodes = three_managers_on(store, &[warren_test::cluster::REAL_WAITS]).await?;
         nodes.push(joined(&nodes[0], "worker", "w1").await?);
         Web::create_published(&nodes[0], Runtime::Process, "web", 4, PORT).await?;
         Web::create(&nodes[0], Runtime::Process, "probe", 1).await?;
@@ -68,6 +78,7 @@ mod nightly {
         .await?;
         place_a_task(&nodes[0], 8).await?;
         load.nothing_lost("raising the feature level")?;
+        ensure_store(&nodes[0], store).await?;
         let after = runs(&nodes[0]).await?;
         ensure!(after == before, "{before:#?} became {after:#?}");
 

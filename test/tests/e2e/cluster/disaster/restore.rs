@@ -7,16 +7,28 @@ use futures::future::try_join_all;
 use warren_test::cluster::{Node, Runtime};
 use warren_test::wait;
 
-use super::super::{SOON, joined};
+use super::super::{SOON, ensure_store, joined};
 use super::{create_web, pids, ready, text, up, write, written};
 
 #[tokio::test]
 async fn restore_keeps_acknowledged_writes_and_running_tasks() {
-    all_lost().await.unwrap();
+    all_lost("redb", "redb").await.unwrap();
 }
 
-async fn all_lost() -> anyhow::Result<()> {
-    let mut manager = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;
+#[tokio::test]
+async fn backup_of_sled_restores_to_sled() {
+    all_lost("sled", "sled").await.unwrap();
+}
+
+#[tokio::test]
+async fn backup_of_sled_restores_to_redb() {
+    all_lost("sled", "redb").await.unwrap();
+}
+
+async fn all_lost(old_store: &str, new_store: &str) -> anyhow::Result<()> {
+    let mut manager =
+        Node::start_with(Runtime::Process, &["--hostname", "m1", "--store", old_store]).await?;
+    ensure_store(&manager, old_store).await?;
     let mut workers = Vec::new();
     for name in ["w1", "w2"] {
         workers.push(joined(&manager, "worker", name).await?);
@@ -41,7 +53,7 @@ async fn all_lost() -> anyhow::Result<()> {
     drop(manager);
 
     let mut machine = machine;
-    let restore = ["cluster", "restore", file, "--passphrase-file", phrase];
+    let restore = ["cluster", "restore", file, "--passphrase-file", phrase, "--store", new_store];
     machine.ok(&restore).await?;
     let again = machine.command(&restore).await?;
     ensure!(again.code == Some(1) && again.talk.contains("not empty"), "{again:?}");
@@ -55,6 +67,7 @@ async fn all_lost() -> anyhow::Result<()> {
     try_join_all(workers.iter_mut().map(Node::resume)).await?;
     let info = machine.json(&["cluster", "info"]).await?;
     ensure!(info["epoch"] == 2 && info["managers"].as_array().map(Vec::len) == Some(1), "{info}");
+    ensure_store(&machine, new_store).await?;
     written(&machine, "w1").await?;
     for name in ["w1", "w2"] {
         up(&machine, name).await?;
