@@ -82,7 +82,7 @@ enum Command {
     /// Temporarily block rollouts
     #[command(subcommand)]
     Freeze(freeze::Freeze),
-    /// Add and remove machines, back up and restore
+    /// Add machines, back up and restore
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Manage access tokens
@@ -92,7 +92,7 @@ enum Command {
     /// Switch between clusters
     #[command(subcommand)]
     Context(context::Context),
-    /// List, drain and label nodes
+    /// List, drain, label, promote and remove nodes
     #[command(subcommand)]
     Node(node::Node),
     Rebalance(rebalance::Rebalance),
@@ -311,6 +311,17 @@ fn without_guesses(mut error: clap::Error) -> clap::Error {
 
 /// The error for a misplaced subcommand, such as `logs` instead of `service logs`.
 fn misplaced(wrong: &str, args: &[OsString]) -> Option<Error> {
+    // People who know other tools look for these verbs.
+    let synonym = match wrong {
+        "abort" | "undo" => Some("use `warren service rollback`"),
+        "versions" => Some("use `warren service history`"),
+        "plan" => Some("to preview a change, add --dry-run to the command that makes it"),
+        _ => None,
+    };
+    if let Some(hint) = synonym {
+        return Some(Error::usage(format!("there is no command `{wrong}`")).hint(hint));
+    }
+
     let tree = tree();
     let nouns = tree.get_subcommands().filter(|noun| !noun.is_hide_set());
     let verbs = nouns.filter_map(|noun| Some((noun, noun.find_subcommand(wrong)?)));
@@ -502,7 +513,6 @@ mod tests {
             &["service", "ps"],
             &["service", "inspect"],
             &["service", "history"],
-            &["service", "versions"],
             &["service", "diff"],
             &["service", "canary", "status"],
             &["rollout", "ls"],

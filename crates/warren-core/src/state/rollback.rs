@@ -146,7 +146,7 @@ impl State {
             } else {
                 format!(
                     "no version before {stable} was ever accepted, or none is kept: name one with --to (see `warren \
-                     service versions {}`)",
+                     service history {}`)",
                     service.spec.name
                 )
             }));

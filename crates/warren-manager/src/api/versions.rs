@@ -19,7 +19,7 @@ pub(super) fn one(
         let kept: Vec<_> = service.revisions.keys().map(ToString::to_string).collect();
         let kept = kept.join(", ");
         let message = format!("service {} has {kept}, no {number}", service.spec.name);
-        let hint = format!("`warren service versions {}` shows them", service.spec.name);
+        let hint = format!("`warren service history {}` shows them", service.spec.name);
         ApiError::new(Code::NotFound, message).hint(hint)
     })?;
     let revision = snapshot.sources().revision(&service, revision);

@@ -84,7 +84,8 @@ async fn reaches(node: &Node, phase: &str, states: [&str; 2]) -> anyhow::Result<
         Ok(())
     })
     .await?;
-    let versions = node.json(&["service", "versions", "web"]).await?;
+    let history = node.json(&["service", "history", "web"]).await?;
+    let versions = &history["versions"];
     let state = |index: usize| &versions[index]["deployment_labels"]["warren.deployment.state"];
     ensure!([state(1), state(0)] == states, "{versions:#}");
     Ok(())

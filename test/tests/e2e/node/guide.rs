@@ -261,7 +261,7 @@ async fn readme_tour_works(runtime: Runtime) -> anyhow::Result<()> {
     // The command exited as soon as the old version had all traffic. The new version's tasks are kept for longer.
     wait::until("the rollout is rolled back", NAMED, async || {
         let history = tour.node.json(&["service", "history", "web"]).await?;
-        ensure!(history[0]["outcome"] == "rolled-back", "{history:#}");
+        ensure!(history["rollouts"][0]["outcome"] == "rolled-back", "{history:#}");
         Ok(())
     })
     .await?;

@@ -213,7 +213,6 @@ async fn secret_is_never_exposed(runtime: Runtime) -> anyhow::Result<()> {
         &["service", "inspect", "web"],
         &["service", "ps", "web"],
         &["service", "history", "web"],
-        &["service", "versions", "web"],
         &["service", "diff", "web", "v1", "v2"],
         &["rollout", "timeline", "web"],
         &["why", "web"],

@@ -10,27 +10,17 @@ pub mod rotate_ca;
 pub mod token;
 pub mod update;
 
-use super::node::{Demote, Promote, Rm};
 use crate::client::ClientArgs;
 use crate::commands::Run;
 use crate::error::Result;
 use clap::Subcommand;
 
-/// Add and remove machines, back up and restore
+/// Add machines, back up and restore
 #[derive(Subcommand, Debug)]
 pub enum Cluster {
     Info(info::Info),
     Update(update::Update),
     Token(token::Token),
-    #[command(after_help = examples!("warren cluster promote worker-2"))]
-    Promote(Promote),
-    #[command(after_help = examples!("warren cluster demote manager-3"))]
-    Demote(Demote),
-    #[command(after_help = examples!(
-        "warren cluster rm worker-2",
-        "warren cluster rm worker-2 --force"
-    ))]
-    Rm(Rm),
     /// Create a cluster with this machine as its first manager
     #[command(after_help = examples!("warren cluster init --detach"))]
     Init(Box<super::up::Up>),
@@ -48,9 +38,6 @@ impl Run for Cluster {
             Self::Info(command) => command.run(client).await,
             Self::Update(command) => command.run(client).await,
             Self::Token(command) => command.run(client).await,
-            Self::Promote(command) => command.run(client).await,
-            Self::Demote(command) => command.run(client).await,
-            Self::Rm(command) => command.run(client).await,
             Self::Leave(command) => Box::pin(command.run(client)).await,
             // `init` creates its own threads, so `cli.rs` runs it before this function.
             Self::Init(_) => Ok(()),

@@ -40,10 +40,10 @@ fn subject(command: &[&str]) -> Option<Kind> {
         // Its arguments complete as paths.
         ["service", "cp"] => return None,
         ["why"] | ["service", "logs" | "exec"] => Kind::Task,
-        ["rollout", "pause" | "resume" | "promote" | "approve" | "abort"] => Kind::Rollout,
+        ["rollout", "pause" | "resume" | "promote" | "approve"] => Kind::Rollout,
         ["events" | "rebalance" | "run"]
         | ["job" | "service" | "rollout" | "freeze" | "traffic", ..] => Kind::Service,
-        ["node", ..] | ["cluster", "promote" | "demote" | "rm"] => Kind::Node,
+        ["node", ..] => Kind::Node,
         ["app" | "source", ..] => Kind::App,
         ["image", "rm"] => Kind::Image,
         ["secret", ..] => Kind::Secret,

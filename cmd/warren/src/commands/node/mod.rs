@@ -14,7 +14,7 @@ use std::time::Duration;
 use warren_core::time::millis;
 use warren_wire::v1;
 
-/// List, drain and label nodes
+/// List, drain, label, promote and remove nodes
 #[derive(Subcommand, Debug)]
 pub enum Node {
     #[command(visible_alias = "list")]

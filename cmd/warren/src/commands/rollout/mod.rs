@@ -1,6 +1,5 @@
 //! `warren rollout`. Each large command has a file of its own.
 
-pub mod abort;
 pub mod ls;
 pub mod plan;
 pub mod profile;
@@ -31,7 +30,6 @@ pub enum Rollout {
     Promote(Promote),
     Retry(Retry),
     Approve(Approve),
-    Abort(abort::Abort),
     Timeline(timeline::Timeline),
     /// Show rollout profiles (named sets of rollout settings)
     #[command(subcommand)]
@@ -39,7 +37,7 @@ pub enum Rollout {
 }
 
 run_subcommand!(
-    Rollout: Ls, Status, Watch, Plan, Simulate, Pause, Resume, Promote, Retry, Approve, Abort,
+    Rollout: Ls, Status, Watch, Plan, Simulate, Pause, Resume, Promote, Retry, Approve,
     Timeline, Profile
 );
 

@@ -6,11 +6,13 @@ use crate::error::Result;
 use crate::output::{self, OutputArgs};
 use crate::rollout;
 use clap::Args;
+use serde::Serialize;
 use warren_wire::v1;
 
-/// Show the rollouts of a service: what changed, who did it, why, and how it ended
+/// Show the versions of a service, and the rollouts between them
 ///
-/// To see what each version runs, use `warren service versions`.
+/// The first table has the versions that Warren keeps for a rollback. The second has who rolled out what, why, and how
+/// it ended. To compare two versions, use `warren service diff`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service history web"))]
 pub struct History {
@@ -25,17 +27,60 @@ pub struct History {
 impl Run for History {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
+
+        let message = v1::ListVersionsRequest { service_id: self.name.clone() };
+        let list = client.services().list_versions(request(message)).await.map_err(of_service)?;
+        let versions = list.into_inner().revisions;
+
         let message = v1::ListRolloutsRequest { service_id: self.name };
         let list = client.rollouts().list_rollouts(request(message)).await.map_err(of_service)?;
         let rollouts = list.into_inner().rollouts;
-        output::print(self.output.output, &rollouts, |rollouts| table(rollouts))
+
+        output::print(self.output.output, &ServiceHistory { versions, rollouts }, |history| {
+            format!("{}\n{}", version_table(&history.versions), rollout_table(&history.rollouts))
+        })
     }
+}
+
+/// Both lists start with the newest.
+#[derive(Serialize)]
+struct ServiceHistory {
+    versions: Vec<v1::Revision>,
+    rollouts: Vec<v1::Rollout>,
+}
+
+fn version_table(versions: &[v1::Revision]) -> String {
+    let mut rows = Vec::new();
+    for version in versions {
+        let image = version.template.as_ref().map(|template| template.image.clone());
+        let state = version.deployment_labels.get("warren.deployment.state").cloned();
+        let accepted = match version.last_good_ago_ms {
+            Some(ms) => format!("{} ago", rollout::span(ms)),
+            None => "never".to_owned(),
+        };
+        let role = match (version.current, version.stable) {
+            (true, true) => "current, stable",
+            (true, false) => "current",
+            (false, true) => "stable",
+            (false, false) => "",
+        };
+
+        rows.push(vec![
+            format!("v{}", version.number),
+            image.unwrap_or_default(),
+            version.running.to_string(),
+            accepted,
+            state.unwrap_or_default(),
+            role.to_owned(),
+        ]);
+    }
+    output::table(&["VERSION", "IMAGE", "RUNNING", "ACCEPTED", "STATE", "ROLE"], rows)
 }
 
 /// The number of characters shown of a digest, the same as in `docker images`.
 const DIGEST_SHOWN: usize = 12;
 
-fn table(rollouts: &[v1::Rollout]) -> String {
+fn rollout_table(rollouts: &[v1::Rollout]) -> String {
     let rows = rollouts.iter().map(|rollout| {
         let digest = rollout.to_digest.rsplit_once(':').map_or("", |(_, hex)| hex);
         vec![
@@ -91,7 +136,7 @@ mod tests {
         let urgent = v1::Rollout { freeze_override: "a hole".into(), ..back.clone() };
         assert_eq!(why(&urgent), "faster; in spite of a freeze: a hole; it hung");
         assert_eq!(
-            table(&[canary, back]),
+            rollout_table(&[canary, back]),
             "\
 VERSION  KIND    IMAGE   DIGEST        STARTED               BY   STRATEGY  DURATION  OUTCOME      WHY
 v2       update  web:v2  5f70          1970-01-01T00:16:40Z  ann  canary    6m22s     holding      faster

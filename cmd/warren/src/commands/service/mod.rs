@@ -15,7 +15,6 @@ pub mod scale;
 pub mod shared_volumes;
 pub mod traffic;
 pub mod update;
-pub mod versions;
 
 use crate::client::{ClientArgs, change, of_service};
 use crate::commands::{Run, confirm};
@@ -46,13 +45,12 @@ pub enum Service {
     #[command(subcommand)]
     Canary(canary::Canary),
     History(history::History),
-    Versions(versions::Versions),
     Diff(diff::Diff),
 }
 
 run_subcommand!(
     Service: Create, Update, Scale, Restart, Ls, Ps, Inspect, Rm, Logs, Exec, Cp, Traffic,
-    Rollback, Canary, History, Versions, Diff
+    Rollback, Canary, History, Diff
 );
 
 /// Restart all tasks of a service, a few at a time

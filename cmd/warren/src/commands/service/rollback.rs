@@ -12,10 +12,10 @@ use warren_wire::v1;
 
 /// Roll a service back to an earlier version, and wait until the rollback is finished
 ///
-/// During a rollout, the service returns to the version before it. Traffic moves first, then the new tasks stop.
-/// Otherwise, it returns to the accepted version before the current one. If that is one of the last few versions
-/// (--rollback-window), this happens immediately, without steps. A rollback works in every state, even during a freeze,
-/// and is never rolled back itself.
+/// During a rollout, this aborts it: traffic returns to the version before it first, then the new tasks stop.
+/// Otherwise, the service returns to the accepted version before the current one. If that is one of the last few
+/// (update.rollback_window), this happens immediately, without steps. A rollback works in every state, even during a
+/// freeze, and is never rolled back itself. To reverse one, name the version with --to.
 ///
 /// The exit code is 0 once the earlier version has all traffic.
 #[derive(Args, Debug)]
@@ -26,7 +26,7 @@ use warren_wire::v1;
 pub struct Rollback {
     /// Name or ID of the service
     name: String,
-    /// Version to return to, as in 3 or v3; see `warren service versions`
+    /// Version to return to, as in 3 or v3; see `warren service history`
     #[arg(long, value_name = "VERSION", value_parser = version)]
     to: Option<u32>,
     /// Use all steps of the strategy, even though the version has run before; a rollout in progress still rolls back
@@ -61,15 +61,16 @@ impl Run for Rollback {
             reason: self.reason.unwrap_or_default(),
             gradual: self.gradual,
         };
-        ask(&client, request, &self.wait).await
+        start_and_follow(&client, request, &self.wait).await
     }
 }
 
 /// Starts a rollback and follows it.
-///
-/// # Errors
-/// The cluster refused the rollback, or waiting ended first.
-pub async fn ask(client: &Client, message: v1::RollbackServiceRequest, wait: &WaitArgs) -> Result {
+async fn start_and_follow(
+    client: &Client,
+    message: v1::RollbackServiceRequest,
+    wait: &WaitArgs,
+) -> Result {
     let name = message.service_id.clone();
     let response =
         client.rollouts().rollback_service(change(message)?).await.map_err(of_service)?;

@@ -105,8 +105,8 @@ async fn one_lost() -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    managers[0].ok(&["cluster", "demote", "m3"]).await?;
-    managers[0].ok(&["cluster", "rm", "m3", "--force", "--yes"]).await?;
+    managers[0].ok(&["node", "demote", "m3"]).await?;
+    managers[0].ok(&["node", "rm", "m3", "--force", "--yes"]).await?;
     let _fresh = joined(&managers[1], "manager", "m3").await?;
     voters(&managers[0], 3).await?;
     ensure!(node_named(&managers[1], "m3").await?["id"] != "n3", "ids are not used again");
