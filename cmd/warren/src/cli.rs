@@ -73,7 +73,7 @@ enum Command {
     /// Manage secrets for services
     #[command(subcommand)]
     Secret(secret::Secret),
-    /// Manage configuration files for services, or show this node's settings
+    /// Manage configuration files for services
     #[command(subcommand)]
     Config(config::Config),
     /// List, create and delete the volumes of services
@@ -537,7 +537,7 @@ mod tests {
             &["secret", "inspect"],
             &["config", "ls"],
             &["config", "inspect"],
-            &["config", "show"],
+            &["node", "config"],
             &["volume", "ls"],
             &["volume", "inspect"],
         ];

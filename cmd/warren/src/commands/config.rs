@@ -3,7 +3,6 @@
 use super::files::{self, Create, Ls, Rm, Update};
 use crate::client::ClientArgs;
 use crate::commands::Run;
-use crate::config::{KEYS, NodeFlags, node_config, settings};
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
 use base64::Engine as _;
@@ -13,10 +12,9 @@ use serde::Serialize;
 use warren_core::spec::FileKind;
 use warren_wire::v1;
 
-/// Manage configuration files for services, or show this node's settings
+/// Manage configuration files for services
 ///
-/// `create`, `update`, `ls`, `inspect` and `rm` manage files that the cluster stores and mounts into tasks. `show`
-/// prints the settings that `warren up` would use on this machine.
+/// The cluster stores these files and mounts them into tasks. For the settings of a node, see `warren node config`.
 #[derive(Subcommand, Debug)]
 pub enum Config {
     /// Create a config
@@ -44,7 +42,6 @@ pub enum Config {
     /// rollback.
     #[command(after_help = examples!("warren config rm nginx.conf"))]
     Rm(Rm),
-    Show(Box<Show>),
 }
 
 impl Run for Config {
@@ -55,7 +52,6 @@ impl Run for Config {
             Self::Ls(command) => command.run(FileKind::Config, client).await,
             Self::Inspect(command) => command.run(client).await,
             Self::Rm(command) => command.run(FileKind::Config, client).await,
-            Self::Show(command) => command.run(client).await,
         }
     }
 }
@@ -128,44 +124,6 @@ impl Run for Inspect {
         let shown = Shown { file, content: Content::of(content) };
         output::print(self.output.output, &shown, |Shown { file, content }| {
             format!("{}\n{}", files::page(kind, file), content.page(&file.name))
-        })
-    }
-}
-
-/// Show the settings that `warren up` would use on this machine, and where each comes from
-#[derive(Args, Debug)]
-pub struct Show {
-    #[command(flatten)]
-    node: NodeFlags,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
-#[derive(Serialize)]
-struct ShownSetting {
-    key: &'static str,
-    value: String,
-    from: String,
-}
-
-impl Run for Show {
-    async fn run(self, client: &ClientArgs) -> Result {
-        let settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
-        node_config(&settings)?;
-
-        let mut shown = Vec::new();
-        for key in KEYS {
-            let Some(setting) = settings.get(key.name) else { continue };
-            let is_secret = key.name == "token" && !setting.value.is_empty();
-            let value = if is_secret { "(not shown)".to_owned() } else { setting.value.clone() };
-            shown.push(ShownSetting { key: key.name, value, from: setting.source.to_string() });
-        }
-
-        output::print(self.output.output, &shown, |shown| {
-            let rows = shown
-                .iter()
-                .map(|row| vec![row.key.to_owned(), format!("{:?}", row.value), row.from.clone()]);
-            output::table(&["KEY", "VALUE", "FROM"], rows)
         })
     }
 }

@@ -185,7 +185,7 @@ fn settings_of(path: &Path, table: toml::Table) -> Result<Vec<(&'static str, Set
             let failure = refused(path, format!("there is no setting {name}"));
             return Err(match suggest(&name, KEYS.iter().map(|key| key.name)) {
                 Some(meant) => failure.hint(format!("did you mean {meant}?")),
-                None => failure.hint("`warren config show` lists all settings"),
+                None => failure.hint("`warren node config` lists all settings"),
             });
         };
         let value = text_of(value, key.separator()).ok_or_else(|| {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// The first lines of a new configuration file.
 const HEAD: &str =
-    "# Settings of this node. `warren config show` lists all settings with their current values.\n";
+    "# Settings of this node. `warren node config` lists all settings with their current values.\n";
 
 /// The text of the file at `path`, with every setting from flags and the environment applied. Comments in the file are
 /// kept only if no setting changes.

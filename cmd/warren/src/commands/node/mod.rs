@@ -1,5 +1,6 @@
 //! `warren node`. Each large command has a file of its own.
 
+pub mod config;
 pub mod drain;
 pub mod inspect;
 pub mod label;
@@ -26,9 +27,10 @@ pub enum Node {
     Promote(Promote),
     Demote(Demote),
     Rm(Rm),
+    Config(Box<config::Config>),
 }
 
-run_subcommand!(Node: Ls, Inspect, Drain, Activate, Label, Promote, Demote, Rm);
+run_subcommand!(Node: Ls, Inspect, Drain, Activate, Label, Promote, Demote, Rm, Config);
 
 /// Allow tasks on a drained node again
 #[derive(Args, Debug)]

@@ -86,7 +86,7 @@ A node reads its settings when it starts. If a setting has several values, the f
 4. the flags and variables of the last start
 5. the default
 
-In the file, a list can also be a TOML array. Warren refuses unknown keys. `warren config show` prints the settings, and
+In the file, a list can also be a TOML array. Warren refuses unknown keys. `warren node config` prints the settings, and
 where each comes from.
 
 | key | default | meaning |
