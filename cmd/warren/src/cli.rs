@@ -58,7 +58,7 @@ enum Command {
     /// Manage the logins with which nodes pull images
     #[command(subcommand)]
     Registry(registry::Registry),
-    /// Preview, follow and control rollouts
+    /// Follow, control and simulate rollouts
     #[command(subcommand)]
     Rollout(Box<rollout::Rollout>),
     /// Manage metrics shared between services
@@ -174,7 +174,7 @@ pub fn tree() -> clap::Command {
     let command = with_examples_first(with_groups(Cli::command()));
     with_amounts(command.mut_subcommands(|noun| match noun.get_name() {
         "service" | "rollout" => noun.mut_subcommands(|verb| match verb.get_name() {
-            "update" | "plan" | "simulate" => verb.mut_args(without_default),
+            "update" | "simulate" => verb.mut_args(without_default),
             _ => verb,
         }),
         _ => noun,
@@ -431,7 +431,7 @@ mod tests {
         assert!(help("create").contains("Number of tasks [default: 1]"));
         let update = help("update");
         assert!(update.contains("Number of tasks\n") && !update.contains("[default: rolling]"));
-        assert_eq!(update.matches("[default: ").count(), 0, "{update}");
+        assert_eq!(update.matches("[default: ").count(), 1, "only --output has one: {update}");
         for verb in ["create", "update"] {
             let help = help(verb);
             let flag = help.find("--skip-resolve").unwrap();
@@ -518,7 +518,7 @@ mod tests {
             &["rollout", "ls"],
             &["rollout", "status"],
             &["rollout", "watch"],
-            &["rollout", "plan"],
+            &["service", "update"],
             &["rollout", "simulate"],
             &["rollout", "timeline"],
             &["rollout", "profile", "ls"],

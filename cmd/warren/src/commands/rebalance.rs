@@ -2,7 +2,7 @@
 
 use crate::client::{ClientArgs, of_service, request};
 use crate::commands::Run;
-use crate::error::Result;
+use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use clap::Args;
 use warren_core::units::counted;
@@ -13,13 +13,13 @@ use warren_wire::v1;
 /// After a failover, all tasks may be on the remaining nodes. Warren does not move them automatically when other nodes
 /// come back. This command does, within the update limits of each service, as in a drain.
 #[derive(Args, Debug)]
-#[command(after_help = examples!("warren rebalance --plan", "warren rebalance web"))]
+#[command(after_help = examples!("warren rebalance --dry-run", "warren rebalance web"))]
 pub struct Rebalance {
     /// Service to rebalance [default: all services]
     service: Option<String>,
-    /// Only show which tasks would move, from where to where, and why
+    /// Print which tasks would move and why, and move none. The exit code is 8 if there are any
     #[arg(long)]
-    plan: bool,
+    dry_run: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -29,18 +29,22 @@ impl Run for Rebalance {
         let client = client.connect().await?;
         let service_id = self.service.clone().unwrap_or_default();
         let mut services = client.services();
-        let plan = if self.plan {
+        let plan = if self.dry_run {
             services.plan_rebalance(request(v1::PlanRebalanceRequest { service_id })).await
         } else {
             services.rebalance(request(v1::RebalanceRequest { service_id })).await
         };
         let plan = plan.map_err(of_service)?.into_inner();
 
-        output::print(self.output.output, &plan, table)?;
+        output::ignore_broken_pipe(output::print(self.output.output, &plan, table))?;
         for skipped in &plan.left {
             output::say(format_args!("{} is not rebalanced: {}", skipped.service, skipped.why));
         }
-        output::say(summary(&plan, self.plan));
+        output::say(summary(&plan, self.dry_run));
+
+        if self.dry_run && !plan.moves.is_empty() {
+            return Err(Error::code(Exit::Pending as u8));
+        }
         Ok(())
     }
 }
@@ -67,7 +71,7 @@ fn summary(plan: &v1::RebalancePlan, is_dry_run: bool) -> String {
     match (count, is_dry_run) {
         (0, _) => "there is nothing to move".to_owned(),
         (_, true) => {
-            format!("{} would move; to move them, leave out --plan", counted(count, "task"))
+            format!("{} would move; to move them, leave out --dry-run", counted(count, "task"))
         }
         (_, false) => {
             let tasks = counted(count, "task");
@@ -94,7 +98,7 @@ mod tests {
         let plan = v1::RebalancePlan { moves: vec![one], left: Vec::new() };
         let shown = table(&plan);
         assert!(shown.contains("web.2  t7  a     b   3 of the service there, 0 here"), "{shown}");
-        assert_eq!(summary(&plan, true), "1 task would move; to move them, leave out --plan");
+        assert_eq!(summary(&plan, true), "1 task would move; to move them, leave out --dry-run");
         let none = v1::RebalancePlan::default();
         assert_eq!(
             (table(&none).as_str(), summary(&none, false).as_str()),

@@ -4,7 +4,7 @@ use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::{Run, deploy};
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
-use crate::output::{self, OutputArgs};
+use crate::output::{self, Format, OutputArgs};
 use crate::progress::WaitArgs;
 use crate::release;
 use clap::{Args, Subcommand};
@@ -25,7 +25,6 @@ pub enum Source {
     Add(Add),
     #[command(visible_alias = "list")]
     Ls(Ls),
-    Plan(Plan),
     Sync(SyncNow),
     /// Apply a commit again although it was rolled back
     #[command(after_help = examples!("warren source retry shop"))]
@@ -47,7 +46,6 @@ impl Run for Source {
         match self {
             Self::Add(command) => Box::pin(command.run(client)).await,
             Self::Ls(command) => Box::pin(command.run(client)).await,
-            Self::Plan(command) => Box::pin(command.run(client)).await,
             Self::Sync(command) => Box::pin(command.run(client)).await,
             Self::Retry(Named { name }) => steer(client, steer_request(name, "retry")).await,
             Self::Pause(Named { name }) => steer(client, steer_request(name, "pause")).await,
@@ -265,33 +263,15 @@ fn describe_state(source: &v1::Source) -> String {
     text
 }
 
-/// Show what the head of the branch would change; the exit code is 8 if there are changes
-#[derive(Args, Debug)]
-#[command(after_help = examples!("warren source plan shop"))]
-pub struct Plan {
-    /// Name of the source
-    name: String,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
-impl Run for Plan {
-    async fn run(self, client: &ClientArgs) -> Result {
-        let request = poll_request(v1::SourceRequest { name: self.name.clone() })?;
-        let plan = client.connect().await?.sources().plan_source(request).await?.into_inner();
-
-        let page = deploy::page(&self.name, &plan)?;
-        output::ignore_broken_pipe(output::print(self.output.output, &plan, |_| page))?;
-        if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
-    }
-}
-
 /// Poll now, and wait for the release
 ///
 /// As the last step of a CI job, this replaces both a webhook and a commit status. The exit code is 6 if the commit was
 /// rolled back, and 7 if a newer one has replaced it. It also ends an override.
 #[derive(Args, Debug)]
-#[command(after_help = examples!("warren source sync shop --commit 4f2a91c"))]
+#[command(after_help = examples!(
+    "warren source sync shop --commit 4f2a91c",
+    "warren source sync shop --dry-run"
+))]
 pub struct SyncNow {
     /// Name of the source
     name: String,
@@ -301,6 +281,12 @@ pub struct SyncNow {
     /// Let this commit start services without their data, and delete those that it no longer declares; volumes stay
     #[arg(long, value_name = "SHA", conflicts_with = "commit")]
     confirm: Option<String>,
+    /// Print what would change, and change nothing. The exit code is 8 if there are changes
+    #[arg(long, conflicts_with_all = ["commit", "confirm"])]
+    dry_run: bool,
+    /// Output format of the dry run
+    #[arg(long, short, value_enum, default_value_t, value_name = "FORMAT", requires = "dry_run")]
+    output: Format,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -309,6 +295,10 @@ impl Run for SyncNow {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let name = &self.name;
+        if self.dry_run {
+            return preview(&client, name, self.output).await;
+        }
+
         let before = list(&client).await?.into_iter().find(|source| source.name == *name);
 
         let confirm = self.confirm.clone().unwrap_or_default();
@@ -331,6 +321,16 @@ impl Run for SyncNow {
         output::say(format_args!("Deploying {name} at {commit}, release {number}{since}"));
         release::follow(&client, name, number, &self.wait).await
     }
+}
+
+/// Prints what the head of the branch would change.
+async fn preview(client: &Client, name: &str, format: Format) -> Result {
+    let request = poll_request(v1::SourceRequest { name: name.to_owned() })?;
+    let plan = client.sources().plan_source(request).await?.into_inner();
+
+    let page = deploy::page(name, &plan)?;
+    output::ignore_broken_pipe(output::print(format, &plan, |_| page))?;
+    if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
 }
 
 /// Fails if the poll did, if the head of the branch isn't the expected commit, or if it has been rolled back.

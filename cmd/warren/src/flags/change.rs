@@ -1,4 +1,4 @@
-//! Flags that change a service, shared by `service update` and `rollout plan`.
+//! Flags that change a service, shared by `service update` and `rollout simulate`.
 
 use super::files::FileChangeFlags;
 use super::{RemoveFlags, SpecFlags};

@@ -96,10 +96,12 @@ async fn spread_again() -> anyhow::Result<()> {
     let names = ["m1", "w1", "w2"];
     ensure!(on_each(&first, names).await? == [3, 0, 0], "nothing moves by itself");
     let load = Load::start(&first, &["web"]).await?;
-    let plan = first.json(&["rebalance", "--plan", "web"]).await?;
+    let preview = first.command(&["rebalance", "--dry-run", "web", "--output=json"]).await?;
+    ensure!(preview.code == Some(8), "{preview:?}");
+    let plan: Value = serde_json::from_str(&preview.out)?;
     let moves = plan["moves"].as_array().cloned().unwrap_or_default();
     ensure!(moves.len() == 2 && moves.iter().all(|one| one["from_node"] == "m1"), "{plan}");
-    let said = first.command(&["rebalance", "--plan"]).await?;
+    let said = first.command(&["rebalance", "--dry-run"]).await?;
     ensure!(said.out.contains("3 of the service there, 0 here"), "{said:?}");
     ensure!(on_each(&first, names).await? == [3, 0, 0], "it was only said");
     let done = first.json(&["rebalance"]).await?;
@@ -110,7 +112,7 @@ async fn spread_again() -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    let again = first.json(&["rebalance", "--plan"]).await?;
+    let again = first.json(&["rebalance", "--dry-run"]).await?;
     ensure!(again["moves"] == serde_json::json!([]), "{again}");
     load.all_succeeded("web", "while its tasks were moved")?;
     let audit = first.ok(&["audit"]).await?;

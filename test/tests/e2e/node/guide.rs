@@ -168,6 +168,9 @@ impl Tour {
         } else if command.starts_with(WHEN_ASKED) {
             let typed = async || self.node.ok(&words).await;
             wait::until("an approval is asked for", NAMED, typed).await?;
+        } else if command.starts_with("service update") && command.contains("--dry-run") {
+            let said = self.node.command(&words).await?;
+            ensure!(said.code == Some(8), "a preview without changes: {said:#?}");
         } else if command.contains("--fault") {
             // A simulation's outcome is its result, not a failure.
             let said = self.node.command(&words).await?;

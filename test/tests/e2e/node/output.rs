@@ -30,7 +30,7 @@ struct Session<'a> {
 impl Session<'_> {
     /// Runs a command that has to succeed, records it, and returns its output.
     async fn run(&mut self, command: &str) -> anyhow::Result<String> {
-        self.expect(0, command).await
+        self.expect(if command.ends_with("--dry-run") { 8 } else { 0 }, command).await
     }
 
     async fn expect(&mut self, code: i32, command: &str) -> anyhow::Result<String> {
@@ -136,7 +136,7 @@ async fn first_day() -> anyhow::Result<()> {
     for command in ["service ls", "service ps web", "node ls", "cluster info", "why web"] {
         session.show(command).await?;
     }
-    session.show("rollout plan web --image web:v2").await?;
+    session.show("service update web --image web:v2 --dry-run").await?;
     session.follow("service update web --image web:v2", 1).await?;
     session.run("rollout watch web").await?;
     session.show("rollout status web").await?;

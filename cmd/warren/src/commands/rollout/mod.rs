@@ -1,7 +1,6 @@
 //! `warren rollout`. Each large command has a file of its own.
 
 pub mod ls;
-pub mod plan;
 pub mod profile;
 pub mod simulate;
 pub mod timeline;
@@ -16,14 +15,13 @@ use clap::{Args, Subcommand};
 use warren_core::spec::Percent;
 use warren_wire::v1;
 
-/// Preview, follow and control rollouts
+/// Follow, control and simulate rollouts
 #[derive(Subcommand, Debug)]
 pub enum Rollout {
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
     Status(Status),
     Watch(watch::Watch),
-    Plan(Box<plan::Plan>),
     Simulate(Box<simulate::Simulate>),
     Pause(Pause),
     Resume(Resume),
@@ -37,7 +35,7 @@ pub enum Rollout {
 }
 
 run_subcommand!(
-    Rollout: Ls, Status, Watch, Plan, Simulate, Pause, Resume, Promote, Retry, Approve,
+    Rollout: Ls, Status, Watch, Simulate, Pause, Resume, Promote, Retry, Approve,
     Timeline, Profile
 );
 

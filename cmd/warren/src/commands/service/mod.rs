@@ -9,6 +9,7 @@ pub mod history;
 pub mod inspect;
 pub mod logs;
 pub mod ls;
+pub mod plan;
 pub mod ps;
 pub mod rollback;
 pub mod scale;

@@ -1,11 +1,11 @@
 //! `warren service update`
 
 use crate::client::{Client, ClientArgs, change, read_spec};
-use crate::commands::service::shared_volumes;
+use crate::commands::service::{plan, shared_volumes};
 use crate::commands::{Run, confirm_interruption};
 use crate::error::Result;
 use crate::flags::ChangeFlags;
-use crate::output;
+use crate::output::{self, Format};
 use crate::progress::{self, Goal, WaitArgs};
 use crate::rollout::{self, AwaitedRollout, Show};
 use crate::task_output;
@@ -43,6 +43,12 @@ pub struct Update {
     /// Don't ask before interrupting a version that may be migrating its data
     #[arg(long, short)]
     yes: bool,
+    /// Print what would change, and change nothing. The exit code is 8 if there are changes
+    #[arg(long)]
+    dry_run: bool,
+    /// Output format of the dry run
+    #[arg(long, short, value_enum, default_value_t, value_name = "FORMAT", requires = "dry_run")]
+    output: Format,
     #[command(flatten)]
     change: ChangeFlags,
     #[command(flatten)]
@@ -56,6 +62,10 @@ impl Run for Update {
         let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
 
         let (message, note) = self.change.request(&service)?;
+        if self.dry_run {
+            return Box::pin(plan::preview(&client, &service, message, self.output)).await;
+        }
+
         confirm_interruption(&client, &name, self.yes).await?;
         let response = client.services().update_service(change(message)?).await?.into_inner();
 

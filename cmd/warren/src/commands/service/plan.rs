@@ -1,39 +1,29 @@
-//! `warren rollout plan`
+//! `warren service update --dry-run`
 
-use crate::client::{ClientArgs, of_service, read_spec, request};
-use crate::commands::Run;
-use crate::error::Result;
-use crate::flags::ChangeFlags;
-use crate::output::{self, OutputArgs};
+use crate::client::{Client, of_service, read_spec, request};
+use crate::error::{Error, Exit, Result};
+use crate::output::{self, Format};
 use crate::rollout::span;
-use clap::Args;
 use warren_view::format::images;
 use warren_wire::v1;
 
-/// Preview an update without changing anything
+/// Prints what `update` would do to `service`.
 ///
-/// This takes the same flags as `warren service update`.
-#[derive(Args, Debug)]
-#[command(after_help = examples!("warren rollout plan web --image web:v2 --strategy canary"))]
-pub struct Plan {
-    /// Name or ID of the service
-    name: String,
-    #[command(flatten)]
-    output: OutputArgs,
-    #[command(flatten)]
-    change: ChangeFlags,
-}
+/// # Errors
+/// The cluster would refuse the update. [`Exit::Pending`] if it would change something.
+pub async fn preview(
+    client: &Client,
+    service: &v1::Service,
+    update: v1::UpdateServiceRequest,
+    format: Format,
+) -> Result {
+    let message = v1::PlanUpdateRequest { update: Some(update) };
+    let response = client.services().plan_update(request(message)).await.map_err(of_service)?;
+    let plan = response.into_inner();
 
-impl Run for Plan {
-    async fn run(self, client: &ClientArgs) -> Result {
-        let client = client.connect().await?;
-        let service = client.service(&self.name).await?.service.unwrap_or_default();
-        let update = Some(self.change.request(&service)?.0);
-        let message = v1::PlanUpdateRequest { update };
-        let response = client.services().plan_update(request(message)).await.map_err(of_service)?;
-        let image = service.spec.map(|spec| spec.image).unwrap_or_default();
-        output::print(self.output.output, &response.into_inner(), |plan| page(plan, &image))
-    }
+    let image = service.spec.as_ref().map_or("", |spec| &spec.image);
+    output::ignore_broken_pipe(output::print(format, &plan, |plan| page(plan, image)))?;
+    if plan.changes || plan.differs { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
 }
 
 fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
