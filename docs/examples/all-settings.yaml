@@ -94,7 +94,7 @@ analysis:  # The metrics. To measure nothing, write `update: {analysis: off}`.
     on_error: pause, blind_limit: 15m}
   triggers:
     - {when: error_rate > 5%, window: 5m, action: immediate}
-  templates:  # `warren analysis template apply -f templates/jobs.yaml` creates this one.
+  templates:  # `warren apply -f templates/jobs.yaml` creates this one.
     - {name: jobs, args: {queue: jobs_waiting}}
   baseline: stable
 labels: {team: shop}

@@ -11,7 +11,7 @@ use warren_manifest::{MANIFEST_BYTES_MAX, ManifestFile};
 /// # Errors
 /// The file can't be read, or it's invalid.
 pub fn services(file: &Path) -> Result<ManifestFile> {
-    load(file, ManifestFile::parse)
+    Input::read(file)?.parse(ManifestFile::parse)
 }
 
 /// Reads the analysis templates in a file, or on standard input for `-`.
@@ -19,30 +19,48 @@ pub fn services(file: &Path) -> Result<ManifestFile> {
 /// # Errors
 /// The file can't be read, or it's invalid.
 pub fn analysis_templates(file: &Path) -> Result<Vec<AnalysisTemplate>> {
-    load(file, warren_manifest::analysis_templates)
+    Input::read(file)?.parse(warren_manifest::analysis_templates)
 }
 
-/// Reads a file, or standard input for `-`, with the parser for its kind.
-///
-/// # Errors
-/// The file can't be read, or it's invalid.
-pub fn load<T>(
-    file: &Path,
-    parse: fn(&str, &[u8]) -> Result<T, warren_manifest::Error>,
-) -> Result<T> {
-    // One byte more than allowed, so that the parser notices a file that is too large.
-    let limit = MANIFEST_BYTES_MAX as u64 + 1;
-    let mut bytes = Vec::new();
-    let source = if file.as_os_str() == "-" {
-        std::io::stdin().lock().take(limit).read_to_end(&mut bytes)?;
-        "standard input".to_owned()
-    } else {
-        let source = file.display().to_string();
-        let read =
-            std::fs::File::open(file).and_then(|file| file.take(limit).read_to_end(&mut bytes));
-        read.map_err(|error| Error::usage(format!("--file {source}: {error}")))?;
-        source
-    };
+/// The content of a manifest of any kind.
+pub struct Input {
+    /// What error messages call it.
+    source: String,
+    bytes: Vec<u8>,
+}
 
-    parse(&source, &bytes).map_err(|error| Error::usage(error.message).hint(error.hint))
+impl Input {
+    /// Reads a file, or standard input for `-`.
+    ///
+    /// # Errors
+    /// The file can't be read.
+    pub fn read(file: &Path) -> Result<Self> {
+        // One byte more than allowed, so that the parser notices a file that is too large.
+        let limit = MANIFEST_BYTES_MAX as u64 + 1;
+        let mut bytes = Vec::new();
+        let source = if file.as_os_str() == "-" {
+            std::io::stdin().lock().take(limit).read_to_end(&mut bytes)?;
+            "standard input".to_owned()
+        } else {
+            let source = file.display().to_string();
+            let read =
+                std::fs::File::open(file).and_then(|file| file.take(limit).read_to_end(&mut bytes));
+            read.map_err(|error| Error::usage(format!("--file {source}: {error}")))?;
+            source
+        };
+
+        Ok(Self { source, bytes })
+    }
+
+    /// Runs one of `warren_manifest`'s parsers.
+    ///
+    /// # Errors
+    /// The content is invalid.
+    pub fn parse<T>(
+        &self,
+        parse: fn(&str, &[u8]) -> Result<T, warren_manifest::Error>,
+    ) -> Result<T> {
+        parse(&self.source, &self.bytes)
+            .map_err(|error| Error::usage(error.message).hint(error.hint))
+    }
 }

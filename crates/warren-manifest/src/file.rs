@@ -29,6 +29,48 @@ impl Kind for AnalysisTemplate {
     }
 }
 
+/// What a file declares.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ManifestKind {
+    /// One service per document.
+    Services,
+    /// One analysis template per document.
+    AnalysisTemplates,
+    /// The cluster's image policy.
+    ImagePolicy,
+}
+
+impl ManifestKind {
+    /// Recognizes a file by its top-level keys. If in doubt, it has services, whose parser then says what's wrong.
+    ///
+    /// # Errors
+    /// The file is too large, isn't UTF-8, or mixes kinds.
+    pub fn of(source: &str, bytes: &[u8]) -> Result<Self, Error> {
+        let documents = yaml::top_level_keys(yaml::text(source, bytes)?);
+        let mut kinds = documents.iter().filter_map(|keys| Self::of_document(keys));
+
+        let first = kinds.next().unwrap_or(Self::Services);
+        if kinds.any(|kind| kind != first) {
+            let hint = "put services, analysis templates and the image policy into separate files";
+            return Err(Error::new(source, "it has more than one kind of manifest", hint));
+        }
+        Ok(first)
+    }
+
+    fn of_document(keys: &[String]) -> Option<Self> {
+        let has = |wanted: &str| keys.iter().any(|key| key == wanted);
+        if has("image") {
+            Some(Self::Services)
+        } else if has("metrics") {
+            Some(Self::AnalysisTemplates)
+        } else if has("rules") || has("default") {
+            Some(Self::ImagePolicy)
+        } else {
+            None
+        }
+    }
+}
+
 /// A file of valid service manifests.
 #[derive(Debug)]
 pub struct ManifestFile {
@@ -130,4 +172,22 @@ fn subject(kind: &str, document: &Value) -> String {
 fn locate(source: &str, text: &str, index: usize, subject: &str, error: &FieldError) -> String {
     let line = yaml::line(text, index, &error.field).map(|line| format!("line {line}: "));
     format!("{source}: {}{subject}{error}", line.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kind_follows_from_the_top_level_keys() {
+        let kind = |text: &str| ManifestKind::of("a.yaml", text.as_bytes()).ok();
+
+        assert_eq!(kind(ServiceSpec::EXAMPLE.text), Some(ManifestKind::Services));
+        assert_eq!(kind(AnalysisTemplate::EXAMPLE.text), Some(ManifestKind::AnalysisTemplates));
+        assert_eq!(kind(r#"{"default": "deny"}"#), Some(ManifestKind::ImagePolicy));
+        for mistake in ["", "name: web", "image: web\nrules: []", "a: ["] {
+            assert_eq!(kind(mistake), Some(ManifestKind::Services), "{mistake}");
+        }
+        assert_eq!(kind("image: web\n---\ndefault: deny"), None);
+    }
 }

@@ -16,7 +16,7 @@ mod shape;
 mod yaml;
 
 pub use check::quote_numbers;
-pub use file::{ManifestFile, analysis_templates};
+pub use file::{ManifestFile, ManifestKind, analysis_templates};
 pub use patch::{REPLACE, changed_paths, dropped_field, patch, set};
 pub use shape::{Field, Shape, json_schema};
 pub use yaml::{Error, MANIFEST_BYTES_MAX, image_policy};

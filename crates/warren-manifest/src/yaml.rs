@@ -117,6 +117,14 @@ pub(crate) fn line(text: &str, index: usize, field: &str) -> Option<u64> {
     found
 }
 
+/// The top-level keys of each document. Empty if the text isn't valid YAML.
+pub(crate) fn top_level_keys(text: &str) -> Vec<Vec<String>> {
+    let documents: Vec<Lines> =
+        serde_saphyr::from_multiple_with_options(text, options()).unwrap_or_default();
+    let keys_of = |document: Lines| document.0.into_iter().map(|entry| entry.key).collect();
+    documents.into_iter().map(keys_of).collect()
+}
+
 fn options() -> Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! {

@@ -103,7 +103,7 @@ const SECTIONS: [(&str, &str, &[&str]); 12] = [
 ];
 
 const TEMPLATES: &str = "An analysis template has a file of its own, such as [jobs.yaml](../examples/templates/jobs.yaml). \
-`warren analysis template apply -f jobs.yaml` creates it.";
+`warren apply -f jobs.yaml` creates it.";
 
 /// The reference page.
 pub(super) fn page() -> Page {

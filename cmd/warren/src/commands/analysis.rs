@@ -8,12 +8,13 @@ use crate::manifest;
 use crate::output::{self, Format, OutputArgs};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
+use warren_core::spec::AnalysisTemplate;
 use warren_wire::{convert, v1};
 
 /// Manage metrics shared between services
 #[derive(Subcommand, Debug)]
 pub enum Analysis {
-    /// Manage metric templates shared between services
+    /// Test, show and delete shared metric templates; `warren apply` creates them
     #[command(subcommand)]
     Template(Template),
 }
@@ -23,7 +24,6 @@ run_subcommand!(Analysis: Template);
 /// Manage metric templates shared between services
 #[derive(Subcommand, Debug)]
 pub enum Template {
-    Apply(Apply),
     Test(Test),
     #[command(visible_alias = "list")]
     Ls(Ls),
@@ -31,39 +31,28 @@ pub enum Template {
     Rm(Rm),
 }
 
-run_subcommand!(Template: Apply, Test, Ls, Show, Rm);
+run_subcommand!(Template: Test, Ls, Show, Rm);
 
-/// Create or change analysis templates from a file
+/// Creates or replaces templates, for `warren apply`.
 ///
-/// The file is YAML with one template per document. A service uses a template if its manifest names it, as in
-/// `analysis: {templates: [{name: jobs, args: {queue: jobs_waiting}}]}`.
-///
-/// A rollout that is in progress keeps the metrics that it started with.
-#[derive(Args, Debug)]
-#[command(after_help = examples!("warren analysis template apply -f jobs.yaml"))]
-pub struct Apply {
-    /// File to read; `-` for standard input
-    #[arg(long, short, value_name = "FILE")]
-    file: PathBuf,
-}
+/// # Errors
+/// The cluster refuses one. Those before it are saved.
+pub async fn apply(client: &Client, templates: &[AnalysisTemplate]) -> Result {
+    for template in templates {
+        let name = &template.name;
+        let message = Some(convert::spec::render(template));
+        let request = change(v1::ApplyAnalysisTemplateRequest { template: message })?;
 
-impl Run for Apply {
-    async fn run(self, client: &ClientArgs) -> Result {
-        let templates = manifest::analysis_templates(&self.file)?;
-        let client = client.connect().await?;
-        for template in templates {
-            let name = &template.name;
-            let message = Some(convert::spec::render(&template));
-            let request = change(v1::ApplyAnalysisTemplateRequest { template: message })?;
-            let applied = client.analysis_templates().apply_analysis_template(request).await;
-            applied.map_err(|status| {
-                let failure = Error::in_template(status);
-                Error { message: format!("template {name}: {}", failure.message), ..failure }
-            })?;
-            output::say(format_args!("template {name} is saved"));
+        if let Err(status) = client.analysis_templates().apply_analysis_template(request).await {
+            let failure = Error::in_template(status);
+            return Err(Error {
+                message: format!("template {name}: {}", failure.message),
+                ..failure
+            });
         }
-        Ok(())
+        output::say(format_args!("template {name} is saved"));
     }
+    Ok(())
 }
 
 /// Measure the metrics of a template once, for the running version of a service
@@ -160,7 +149,7 @@ impl Run for Ls {
 
 /// Print an analysis template as YAML
 ///
-/// `warren analysis template apply` reads the output.
+/// `warren apply` reads the output.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren analysis template show jobs > jobs.yaml"))]
 pub struct Show {

@@ -1,23 +1,24 @@
 //! `warren apply`
 
-use crate::client::{Client, ClientArgs, change, read_spec, request};
-use crate::commands::Run;
+use crate::client::{Client, ClientArgs, change, read_spec, read_template, request};
 use crate::commands::service::diff::{self, DiffLine};
 use crate::commands::service::shared_volumes;
 use crate::commands::service::update::{self, AcceptedUpdate};
+use crate::commands::{Run, analysis, policy};
 use crate::error::{Error, Exit, Result};
-use crate::manifest;
+use crate::manifest::Input;
 use crate::output::{self, Format};
 use crate::progress::{self, WaitArgs, is_one_off};
 use clap::Args;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use warren_manifest::ManifestFile;
+use warren_core::spec::AnalysisTemplate;
+use warren_manifest::{ManifestFile, ManifestKind, export_analysis_template};
 use warren_wire::status::SERVICE;
 use warren_wire::{convert, v1};
 
-/// Create or update services from a file
+/// Apply a manifest: services, analysis templates or the image policy
 ///
 /// The file is YAML with one service per document. Warren checks the whole file before it changes anything. Services
 /// that are not in the file stay as they are.
@@ -27,6 +28,9 @@ use warren_wire::{convert, v1};
 ///
 /// If the cluster would refuse any service, none is changed. The command then waits for the services that it has
 /// changed. If some rollouts fail, the exit code is that of the first one.
+///
+/// A file with `metrics` instead of `image` has analysis templates, and one with `rules` replaces the image policy.
+/// Both affect only later rollouts. The dry run of a policy exits with 1 if a service's image wouldn't pass it.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren apply -f web.yaml --dry-run",
@@ -52,10 +56,10 @@ pub struct Apply {
     wait: WaitArgs,
 }
 
-/// What would change in a service.
+/// What would change in a service or a template.
 #[derive(Serialize)]
 struct Change {
-    service: String,
+    name: String,
     /// `create`, `update` or `none`.
     action: &'static str,
     lines: Vec<DiffLine>,
@@ -81,8 +85,34 @@ impl Applied {
 
 impl Run for Apply {
     async fn run(self, client: &ClientArgs) -> Result {
-        let file = &manifest::services(&self.file)?;
-        let client = client.connect().await?;
+        let input = Input::read(&self.file)?;
+        match input.parse(ManifestKind::of)? {
+            ManifestKind::Services => {
+                let file = input.parse(ManifestFile::parse)?;
+                Box::pin(self.apply_services(client.connect().await?, &file)).await
+            }
+            ManifestKind::AnalysisTemplates => {
+                let templates = input.parse(warren_manifest::analysis_templates)?;
+                let client = client.connect().await?;
+                if self.dry_run {
+                    return self.show(&template_changes(&client, &templates).await?);
+                }
+                analysis::apply(&client, &templates).await
+            }
+            ManifestKind::ImagePolicy => {
+                let policy = policy::load(&input, &self.file)?;
+                let client = client.connect().await?;
+                if self.dry_run {
+                    return policy::preview(&client, policy, self.output).await;
+                }
+                policy::apply(&client, policy).await
+            }
+        }
+    }
+}
+
+impl Apply {
+    async fn apply_services(&self, client: Client, file: &ManifestFile) -> Result {
         let existing = services_by_name(&client).await?;
         let specs: Vec<v1::ServiceSpec> =
             file.services.iter().map(|(document, _)| convert::spec::render(document)).collect();
@@ -127,9 +157,7 @@ impl Run for Apply {
         self.wait(&client, pending, &mut exit).await;
         if exit == 0 { Ok(()) } else { Err(Error::code(exit)) }
     }
-}
 
-impl Apply {
     /// Checks that the cluster would accept all services, so that none changes if one is refused.
     async fn validate(
         &self,
@@ -163,7 +191,7 @@ impl Apply {
                 None => {
                     let redacted = read_spec(Some(convert::spec::redacted(parsed, true)))?;
                     let lines = diff::changes(None, &redacted)?;
-                    Change { service: spec.name, action: "create", lines }
+                    Change { name: spec.name, action: "create", lines }
                 }
             };
             changes.push(change);
@@ -203,7 +231,7 @@ impl Apply {
         let old = read_spec(current.spec.clone())?;
         let new = read_spec(plan.spec)?;
         let action = if plan.differs { "update" } else { "none" };
-        Ok(Change { service, action, lines: diff::changes(Some(&old), &new)? })
+        Ok(Change { name: service, action, lines: diff::changes(Some(&old), &new)? })
     }
 
     /// Prints the changes, and fails if there are any.
@@ -301,13 +329,13 @@ fn report_failure(failure: &Error, exit: &mut u8) {
 }
 
 fn page(change: &Change) -> String {
-    let Change { service, action, lines } = change;
+    let Change { name, action, lines } = change;
     let lines = match (*action, &lines[..]) {
-        ("none", _) => return format!("{service}: no changes\n"),
+        ("none", _) => return format!("{name}: no changes\n"),
         (_, []) => "  only hidden values, such as the key of a hook\n".to_owned(),
         (_, lines) => diff::text(lines),
     };
-    format!("{service}: {action}\n{lines}")
+    format!("{name}: {action}\n{lines}")
 }
 
 async fn services_by_name(client: &Client) -> Result<BTreeMap<String, v1::Service>> {
@@ -319,4 +347,27 @@ async fn services_by_name(client: &Client) -> Result<BTreeMap<String, v1::Servic
         services.insert(name, service);
     }
     Ok(services)
+}
+
+async fn template_changes(client: &Client, templates: &[AnalysisTemplate]) -> Result<Vec<Change>> {
+    let request = request(v1::ListAnalysisTemplatesRequest {});
+    let existing = client.analysis_templates().list_analysis_templates(request).await?.into_inner();
+
+    let mut changes = Vec::new();
+    for template in templates {
+        let name = template.name.to_string();
+        let old = match existing.templates.iter().find(|old| old.name == name) {
+            Some(old) => Some(export_analysis_template(&read_template(old)?)),
+            None => None,
+        };
+        let new = export_analysis_template(template);
+
+        let action = match &old {
+            None => "create",
+            Some(old) if *old == new => "none",
+            Some(_) => "update",
+        };
+        changes.push(Change { name, action, lines: diff::document_changes(old.as_ref(), &new)? });
+    }
+    Ok(changes)
 }

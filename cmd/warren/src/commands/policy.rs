@@ -1,66 +1,70 @@
 //! `warren image policy` and `warren image verify`
 
-use crate::client::{ClientArgs, change, request};
+use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
-use crate::manifest;
-use crate::output::{self, OutputArgs};
+use crate::manifest::Input;
+use crate::output::{self, Format, OutputArgs};
 use clap::{Args, Subcommand};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use warren_wire::{convert, v1};
 
 /// Decide which images may run, by their names and cosign signatures
 #[derive(Subcommand, Debug)]
 pub enum Policy {
-    Apply(Apply),
     Show(Show),
     Check(Check),
     Rm(Rm),
 }
 
-run_subcommand!(Policy: Apply, Show, Check, Rm);
+run_subcommand!(Policy: Show, Check, Rm);
 
-/// Replace the image policy, and list how the images of services fare
+/// Parses the policy that was read from `file`, with the keys and certificates that it names.
 ///
-/// The policy applies to new versions. Whatever already runs keeps running, and can be restarted and rolled back.
-#[derive(Args, Debug)]
-#[command(after_help = examples!("warren image policy apply -f policy.yaml --dry-run"))]
-pub struct Apply {
-    /// Policy to read; the paths of its keys are relative to it
-    #[arg(long, short, value_name = "FILE")]
-    file: PathBuf,
-    /// Only check the images of services. The exit code is 1 if one wouldn't pass
-    #[arg(long)]
-    dry_run: bool,
-    #[command(flatten)]
-    output: OutputArgs,
+/// # Errors
+/// The policy is invalid, or one of its files can't be read.
+pub fn load(input: &Input, file: &Path) -> Result<v1::ImagePolicy> {
+    let mut policy = input.parse(warren_manifest::image_policy)?;
+    for rule in &mut policy.rules {
+        for key in &mut rule.keys {
+            inline_pem(key, file)?;
+        }
+        inline_pem(&mut rule.ca, file)?;
+    }
+    Ok(convert::spec::render(&policy))
 }
 
-impl Run for Apply {
-    async fn run(self, client: &ClientArgs) -> Result {
-        let mut policy = manifest::load(&self.file, warren_manifest::image_policy)?;
-        for rule in &mut policy.rules {
-            for key in &mut rule.keys {
-                inline_pem(key, &self.file)?;
-            }
-            inline_pem(&mut rule.ca, &self.file)?;
-        }
+/// Replaces the policy, and lists how the images of services fare.
+///
+/// # Errors
+/// The cluster refuses the policy.
+pub async fn apply(client: &Client, policy: v1::ImagePolicy) -> Result {
+    let message = v1::SetImagePolicyRequest { policy: Some(policy), dry_run: false };
+    let response = client.policies().set_image_policy(change(message)?).await?;
 
-        let message = v1::SetImagePolicyRequest {
-            policy: Some(convert::spec::render(&policy)),
-            dry_run: self.dry_run,
-        };
-        let response =
-            client.connect().await?.policies().set_image_policy(change(message)?).await?;
-        let verdicts = response.into_inner().verdicts;
+    output::say("applied the image policy");
+    show(Format::Table, &response.into_inner().verdicts)
+}
 
-        if self.dry_run {
-            show(&self.output, &verdicts)?;
-            return check_all_pass(&verdicts);
-        }
-        output::say("applied the image policy");
-        show(&self.output, &verdicts)
+/// Lists how the images of services would fare under `policy`.
+///
+/// # Errors
+/// One of them wouldn't pass. Otherwise, [`Exit::Pending`] if the cluster has another policy.
+pub async fn preview(client: &Client, policy: v1::ImagePolicy, format: Format) -> Result {
+    let current = client.policies().get_image_policy(request(v1::GetImagePolicyRequest {})).await?;
+    let is_unchanged = current.get_ref().policy.as_ref() == Some(&policy);
+
+    let message = v1::SetImagePolicyRequest { policy: Some(policy), dry_run: true };
+    let response = client.policies().set_image_policy(change(message)?).await?.into_inner();
+    show(format, &response.verdicts)?;
+    check_all_pass(&response.verdicts)?;
+
+    if is_unchanged {
+        output::say("the image policy has no changes");
+        return Ok(());
     }
+    output::say("the image policy would change");
+    Err(Error::code(Exit::Pending as u8))
 }
 
 /// If `value` is the path of a key or certificate, relative to the policy, replaces it with that file's content.
@@ -81,7 +85,7 @@ fn inline_pem(value: &mut String, policy_file: &Path) -> Result {
     Ok(())
 }
 
-/// Print the image policy as JSON, which `apply` reads too
+/// Print the image policy as JSON, which `warren apply` reads too
 #[derive(Args, Debug)]
 pub struct Show {}
 
@@ -110,7 +114,7 @@ impl Run for Check {
         let response = policies.verify_images(change(v1::VerifyImagesRequest::default())?).await?;
         let verdicts = response.into_inner().verdicts;
 
-        show(&self.output, &verdicts)?;
+        show(self.output.output, &verdicts)?;
         check_all_pass(&verdicts)
     }
 }
@@ -160,23 +164,24 @@ impl Run for Verify {
             client.connect().await?.policies().verify_images(change(message)?).await?.into_inner();
         let verdict = response.verdicts.pop().unwrap_or_default();
 
-        output::print(self.output.output, &verdict, |verdict| {
+        output::ignore_broken_pipe(output::print(self.output.output, &verdict, |verdict| {
             let details: String =
                 verdict.details.iter().map(|line| format!("  {line}\n")).collect();
             format!("{}\n{details}{}: {}\n", verdict.image, verdict.result, verdict.summary)
-        })?;
+        }))?;
         if verdict.result == "passes" { Ok(()) } else { Err(Error::code(Exit::Failed as u8)) }
     }
 }
 
-fn show(output: &OutputArgs, verdicts: &[v1::ImageVerdict]) -> Result {
-    output::print(output.output, &verdicts, |verdicts| {
+fn show(format: Format, verdicts: &[v1::ImageVerdict]) -> Result {
+    let printed = output::print(format, &verdicts, |verdicts| {
         let rows = verdicts.iter().cloned().map(|verdict| {
             let name = verdict.image.split('@').next().unwrap_or_default().to_owned();
             vec![verdict.services.join(", "), name, verdict.result, verdict.summary]
         });
         output::table(&["SERVICES", "IMAGE", "RESULT", "DETAIL"], rows)
-    })
+    });
+    output::ignore_broken_pipe(printed)
 }
 
 fn check_all_pass(verdicts: &[v1::ImageVerdict]) -> Result {

@@ -182,7 +182,7 @@ impl Api {
         let state = self.linearizable_read().await?.state;
         let Some((policy, generation)) = state.image_policy() else {
             let message = "there is no image policy, so every image may run";
-            let hint = "set one with `warren image policy apply`";
+            let hint = "set one with `warren apply -f policy.yaml`";
             return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
         };
         if request.image.is_empty() {

@@ -30,7 +30,7 @@ impl Guarded {
         );
         let key = std::fs::read_to_string(cosign.public_key())?;
         let project = Project::new(&fleet, &[("policy.yaml", &policy), ("cosign.pub", &key)])?;
-        project.expect(0, "warren image policy apply -f policy.yaml").await?;
+        project.expect(0, "warren apply -f policy.yaml").await?;
         Ok(Self { registry, cosign, project, fleet })
     }
 
@@ -140,7 +140,7 @@ async fn signed_images() -> anyhow::Result<()> {
     cluster.runs("v1").await?;
     project.says(REFUSED, "warren image policy check", "cannot check").await?;
     project.write("policy.yaml", "default: deny\n")?;
-    project.expect(0, "warren image policy apply -f policy.yaml").await?;
+    project.expect(0, "warren apply -f policy.yaml").await?;
     project.says(0, "warren why web", "no rule matches").await?;
     cluster.runs("v1").await
 }

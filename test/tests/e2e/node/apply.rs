@@ -116,7 +116,7 @@ async fn dry_run() -> anyhow::Result<()> {
     let json = [&dry_run[..], &["--output", "json"]].concat();
     let said = node.command_with_input(&json, &other_key).await?;
     let changes: serde_json::Value = serde_json::from_str(&said.out)?;
-    let wanted = serde_json::json!([{"service": "web", "action": "update", "lines": []}]);
+    let wanted = serde_json::json!([{"name": "web", "action": "update", "lines": []}]);
     ensure!(said.code == Some(8) && changes == wanted, "{said:#?}");
     Ok(())
 }

@@ -53,9 +53,11 @@ async fn every_example_is_applied(runtime: Runtime) -> anyhow::Result<()> {
         ensure!(said.code == Some(0), "{said:#?}");
     }
     for template in files_in("docs/examples/templates/") {
-        let apply = ["analysis", "template", "apply", "-f", "-"];
-        let said = node.command_with_input(&apply, &template.text).await?;
-        ensure!(said.code == Some(0), "{}: {said:#?}", template.path);
+        let preview = ["apply", "-f", "-", "--dry-run"];
+        for (command, code) in [(&preview[..], 8), (&preview[..3], 0), (&preview[..], 0)] {
+            let said = node.command_with_input(command, &template.text).await?;
+            ensure!(said.code == Some(code), "{}: {said:#?}", template.path);
+        }
     }
     let mut names = 0;
     for file in examples()? {

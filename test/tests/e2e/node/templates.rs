@@ -19,7 +19,7 @@ async fn with_a_template() -> anyhow::Result<()> {
     let file = tree::root().join("docs/examples/templates/jobs.yaml");
     let file = file.to_str().context("the path is text")?;
     let template = ["analysis", "template"];
-    node.ok(&[&template[..], &["apply", "--file", file]].concat()).await?;
+    node.ok(&["apply", "--file", file]).await?;
 
     let test = async |queue: &str| {
         let arg = format!("queue={queue}");

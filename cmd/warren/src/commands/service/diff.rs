@@ -81,8 +81,16 @@ fn lines(revision: &v1::Revision) -> Result<Vec<String>> {
 /// # Errors
 /// A spec cannot be written as YAML.
 pub fn changes(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Result<Vec<DiffLine>> {
-    let lines = |spec: &ServiceSpec| -> Result<Vec<String>> {
-        Ok(output::yaml(&readable(spec))?.lines().map(str::to_owned).collect())
+    document_changes(old.map(readable).as_ref(), &readable(new))
+}
+
+/// Like [`changes`], for any two documents.
+///
+/// # Errors
+/// One of them has no YAML form.
+pub fn document_changes<T: Serialize>(old: Option<&T>, new: &T) -> Result<Vec<DiffLine>> {
+    let lines = |document: &T| -> Result<Vec<String>> {
+        Ok(output::yaml(document)?.lines().map(str::to_owned).collect())
     };
     let old = old.map(lines).transpose()?.unwrap_or_default();
     Ok(changed(&compare(&old, &lines(new)?)))
