@@ -170,15 +170,35 @@ fn with_examples_first(command: clap::Command) -> clap::Command {
 
 /// The tree of all commands.
 pub fn tree() -> clap::Command {
-    // `mut_subcommand` would move what it changes to the end.
     let command = with_examples_first(with_groups(Cli::command()));
+    let globals: Vec<Arg> =
+        command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+
+    // `mut_subcommand` would move what it changes to the end.
     with_amounts(command.mut_subcommands(|noun| match noun.get_name() {
         "service" | "rollout" => noun.mut_subcommands(|verb| match verb.get_name() {
-            "update" | "simulate" => verb.mut_args(without_default),
+            "create" => with_short_help(verb, CREATE_FLAGS, &globals),
+            "update" => with_short_help(verb.mut_args(without_default), UPDATE_FLAGS, &globals),
+            "simulate" => verb.mut_args(without_default),
             _ => verb,
         }),
         _ => noun,
     }))
+}
+
+/// The flags in `service create -h`.
+const CREATE_FLAGS: &[&str] = &["image", "replicas", "env", "publish", "mount", "route", "set"];
+/// The flags in `service update -h`.
+const UPDATE_FLAGS: &[&str] =
+    &["dry-run", "image", "replicas", "env", "set", "strategy", "canary-steps", "detach"];
+
+/// Limits `-h` to the flags in `shown`, so that it fits on a screen. `--help` still has all of them.
+fn with_short_help(command: clap::Command, shown: &[&str], globals: &[Arg]) -> clap::Command {
+    // clap only adds the global flags later, and not to a command that has its own copies.
+    command.args(globals).mut_args(|arg| {
+        let is_hidden = arg.get_long().is_some_and(|name| !shown.contains(&name));
+        arg.hide_short_help(is_hidden)
+    })
 }
 
 /// Removes the default from the help of a flag, because `update` keeps the settings that are not given.
@@ -422,6 +442,17 @@ mod tests {
     }
 
     #[test]
+    fn short_help_fits_on_a_screen() {
+        for verb in ["create", "update"] {
+            let parsed =
+                tree().term_width(100).try_get_matches_from(["warren", "service", verb, "-h"]);
+            let help = parsed.unwrap_err().to_string();
+            assert!(help.lines().count() <= 40, "{help}");
+            assert!(help.contains("--set") && help.contains("see more with '--help'"), "{help}");
+        }
+    }
+
+    #[test]
     fn update_help_omits_create_defaults() {
         let help = |verb: &str| {
             let tree = tree();
@@ -431,7 +462,11 @@ mod tests {
         assert!(help("create").contains("Number of tasks [default: 1]"));
         let update = help("update");
         assert!(update.contains("Number of tasks\n") && !update.contains("[default: rolling]"));
-        assert_eq!(update.matches("[default: ").count(), 1, "only --output has one: {update}");
+        assert_eq!(
+            update.matches("[default: ").count(),
+            3,
+            "--output, --socket and --context: {update}"
+        );
         for verb in ["create", "update"] {
             let help = help(verb);
             let flag = help.find("--skip-resolve").unwrap();
@@ -441,7 +476,7 @@ mod tests {
 
     #[test]
     fn negative_amount_is_rejected_by_its_value_parser() {
-        for (flag, value) in [("--memory", "-5M"), ("--restart-delay", "-5s"), ("--cpus", "-1")] {
+        for (flag, value) in [("--memory", "-5M"), ("--stop-timeout", "-5s"), ("--cpus", "-1")] {
             let words = ["warren", "service", "create", "web", "--image", "web:v1", flag, value];
             let error = tree().try_get_matches_from(words).unwrap_err().to_string();
             assert!(error.contains(flag) && error.contains(value), "{error}");

@@ -7,7 +7,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("working_dir", "--workdir"),
     ("ports", "--port or --publish"),
     ("health.http.headers", "--health-header"),
-    ("readiness.http.headers", "--ready-header"),
     ("restart.condition", "--restart"),
     ("update.match", "--match-header or --match-cookie"),
     ("update.max_surge and", "--max-surge and --max-unavailable"),
@@ -31,20 +30,20 @@ pub fn flag_or(field: &str, exists: impl Fn(&str) -> bool) -> String {
         return (*flag).to_owned();
     }
 
-    // `restart.delay_max` is --restart-delay-max, `resources.memory` is --memory, and `mounts[0].target` is --mount.
+    // `stop.timeout` is --stop-timeout, `resources.memory` is --memory, and `mounts[0].target` is --mount.
     let path = field.split('[').next().unwrap_or_default();
-    let path = path.replace("readiness", "ready").replace('_', "-");
+    let path = path.replace('_', "-");
     let keys: Vec<&str> = path.split('.').collect();
 
     // Longer subpaths come first. Only the flags of these sections may leave out the section's name.
     let subpaths = (1..=keys.len()).rev().flat_map(|length| keys.windows(length));
     let subpaths = subpaths.filter(|subpath| {
-        subpath[0] == keys[0] || ["update", "resources", "placement", "restart"].contains(&keys[0])
+        subpath[0] == keys[0] || ["update", "resources", "placement"].contains(&keys[0])
     });
 
     let names = subpaths
         .map(|subpath| format!("--{}", subpath.join("-")))
-        .filter(|name| name != "--restart");
+        .filter(|name| name != "--restart" && name != "--health");
     let mut names = names.flat_map(|name| [name.trim_end_matches('s').to_owned(), name]);
     names.find(|name| exists(name)).unwrap_or_else(|| field.to_owned())
 }
@@ -63,14 +62,12 @@ mod tests {
             ("publish[0].to", "--publish"),
             ("mounts[0].target", "--mount"),
             ("spec.env", "--env"),
-            ("container_labels", "--container-label"),
             ("health.interval", "--health-interval"),
             ("health.http.path", "--health-http"),
-            ("readiness.retries", "--ready-retries"),
+            ("readiness.retries", "readiness.retries"),
             ("resources.reserve_memory", "--reserve-memory"),
             ("placement.constraints[2]", "--constraint"),
-            ("restart.delay_max", "--restart-delay-max"),
-            ("restart.on_disconnect", "--on-disconnect"),
+            ("restart.delay_max", "restart.delay_max"),
             ("stop.timeout", "--stop-timeout"),
             ("update.max_surge", "--max-surge"),
             ("update.approve.min", "--approve-min"),

@@ -6,8 +6,8 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use warren_core::spec::{
-    ApprovalRule, HOOK_KEY_BYTES_MAX, Hook, HookFormat, HookKey, HookPoint, HookUrl, RoleName,
-    Step, Strategy, UpdateSettings,
+    ApprovalRule, HOOK_KEY_BYTES_MAX, Hook, HookKey, HookPoint, HookUrl, RoleName, Step, Strategy,
+    UpdateSettings,
 };
 use warren_core::units::Weight;
 
@@ -33,13 +33,6 @@ pub struct GateFlags {
     /// File with the key that signs calls to these hooks; without --hook, calls to every hook
     #[arg(long, value_name = "FILE")]
     hook_key_file: Option<PathBuf>,
-    /// Timeout for one call of these hooks [default: 30s]
-    #[arg(long, value_name = "TIME", value_parser = parse::span, requires = "hook")]
-    hook_timeout: Option<Duration>,
-    /// Format of the calls to these hooks [default: json]
-    #[arg(long, value_name = "FORMAT", requires = "hook",
-        value_parser = parse::word::<HookFormat>())]
-    hook_format: Option<HookFormat>,
 }
 
 /// Parses `ON=URL`; `-` may stand for `_`.
@@ -55,7 +48,7 @@ fn hook(text: &str) -> Result<Hook, String> {
 }
 
 impl GateFlags {
-    /// Applies the given flags to `settings`. A hook replaces an existing one with the same event and URL.
+    /// Applies the given flags to `settings`. An existing hook with the same event and URL keeps its settings.
     ///
     /// # Errors
     /// The key file cannot be read, there is no hook to sign for, or the strategy has no switch to approve.
@@ -66,13 +59,9 @@ impl GateFlags {
         let hooks = &mut settings.hooks;
         let same = |hook: &Hook, other: &Hook| hook.on == other.on && hook.url == other.url;
         for named in &self.hook {
-            let mut hook = match hooks.iter().position(|existing| same(existing, named)) {
-                Some(index) => hooks.remove(index),
-                None => named.clone(),
-            };
-            set(&mut hook.timeout, self.hook_timeout);
-            set(&mut hook.format, self.hook_format);
-            hooks.push(hook);
+            if !hooks.iter().any(|existing| same(existing, named)) {
+                hooks.push(named.clone());
+            }
         }
 
         if let Some(path) = &self.hook_key_file {
@@ -191,17 +180,15 @@ mod tests {
     }
 
     #[test]
-    fn hook_replaces_matching_hook_and_keeps_its_key() {
+    fn repeated_hook_keeps_its_key() {
         let key = Some(HookKey("***".into()));
         let there = Hook { key: key.clone(), ..hook("event=http://a/x").unwrap() };
         let settings = UpdateSettings { hooks: vec![there], ..Default::default() };
         let named = ["event=http://a/x", "pre-rollout=http://b"].map(|text| hook(text).unwrap());
-        let hook_timeout = Some(Duration::from_secs(9));
-        let flags = GateFlags { hook: named.into(), hook_timeout, ..GateFlags::default() };
+        let flags = GateFlags { hook: named.into(), ..GateFlags::default() };
         let hooks = with_flags(&flags, settings).hooks;
         let seen: Vec<_> = hooks.iter().map(|hook| (hook.on, hook.key.clone())).collect();
         assert_eq!(seen, [(HookPoint::Event, key), (HookPoint::PreRollout, None)]);
-        assert!(hooks.iter().all(|hook| Some(hook.timeout) == hook_timeout));
     }
 
     #[test]

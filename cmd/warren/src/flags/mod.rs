@@ -20,14 +20,14 @@ use rollout::RolloutFlags;
 use crate::error::{Error, Result};
 use crate::field_names::flag_or;
 use clap::Args;
-use health::{HealthFlags, ReadyFlags};
+use health::HealthFlags;
 use ingress::IngressFlags;
 use publish::Publish;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use warren_core::spec::{
-    Constraint, FieldError, Image, LabelKey, ModeName, Mount, OnDisconnect, Placement, Port,
-    PullPolicy, Resources, RestartCondition, RestartPolicy, ServiceSpec, Signal, Template,
+    Constraint, FieldError, Image, LabelKey, ModeName, Mount, Placement, Port, PullPolicy,
+    Resources, RestartCondition, ServiceSpec, Signal, Template,
 };
 use warren_core::units::{Bytes, MilliCpu};
 use warren_manifest::env_file;
@@ -53,11 +53,7 @@ pub struct SpecFlags {
     #[command(flatten)]
     health: HealthFlags,
     #[command(flatten)]
-    ready: ReadyFlags,
-    #[command(flatten)]
     placement: PlacementFlags,
-    #[command(flatten)]
-    restart: RestartFlags,
     #[command(flatten)]
     rollout: RolloutFlags,
 }
@@ -117,24 +113,27 @@ struct TaskFlags {
     /// Run an init process as PID 1, which reaps orphans and forwards signals [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     init: Option<bool>,
+    /// When to restart a task that has exited [default: any]
+    #[arg(long, value_name = "WHEN", value_parser = parse::word::<RestartCondition>())]
+    restart: Option<RestartCondition>,
     /// Signal that asks a task to stop [default: the image's STOPSIGNAL, or SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<Signal>,
     /// How long a task may take to stop before it is killed [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     stop_timeout: Option<Duration>,
-    /// Set any key of a manifest (repeatable), as in stop.timeout=30s or 'routes[0].retry=idempotent'
+    /// Set any key of a manifest (repeatable), as in restart.delay=5s
     ///
-    /// Lists and sections are written in YAML. An empty value restores the default. It applies after all other flags.
+    /// Lists and sections are written in YAML, as in 'readiness.http={port: 80, path: /ready}'. An empty value restores
+    /// the default, except in a map such as container_labels: to remove an entry there, set the whole map.
+    ///
+    /// update.profile applies first, so that other flags override it. All other keys apply last.
     /// docs/reference/manifest.md lists the keys.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::pair)]
     set: Vec<(String, String)>,
     /// Label the service (repeatable)
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = parse::label)]
     label: Vec<(LabelKey, String)>,
-    /// Label the containers (repeatable)
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
-    container_label: Vec<(LabelKey, String)>,
 }
 
 /// Resource limits and reservations.
@@ -147,9 +146,6 @@ struct ResourceFlags {
     /// CPU limit of each task, as in 0.5 or 500m; a task that reaches it is throttled
     #[arg(long, value_name = "CORES")]
     cpus: Option<MilliCpu>,
-    /// Maximum number of processes and threads per task
-    #[arg(long, value_name = "N")]
-    pids: Option<u32>,
     /// Memory to reserve for each task [default: its limit]
     #[arg(long, value_name = "SIZE")]
     reserve_memory: Option<Bytes>,
@@ -166,41 +162,9 @@ struct PlacementFlags {
     /// node.self.KEY
     #[arg(long, value_name = "CONDITION")]
     constraint: Vec<Constraint>,
-    /// Spread tasks over the values of this node label (repeatable); the first label matters most
-    #[arg(long, value_name = "LABEL", value_parser = spread)]
-    spread: Vec<LabelKey>,
     /// Maximum number of tasks on one node; 0 for no limit
     #[arg(long, value_name = "N")]
     max_per_node: Option<u32>,
-}
-
-/// When to restart a task that has exited.
-#[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Restarts")]
-struct RestartFlags {
-    /// When to restart a task that has exited [default: any]
-    #[arg(id = "restart", long = "restart", value_name = "WHEN",
-        value_parser = parse::word::<RestartCondition>())]
-    condition: Option<RestartCondition>,
-    /// Delay before the first restart; it doubles with each further one [default: 1s]
-    #[arg(id = "restart-delay", long = "restart-delay", value_name = "TIME",
-        value_parser = parse::duration)]
-    delay: Option<Duration>,
-    /// Maximum delay before a restart [default: 1m]
-    #[arg(id = "restart-delay-max", long = "restart-delay-max", value_name = "TIME",
-        value_parser = parse::duration)]
-    delay_max: Option<Duration>,
-    /// Number of restarts within --restart-window before another node is tried [default: 5]
-    #[arg(id = "restart-attempts", long = "restart-attempts", value_name = "N")]
-    attempts: Option<u32>,
-    /// How long a restart counts towards --restart-attempts [default: 5m]
-    #[arg(id = "restart-window", long = "restart-window", value_name = "TIME",
-        value_parser = parse::duration)]
-    window: Option<Duration>,
-    /// What a node does with the task when it cannot reach the leader: keep it, or stop it after some time, as in
-    /// stop-after=30s, so that it never runs twice [default: keep]
-    #[arg(long, value_name = "WHAT")]
-    on_disconnect: Option<OnDisconnect>,
 }
 
 /// A command line, split into words. It has its own type because clap takes a plain list for a repeatable flag.
@@ -221,11 +185,6 @@ pub fn replicas(text: &str) -> Result<u32, String> {
         .ok()
         .filter(|count| *count <= max)
         .ok_or_else(|| format!("{text:?} is not a number of tasks: write 0 to {max}"))
-}
-
-fn spread(text: &str) -> Result<LabelKey, String> {
-    let key = text.strip_prefix("node.labels.").unwrap_or(text);
-    LabelKey::parse(key).map_err(|e| e.to_string())
 }
 
 /// The error for an invalid field, named by its flag.
@@ -272,13 +231,17 @@ impl SpecFlags {
         self.files.apply_to(template);
         self.resources.apply_to(&mut template.resources);
         self.health.apply_to(&mut template.health)?;
-        self.ready.apply_to(&mut template.readiness)?;
 
         publish::apply_to(&self.tasks.publish, spec)?;
         self.ingress.apply_to(spec);
         spec.labels.extend(self.tasks.label.iter().cloned());
         self.placement.apply_to(&mut spec.placement);
-        self.restart.apply_to(&mut spec.restart);
+        set(&mut spec.restart.condition, self.tasks.restart);
+
+        // A profile replaces the rollout settings, so it has to come before the flags that adjust them.
+        if let Some(name) = self.profile() {
+            spec.update = std::mem::take(&mut spec.update).with_profile(name);
+        }
         self.rollout.apply_to(&mut spec.update)?;
         set(&mut spec.advance, self.rollout.advance);
 
@@ -315,9 +278,10 @@ impl SpecFlags {
         publish::note(&self.tasks.publish, &spec.template).or_else(|| self.rollout.note(spec))
     }
 
-    /// The profile, if one is given.
+    /// The rollout profile, if `--set` names a valid one.
     pub fn profile(&self) -> Option<warren_core::spec::ProfileName> {
-        self.rollout.profile
+        let (_, name) = self.tasks.set.iter().rfind(|(key, _)| key == "update.profile")?;
+        name.parse().ok()
     }
 
     /// The image, if one is given.
@@ -348,7 +312,6 @@ impl TaskFlags {
         set(&mut template.init, self.init);
         template.stop.signal = self.stop_signal.or(template.stop.signal);
         set(&mut template.stop.timeout, self.stop_timeout);
-        template.labels.extend(self.container_label.iter().cloned());
         Ok(())
     }
 }
@@ -387,7 +350,6 @@ impl ResourceFlags {
     fn apply_to(&self, resources: &mut Resources) {
         resources.memory = self.memory.or(resources.memory);
         resources.cpus = self.cpus.or(resources.cpus);
-        resources.pids = self.pids.or(resources.pids);
         resources.reserve_memory = self.reserve_memory.or(resources.reserve_memory);
         resources.reserve_cpus = self.reserve_cpus.or(resources.reserve_cpus);
     }
@@ -400,21 +362,7 @@ impl PlacementFlags {
                 placement.constraints.push(constraint.clone());
             }
         }
-        if !self.spread.is_empty() {
-            placement.spread.clone_from(&self.spread);
-        }
         placement.max_per_node = self.max_per_node.or(placement.max_per_node);
-    }
-}
-
-impl RestartFlags {
-    fn apply_to(&self, restart: &mut RestartPolicy) {
-        set(&mut restart.condition, self.condition);
-        set(&mut restart.delay, self.delay);
-        set(&mut restart.delay_max, self.delay_max);
-        set(&mut restart.attempts, self.attempts);
-        set(&mut restart.window, self.window);
-        set(&mut restart.on_disconnect, self.on_disconnect);
     }
 }
 

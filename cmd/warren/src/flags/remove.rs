@@ -32,27 +32,15 @@ pub struct RemoveFlags {
     /// Remove a label from the service
     #[arg(long, value_name = "KEY")]
     label_rm: Vec<LabelKey>,
-    /// Remove a label from the containers
-    #[arg(long, value_name = "KEY")]
-    container_label_rm: Vec<LabelKey>,
     /// Remove a constraint, written as it was when added
     #[arg(long, value_name = "CONDITION")]
     constraint_rm: Vec<String>,
-    /// Stop spreading tasks over this node label
-    #[arg(long, value_name = "LABEL")]
-    spread_rm: Vec<LabelKey>,
     /// Remove a metric and its thresholds from the analysis
     #[arg(long, value_name = "METRIC")]
     metric_rm: Vec<MetricName>,
     /// Remove a hook, by its URL
     #[arg(long, value_name = "URL")]
     hook_rm: Vec<String>,
-    /// Remove the command, and run the image's entrypoint again
-    #[arg(long)]
-    no_command: bool,
-    /// Remove the arguments, and use those of the image again
-    #[arg(long)]
-    no_args: bool,
 }
 
 impl RemoveFlags {
@@ -69,12 +57,6 @@ impl RemoveFlags {
             let found = remove_if(&mut spec.template.mounts, |mount| mount.target == *target);
             ensure_found("--mount-rm", target, found)?;
         }
-        if self.no_command {
-            spec.template.command.clear();
-        }
-        if self.no_args {
-            spec.template.args.clear();
-        }
         for key in &self.label_rm {
             ensure_found("--label-rm", key, spec.labels.remove(key).is_some())?;
         }
@@ -86,9 +68,6 @@ impl RemoveFlags {
     fn remove_variables_and_labels(&self, template: &mut Template) -> Result {
         for key in &self.env_rm {
             ensure_found("--env-rm", key, template.env.remove(key).is_some())?;
-        }
-        for key in &self.container_label_rm {
-            ensure_found("--container-label-rm", key, template.labels.remove(key).is_some())?;
         }
         Ok(())
     }
@@ -152,10 +131,6 @@ impl RemoveFlags {
                 bare(&other.to_string()) == bare(text)
             });
             ensure_found("--constraint-rm", text, found)?;
-        }
-        for label in &self.spread_rm {
-            let found = remove_if(&mut placement.spread, |other| other == label);
-            ensure_found("--spread-rm", label, found)?;
         }
         Ok(())
     }

@@ -8,8 +8,8 @@ use crate::error::{Error, Result};
 use clap::Args;
 use std::time::Duration;
 use warren_core::spec::{
-    Advance, Analysis, Condition, FailureAction, OnUpdate, Order, ProfileName, Quantity, Ratio,
-    ServiceSpec, Strategy, UpdateSettings,
+    Advance, Analysis, Condition, FailureAction, Order, Quantity, Ratio, ServiceSpec, Strategy,
+    UpdateSettings,
 };
 
 /// How changes are rolled out.
@@ -53,12 +53,6 @@ pub struct RolloutFlags {
     /// Fraction of tasks that may fail, as in 0.25 or 25%, rounded down [default: 10%]
     #[arg(long, value_name = "RATIO")]
     max_failure_ratio: Option<Ratio>,
-    /// Named set of rollout settings that replaces the current ones; see `warren rollout profile ls`
-    #[arg(long, value_name = "NAME")]
-    pub profile: Option<ProfileName>,
-    /// What to do with an update while another rollout is running [default: replace]
-    #[arg(long, value_name = "WHAT", value_parser = parse::word::<OnUpdate>())]
-    on_update: Option<OnUpdate>,
     /// What to do if the new version handles requests worse than the old one, or if a metric breaches its threshold:
     /// `on` rolls it back, `observe` only reports it, `off` measures nothing [default: on]
     #[arg(long, value_name = "WHAT", value_parser = parse::word::<Analysis>())]
@@ -73,15 +67,9 @@ pub struct RolloutFlags {
     /// How long blue-green keeps the old version at full size after accepting the new one [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = parse::span)]
     standby: Option<Duration>,
-    /// How long to keep tasks that no longer get traffic, so that you can inspect them [default: 30s]
-    #[arg(long, value_name = "TIME", value_parser = parse::span)]
-    scale_down_delay: Option<Duration>,
     /// How long a task keeps running after it has left DNS, before it is told to stop [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = parse::span)]
     drain: Option<Duration>,
-    /// Number of earlier versions that a rollback returns to immediately, without steps [default: 3]
-    #[arg(long, value_name = "N")]
-    rollback_window: Option<u32>,
     #[command(flatten)]
     canary: CanaryFlags,
     #[command(flatten)]
@@ -91,16 +79,11 @@ pub struct RolloutFlags {
 }
 
 impl RolloutFlags {
-    /// Applies the given flags to `settings`. All other settings stay. A profile replaces the existing settings except
-    /// those that no profile sets, such as the hooks.
+    /// Applies the given flags to `settings`. All other settings stay.
     ///
     /// # Errors
     /// Flags contradict each other, or a key cannot be read.
     pub fn apply_to(&self, settings: &mut UpdateSettings) -> Result {
-        if let Some(name) = self.profile {
-            *settings = std::mem::take(settings).with_profile(name);
-        }
-
         set(&mut settings.strategy, self.strategy);
         let strategy = settings.strategy;
         if self.standby.is_some() && strategy != Strategy::BlueGreen {
@@ -120,7 +103,6 @@ impl RolloutFlags {
         set(&mut settings.progress_deadline, self.progress_deadline);
         set(&mut settings.failure_action, self.failure_action);
         set(&mut settings.max_failure_percent, self.max_failure_ratio.map(|ratio| ratio.0));
-        set(&mut settings.on_update, self.on_update);
 
         set(&mut settings.analysis.mode, self.analysis);
         for limit in &self.fail_if {
@@ -130,9 +112,7 @@ impl RolloutFlags {
 
         settings.monitor = self.monitor.or(settings.monitor);
         set(&mut settings.standby, self.standby);
-        set(&mut settings.scale_down_delay, self.scale_down_delay);
         set(&mut settings.drain, self.drain);
-        set(&mut settings.rollback_window, self.rollback_window);
 
         self.canary.apply_to(settings)?;
         self.split.apply_to(settings);

@@ -4,7 +4,8 @@ use super::*;
 use crate::cli;
 use clap::Parser;
 use warren_core::spec::{
-    AddressMode, Analysis, Bound, Mode, Probe, ProfileName, Quantity, Sticky, Strategy, profile,
+    AddressMode, Analysis, Bound, Mode, OnDisconnect, Probe, ProfileName, Quantity, Sticky,
+    Strategy, profile,
 };
 use warren_core::units::Weight;
 
@@ -32,13 +33,13 @@ fn made(args: &[&str]) -> Result<ServiceSpec, String> {
 #[rustfmt::skip]
 const MANY: &[&str] = &[
     "--replicas", "3", "-e", "A=1", "-e", "B=x=y", "--port", "http=8080", "--publish",
-    "80:8080", "--health-http", "8080/health", "--health-interval", "5s", "--ready-tcp",
-    "8080", "--memory", "64Mi", "--cpus", "0.5", "--pids", "50", "--mount",
-    "type=tmpfs,target=/tmp,size=1Mi", "--constraint", "node.labels.disk == ssd", "--spread",
-    "node.labels.zone", "--max-per-node", "2", "--restart", "on-failure", "--restart-delay",
-    "2s", "--on-disconnect", "stop-after=20s", "--stop-signal", "INT", "--stop-timeout", "3s",
-    "--strategy", "recreate", "--analysis", "observe",
-    "--max-surge", "25%", "--min-ready", "1s", "--label", "team=a", "--container-label", "x=y",
+    "80:8080", "--health-http", "8080/health", "--health-interval", "5s",
+    "--memory", "64Mi", "--cpus", "0.5", "--mount", "type=tmpfs,target=/tmp,size=1Mi",
+    "--constraint", "node.labels.disk == ssd", "--max-per-node", "2", "--restart", "on-failure",
+    "--set", "placement.spread=[zone]", "--set", "restart.on_disconnect=stop-after=20s",
+    "--set", "readiness.http={port: 80, path: /ready}", "--set", "container_labels.x=y",
+    "--stop-signal", "INT", "--stop-timeout", "3s", "--strategy", "recreate",
+    "--analysis", "observe", "--max-surge", "25%", "--min-ready", "1s", "--label", "team=a",
     "--command", "sh -c 'exit 0'", "--", "--verbose", "-x",
 ];
 
@@ -108,7 +109,10 @@ fn flag_that_does_not_apply_to_the_strategy_is_rejected() {
             &["--progress-deadline", "1m"],
             "--progress-deadline and --healthy-deadline: a rollout fails after 60s",
         ),
-        (&["--rollback-window", "1000"], "--rollback-window: 1000 is more than 10"),
+        (
+            &["--set", "update.rollback_window=1000"],
+            "--set update.rollback_window: 1000 is more than 10",
+        ),
         (&["--approve-min", "2"], "--approve-min needs the roles"),
         (&["--approve-min", "0"], "--approve-min 0: this rollout needs no approval anyway"),
     ] {
@@ -135,7 +139,7 @@ fn blue_green_switch_can_require_approval() {
 fn profile_replaces_settings_but_keeps_hooks() {
     let hook = ["--hook", "event=https://chat.example/x", "--drain", "3s"];
     let mut spec = made(&hook).unwrap();
-    apply_flags(&["--profile", "llm", "--monitor", "1m"], &mut spec).unwrap();
+    apply_flags(&["--set", "update.profile=llm", "--monitor", "1m"], &mut spec).unwrap();
     assert_eq!(spec.update.strategy, Strategy::Canary);
     assert_eq!(spec.update.profile, Some(ProfileName::Llm));
     assert_eq!(spec.update.drain, profile(ProfileName::Llm).drain);
@@ -175,7 +179,8 @@ fn an_update_changes_only_what_is_given() {
     let before = made(&["-e", "A=1", "-p", "8080", "--memory", "64Mi", "--health-tcp", "8080"]);
     let before = before.unwrap();
     let mut after = before.clone();
-    apply_flags(&["-e", "B=2", "--health-retries", "5", "--pids", "9"], &mut after).unwrap();
+    apply_flags(&["-e", "B=2", "--health-retries", "5", "--set", "resources.pids=9"], &mut after)
+        .unwrap();
     let mut expected = before;
     let template = &mut expected.template;
     template.env.insert("B".into(), "2".into());
@@ -225,7 +230,7 @@ fn match_rules_are_replaced_by_header_and_cookie() {
     assert_eq!(rules(&spec), ["header x-team=a", "header x-team=staff-*", "cookie beta=~a|b"]);
     assert_eq!((&spec.update.sticky, spec.update.mirror), (&Sticky::Cookie, 10));
     assert_eq!(spec.update.steps[0].weight, Some(Weight::ZERO), "at first, nobody else gets it");
-    apply_flags(&["--match-header", "x-team=b", "--profile", "llm"], &mut spec).unwrap();
+    apply_flags(&["--match-header", "x-team=b", "--set", "update.profile=llm"], &mut spec).unwrap();
     assert_eq!(rules(&spec), ["cookie beta=~a|b", "header x-team=b"], "no profile sets them");
     apply_flags(&["--match-rm", "X-Team", "--match-rm", "beta", "--sticky", "off"], &mut spec)
         .unwrap();
@@ -277,7 +282,7 @@ fn invalid_flag_is_named_with_a_hint() {
         (&["--health-http", "8080", "--health-tcp", "8080"], "cannot be used with"),
         (&["--constraint", "disk=ssd"], "node.labels"),
         (&["--strategy", "big-bang"], "blue-green"),
-        (&["--profile", "slow"], "bluegreen-5m"),
+        (&["--set", "update.profile=slow"], "bluegreen-5m"),
         (&["--canary-steps", "5,101"], "0 to 100"),
         (&["--canary-window", "soon"], "10s"),
         (&["--hook", "sometimes=https://a"], "pre_rollout"),

@@ -26,7 +26,8 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
 
     step(7, "A canary: v2 gets 10, 50 and 100 % of the traffic. Clients ask all the time.");
     let canary = ["--strategy", "canary", "--canary-steps", "10,50,100"];
-    let short = ["--canary-window", "4s", "--min-ready", "1s", "--scale-down-delay", "1s"];
+    let short =
+        ["--canary-window", "4s", "--min-ready", "1s", "--set", "update.scale_down_delay=1s"];
     update(node, &images[1], "v2", &[&canary[..], &short, &["--detach"]].concat(), 0).await?;
     follow(node, &web).await?;
     count(&load)?;

@@ -12,7 +12,7 @@ async fn service(node: &Node, name: &str, on_disconnect: &str) -> anyhow::Result
     let image = Runtime::Process.web_image("v1").await?;
     let create = ["service", "create", name, "--image", &image, "--port", "http=8080"];
     let place = ["--constraint", "node.role == worker", "--min-ready", "0s"];
-    let alone = ["--on-disconnect", on_disconnect];
+    let alone = ["--set", &format!("restart.on_disconnect={on_disconnect}")];
     node.ok(&[&create[..], &place, &alone].concat()).await.map(drop)
 }
 

@@ -66,7 +66,7 @@ async fn managers_killed() -> anyhow::Result<()> {
     let image = Runtime::Process.web_image("v1").await?;
     let create = ["service", "create", "web", "--image", &image];
     // An old task stops before its new one starts, so a rollback has to start it again. That takes a moment.
-    let pace = ["--order=stop-first", "--min-ready=1s", "--scale-down-delay=0s"];
+    let pace = ["--order=stop-first", "--min-ready=1s", "--set=update.scale_down_delay=0s"];
     let place = ["--constraint", "node.role==worker"];
     managers[0].ok(&[&create[..], &pace, &place].concat()).await?;
     for (revision, case) in (2..).zip(&CASES) {

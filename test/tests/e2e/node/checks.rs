@@ -15,7 +15,7 @@ on_each_runtime!(oom_kill_is_reported);
 
 async fn oom_kill_is_reported(runtime: Runtime) -> anyhow::Result<()> {
     let node = Node::start(runtime).await?;
-    create_web(&node, runtime, "web", &["--memory", "64Mi", "--restart-delay", "1m"]).await?;
+    create_web(&node, runtime, "web", &["--memory", "64Mi", "--set", "restart.delay=1m"]).await?;
     let address = resolve(&node, "web.warren.", 1).await?[0];
     // The task may be killed before it responds.
     let _ = http::post(address, "/admin/faults", "memory_mib=512").await;
@@ -42,8 +42,12 @@ async fn health_check_supports_grpc() {
 
     let node = Node::start(Runtime::Process).await.unwrap();
     let image = Runtime::Process.web_image("v1").await.unwrap();
-    let create = ["service", "create", "web", "--image", &image, "--ready-grpc"];
-    let check = [&format!("{port}/web"), "--ready-interval", "200ms", "--ready-retries", "1"];
+    let create = ["service", "create", "web", "--image", &image, "--set"];
+    let check = [
+        &format!("readiness.grpc={{port: {port}, service: web}}"),
+        "--set",
+        "readiness.interval=200ms",
+    ];
     let wait = ["--min-ready", "0s", "--wait-timeout", "60s"];
     node.ok(&[&create[..], &check, &wait].concat()).await.unwrap();
     reporter.set_service_status("web", ServingStatus::NotServing).await;

@@ -43,7 +43,7 @@ async fn furnished(bed: Testbed) -> anyhow::Result<Stage> {
     let mut node = machine.node(Runtime::Docker, &[])?;
     let inside = machine.namespace.enter()?;
     node.resume().await?;
-    let arguments = ["--replicas", "2", "--restart-delay", "100ms"];
+    let arguments = ["--replicas", "2", "--set", "restart.delay=100ms"];
     create_of(&node, &image, "web", &arguments).await?;
     drop(inside);
     Ok(Stage { node, bed })

@@ -103,7 +103,7 @@ async fn externally_removed_container_is_recreated() {
         return;
     };
     let node = Node::start(Runtime::Docker).await.unwrap();
-    create_web(&node, Runtime::Docker, "web", &["--restart-delay", "100ms"]).await.unwrap();
+    create_web(&node, Runtime::Docker, "web", &["--set", "restart.delay=100ms"]).await.unwrap();
     let before = containers(&docker, &node).await;
     assert_eq!(before.len(), 1);
     remove(&docker, &before[0]).await;

@@ -45,7 +45,8 @@ fn memory(node: &Node, runtime: Runtime) -> PathBuf {
     }
 }
 
-const QUICK: [&str; 6] = ["--monitor", "0s", "--scale-down-delay", "0s", "--drain", "0s"];
+const QUICK: [&str; 6] =
+    ["--monitor", "0s", "--set", "update.scale_down_delay=0s", "--drain", "0s"];
 
 async fn a_secret_is_read_rotated_rolled_back_and_kept_while_used(
     runtime: Runtime,

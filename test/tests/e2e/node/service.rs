@@ -55,7 +55,7 @@ async fn service_runs_resolves_and_responds(runtime: Runtime) -> anyhow::Result<
 
 async fn service_heals(runtime: Runtime) -> anyhow::Result<()> {
     let node = Node::start(runtime).await?;
-    create_web(&node, runtime, "web", &["--replicas", "2", "--restart-delay", "100ms"]).await?;
+    create_web(&node, runtime, "web", &["--replicas", "2", "--set", "restart.delay=100ms"]).await?;
     let addresses = resolve(&node, "web.warren.", 2).await?;
     // The task may crash before it has responded.
     let _ = http::post(addresses[0], "/admin/faults", "crash_after_s=0").await;
@@ -90,7 +90,8 @@ async fn service_scales_and_is_removed(runtime: Runtime) -> anyhow::Result<()> {
 // req: B14
 async fn an_unready_task_gets_no_traffic(runtime: Runtime) -> anyhow::Result<()> {
     let node = Node::start(runtime).await?;
-    let ready = ["--ready-http", "8080/ready", "--ready-interval", "200ms", "--ready-retries", "1"];
+    let ready =
+        ["--set", "readiness.http={port: 8080, path: /ready}", "--set", "readiness.interval=200ms"];
     create_web(&node, runtime, "web", &[&ready[..], &["--replicas", "2"]].concat()).await?;
     let addresses = resolve(&node, "web.warren.", 2).await?;
     http::post(addresses[0], "/admin/faults", "never_ready=1").await?;
@@ -124,7 +125,7 @@ async fn crash_loop_is_reported(runtime: Runtime) -> anyhow::Result<()> {
 async fn restart_backoff_is_reported(runtime: Runtime) -> anyhow::Result<()> {
     let node = Node::start(runtime).await?;
     let image = runtime.web_image("v1").await?;
-    let create = ["service", "create", "sick", "--image", &image, "--restart-delay", "1m"];
+    let create = ["service", "create", "sick", "--image", &image, "--set", "restart.delay=1m"];
     node.ok(&[&create[..], &["--detach", "--", "exit", "9"]].concat()).await?;
     wait::until("the task waits for its restart", SOON, async || {
         let shown = node.ok(&["service", "ps", "sick"]).await?;

@@ -19,7 +19,7 @@ run_subcommand!(Profile: Ls, Show);
 
 /// List profiles
 ///
-/// To use a profile, run `warren service update web --profile NAME`.
+/// To use a profile, run `warren service update web --set update.profile=NAME`.
 #[derive(Args, Debug)]
 pub struct Ls {
     #[command(flatten)]
