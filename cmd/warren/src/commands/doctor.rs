@@ -32,7 +32,9 @@ impl Run for Doctor {
     async fn run(self, client: &ClientArgs) -> Result {
         let settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
         let checks = Box::pin(doctor::examine(&node_config(&settings)?)).await?;
-        output::print(self.output.output, &checks, |checks| checks.iter().map(line).collect())?;
+        let printed =
+            output::print(self.output.output, &checks, |checks| checks.iter().map(line).collect());
+        output::ignore_broken_pipe(printed)?;
 
         match checks.iter().filter(|check| check.status == Status::Failed).count() {
             0 => Ok(()),
