@@ -1,25 +1,27 @@
 //! API errors, in the same form for client and server. Only this module maps errors to gRPC codes.
+//!
+//! On the wire, an error carries the standard details of `google.rpc.Status` (Google's AIP-193).
 
+use std::collections::HashMap;
 use std::fmt::{self, Display};
-use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use std::time::Duration;
 pub use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
 use warren_core::command::Rejection;
 use warren_core::id::InvalidId;
 use warren_core::spec::FieldError;
 
-/// The metadata key for the name of the refused field.
-pub const FIELD: &str = "warren-field";
-/// The metadata key for a hint about what to do next.
-pub const HINT: &str = "warren-hint";
+/// The domain of every `ErrorInfo`.
+const DOMAIN: &str = "warren";
+/// The key in an `ErrorInfo`'s metadata for a hint about what to do next.
+const HINT: &str = "hint";
+/// The [reason](ApiError::reason) for refusing a rollback that would give an older image to a service with data.
+pub const DOWNGRADE: &str = "DOWNGRADE";
+
 /// The metadata key for the leader's address, if another manager is the leader.
 pub const LEADER: &str = "warren-leader";
 /// The metadata key for the cluster epoch, if a manager of an earlier epoch is refused.
 pub const EPOCH: &str = "warren-epoch";
-/// The metadata key for the retry delay in milliseconds, on a rate-limited call.
-pub const RETRY_AFTER: &str = "warren-retry-after-ms";
-
-/// The metadata of an error that names the service it is about, if a call has several.
-pub const SERVICE: &str = "warren-service";
 
 /// The request metadata key that opts into a stale read from the receiving manager. Its value is ignored, and only
 /// reads support it.
@@ -33,8 +35,13 @@ pub const APPLIED: &str = "warren-applied";
 /// missing. Absent if the manager hasn't heard from a leader since it started.
 pub const AGE: &str = "warren-age-ms";
 
-/// Maximum length of an error message. gRPC sends it percent-encoded in a header, and headers are limited to 16 KiB.
-pub const MESSAGE_BYTES_MAX: usize = 4096;
+/// Maximum length of an error message. gRPC sends it twice in headers, percent-encoded and in base64. Our clients
+/// accept 16 KiB of those, and the ones built on gRPC's C core 8 KiB.
+pub const MESSAGE_BYTES_MAX: usize = 2048;
+/// Maximum length of a hint, which shares those headers.
+const HINT_BYTES_MAX: usize = 768;
+/// Maximum length of the other texts in an error's details.
+const DETAIL_BYTES_MAX: usize = 256;
 
 /// The hint for a request that may or may not have been executed.
 const UNSURE: &str = "the change may or may not have been made: check the result, or repeat the request with the \
@@ -48,6 +55,8 @@ const TOO_LARGE: &str = "Error, decoded message length too large";
 pub struct ApiError {
     /// The gRPC code.
     pub code: Code,
+    /// The cause for programs, such as `NAME_TAKEN`. Without a more specific one, it's the name of the code.
+    pub reason: String,
     /// What went wrong and why, in a sentence.
     pub message: String,
     /// The path of the invalid field in the API, for example `spec.template.image`.
@@ -70,7 +79,7 @@ impl std::error::Error for ApiError {}
 impl ApiError {
     /// Creates an error with a code and a message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), field: None, hint: None }
+        Self { code, reason: code_name(code), message: message.into(), field: None, hint: None }
     }
 
     /// Adds a hint about what to do next.
@@ -98,12 +107,7 @@ impl ApiError {
 
 impl From<FieldError> for ApiError {
     fn from(error: FieldError) -> Self {
-        Self {
-            code: Code::InvalidArgument,
-            message: error.problem,
-            field: Some(error.field),
-            hint: None,
-        }
+        Self { field: Some(error.field), ..Self::new(Code::InvalidArgument, error.problem) }
     }
 }
 
@@ -115,7 +119,8 @@ impl From<InvalidId> for ApiError {
 
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
-        Self::new(code_of(&rejection), rejection.to_string())
+        let reason = rejection.code().to_uppercase().replace('-', "_");
+        Self { reason, ..Self::new(code_of(&rejection), rejection.to_string()) }
     }
 }
 
@@ -163,43 +168,107 @@ fn code_of(rejection: &Rejection) -> Code {
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
-        let mut message = match &error.field {
-            Some(field) => format!("{field}: {}", error.message),
-            None => error.message,
-        };
-        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        let mut metadata = MetadataMap::new();
-        for (key, text) in [(FIELD, error.field), (HINT, error.hint)] {
-            // Omit text that isn't a valid header value. The message names the field too, and a hint is only advice.
-            if let Some(text) = text.filter(|text| text.is_ascii())
-                && let Ok(text) = MetadataValue::<Ascii>::try_from(text)
-            {
-                metadata.insert(key, text);
-            }
+        let mut metadata = HashMap::new();
+        if let Some(hint) = &error.hint {
+            metadata.insert(HINT.to_owned(), truncate(hint, HINT_BYTES_MAX).to_owned());
         }
-        Self::with_metadata(error.code, message, metadata)
+
+        let mut details = ErrorDetails::with_error_info(&error.reason, DOMAIN, metadata);
+        if let Some(field) = &error.field
+            && field.len() <= DETAIL_BYTES_MAX
+        {
+            details.add_bad_request_violation(field, truncate(&error.message, DETAIL_BYTES_MAX));
+        }
+
+        // The message names the field too, for clients that ignore the details.
+        let message = error.to_string();
+        Self::with_error_details(error.code, truncate(&message, MESSAGE_BYTES_MAX), details)
     }
 }
 
 impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
-        let text = |key| status.metadata().get(key)?.to_str().ok().map(str::to_owned);
-        let field: Option<String> = text(FIELD);
-        let mut message = status.message().to_owned();
-        if let Some(rest) = field.as_deref().and_then(|field| message.strip_prefix(field)) {
-            message = rest.trim_start_matches([':', ' ']).to_owned();
+        if let Some(sizes) = status.message().strip_prefix(TOO_LARGE) {
+            let sizes = sizes.trim_start_matches([':', ' ']);
+            return Self::new(
+                Code::ResourceExhausted,
+                format!("the message is too large: {sizes}"),
+            );
         }
-        let hint = text(HINT).or_else(|| advice(&status).map(str::to_owned));
+
+        let violation =
+            status.get_details_bad_request().and_then(|mut request| request.field_violations.pop());
+        let field = violation.map(|violation| violation.field);
+
+        let mut message = status.message();
+        if let Some(field) = &field
+            && let Some(rest) = message.strip_prefix(field.as_str())
+        {
+            message = rest.trim_start_matches([':', ' ']);
+        }
         if message.is_empty() {
-            message = status.code().description().to_owned();
+            message = status.code().description();
         }
-        if message.starts_with(TOO_LARGE) {
-            let sizes = message.trim_start_matches(TOO_LARGE).trim_start_matches([':', ' ']);
-            let message = format!("the message is too large: {sizes}");
-            return Self { code: Code::ResourceExhausted, message, field, hint };
+
+        let mut error = Self { field, ..Self::new(status.code(), message) };
+        if let Some(mut info) = status.get_details_error_info() {
+            error.reason = info.reason;
+            error.hint = info.metadata.remove(HINT);
         }
-        Self { code: status.code(), message, field, hint }
+        if error.hint.is_none() {
+            error.hint = advice(&status).map(str::to_owned);
+        }
+        error
     }
+}
+
+/// Creates a status with the details that every error of the API has.
+pub fn api_status(code: Code, message: impl Into<String>) -> Status {
+    ApiError::new(code, message).into()
+}
+
+/// Adds how long the caller should wait before it tries again.
+#[must_use]
+pub fn with_retry_delay(status: &Status, delay: Duration) -> Status {
+    let mut details = status.get_error_details();
+    details.set_retry_info(Some(delay));
+    Status::with_error_details(status.code(), status.message(), details)
+}
+
+/// Reads what [`with_retry_delay`] has added.
+#[must_use]
+pub fn retry_delay(status: &Status) -> Option<Duration> {
+    status.get_details_retry_info()?.retry_delay
+}
+
+/// Adds the service that an error is about, for a call that has several.
+#[must_use]
+pub fn with_service(status: &Status, name: &str) -> Status {
+    let mut details = status.get_error_details();
+    details.set_resource_info("service", truncate(name, DETAIL_BYTES_MAX), "", "");
+    Status::with_error_details(status.code(), status.message(), details)
+}
+
+/// Reads what [`with_service`] has added.
+#[must_use]
+pub fn service_of(status: &Status) -> Option<String> {
+    Some(status.get_details_resource_info()?.resource_name)
+}
+
+fn truncate(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}
+
+/// A code's name in the gRPC specification, such as `NOT_FOUND`.
+fn code_name(code: Code) -> String {
+    let mut name = String::new();
+    for letter in format!("{code:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_uppercase());
+    }
+    name
 }
 
 /// Phrases in refusals that are about the caller's roles.
@@ -256,12 +325,23 @@ mod tests {
     }
 
     #[test]
-    fn invalid_header_values_are_omitted() {
-        let error = ApiError::field("env.é", "bad".repeat(9000));
-        let status = Status::from(error);
-        assert!(status.metadata().get(FIELD).is_none());
-        assert!(status.message().len() <= MESSAGE_BYTES_MAX);
-        assert!(status.message().starts_with("env.é: bad"));
+    fn longest_error_fits_into_the_headers() {
+        for (word, limit) in [("some words ", 8 << 10), ("é", 16 << 10)] {
+            let text = word.repeat(9000);
+            let status = Status::from(ApiError::field("env.é", &text).hint(&text));
+            assert_eq!(ApiError::from(status.clone()).field.as_deref(), Some("env.é"));
+
+            let response = status.into_http::<()>();
+            let bytes: usize = response.headers().values().map(|value| value.len()).sum();
+            assert!(bytes < limit, "{word}: {bytes}");
+        }
+    }
+
+    #[test]
+    fn reason_is_that_of_the_rejection_or_else_the_code() {
+        let reason = |error: ApiError| Status::from(error).get_details_error_info().unwrap().reason;
+        assert_eq!(reason(Rejection::Downgrade("db".into()).into()), DOWNGRADE);
+        assert_eq!(reason(ApiError::new(Code::NotFound, "gone")), "NOT_FOUND");
     }
 
     #[test]

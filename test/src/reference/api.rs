@@ -35,7 +35,6 @@ These metadata matter:
 |---|---|
 | `authorization: Bearer WRA-1-…` | the access token, which `warren token create` prints |
 | `warren-stale` | read without a leader; the answer says how old it may be (`warren-age-ms`) |
-| `warren-retry-after-ms`, in an answer | how long to wait after the error `RESOURCE_EXHAUSTED` |
 
 A call above a limit fails with `RESOURCE_EXHAUSTED`, and the message names the limit. One person, program or address \
 may make 500 calls a second, with bursts of 1,000 (`calls_per_second` in the settings of managers). At the same time, \
@@ -43,6 +42,22 @@ these can be 128 calls, 64 watches, 32 `service logs`, 16 `service exec` and 16 
 MiB at most, and 256 connections can come from one address. After 10 invalid tokens, an address may try another one \
 every 6 seconds. \
 Root on a manager has no limits.
+";
+
+/// The section about errors.
+const ERRORS: &str = "
+## Handle errors
+
+Besides its code and message, an error has the standard details of `google.rpc.Status`. Errors of the transport, such \
+as a message that's too large, have none.
+
+| detail | content |
+|---|---|
+| `ErrorInfo` | The domain is `warren`. The reason is a cause such as `NAME_TAKEN` or `FROZEN`, or else the name of \
+the code. The metadata `hint`, if present, says what to do next. |
+| `BadRequest` | the invalid field, such as `spec.resources.memory` |
+| `RetryInfo` | how long to wait after a rate limit |
+| `ResourceInfo` | the service that `ValidateServices` refuses |
 ";
 
 /// The section about repeated requests.
@@ -95,6 +110,7 @@ pub(super) fn page() -> anyhow::Result<Page> {
          why.\n",
     );
     text.push_str(ACCESS);
+    text.push_str(ERRORS);
     text.push_str(REPEATED);
     for file in set.file.iter().filter(|file| file.package() == "warren.v1") {
         if !INTERNAL.contains(&file.name()) {

@@ -11,6 +11,7 @@ use crate::short_names::AppArg;
 use crate::{release, runs, task_output};
 use clap::{Args, Subcommand};
 use futures::StreamExt as _;
+use warren_wire::status::{ApiError, DOWNGRADE};
 use warren_wire::v1;
 
 /// List, stop, roll back and delete apps
@@ -222,7 +223,7 @@ impl Run for Rollback {
         let mut message =
             v1::RollbackAppRequest { app: name.clone(), to: self.to, force: self.yes };
         let response = match client.apps().rollback_app(change(message.clone())?).await {
-            Err(status) if status.message().contains("would get an older image") => {
+            Err(status) if ApiError::from(status.clone()).reason == DOWNGRADE => {
                 output::say(Error::from(status).message);
                 confirm(false, "Roll back anyway?")?;
                 message.force = true;

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use warren_core::spec::AnalysisTemplate;
 use warren_manifest::{ManifestFile, ManifestKind, export_analysis_template};
-use warren_wire::status::SERVICE;
+use warren_wire::status::service_of;
 use warren_wire::{convert, v1};
 
 /// Apply a manifest: services, analysis templates or the image policy
@@ -169,8 +169,7 @@ impl Apply {
         let request = change(v1::ValidateServicesRequest { specs: specs.to_vec(), skip_resolve })?;
         let Err(status) = client.services().validate_services(request).await else { return Ok(()) };
 
-        let name = status.metadata().get(SERVICE).and_then(|name| name.to_str().ok());
-        Err(match name.map(str::to_owned) {
+        Err(match service_of(&status) {
             Some(name) => Error::in_manifest(status, file, &name),
             None => status.into(),
         })

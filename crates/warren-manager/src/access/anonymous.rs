@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
+use warren_wire::status::{Code, api_status};
 
 /// Timeout for a call, from its first byte to the end of the response. A call takes milliseconds unless there's an
 /// election.
@@ -102,7 +103,7 @@ where
 
     served.await.unwrap_or_else(|_| {
         let why = format!("a call without a token or a certificate may take at most {TIME_MAX:?}");
-        Ok(Status::deadline_exceeded(why).into_http())
+        Ok(api_status(Code::DeadlineExceeded, why).into_http())
     })
 }
 
@@ -112,10 +113,15 @@ async fn buffer_request(request: Request<Body>) -> Result<Request<Body>, Status>
     let (head, body) = request.into_parts();
     match Limited::new(body, limit).collect().await {
         Ok(body) => Ok(Request::from_parts(head, Body::new(body))),
-        Err(error) if error.is::<LengthLimitError>() => Err(Status::resource_exhausted(format!(
-            "the request has more than {limit} bytes, the limit without a token or a certificate"
-        ))),
-        Err(error) => Err(Status::cancelled(format!("the request was interrupted: {error}"))),
+        Err(error) if error.is::<LengthLimitError>() => Err(api_status(
+            Code::ResourceExhausted,
+            format!(
+                "the request has more than {limit} bytes, the limit without a token or a certificate"
+            ),
+        )),
+        Err(error) => {
+            Err(api_status(Code::Cancelled, format!("the request was interrupted: {error}")))
+        }
     }
 }
 

@@ -27,7 +27,7 @@ use warren_core::State;
 use warren_core::id::NodeId;
 use warren_raft::{Leadership, Raft};
 use warren_wire::pki::{AccessToken, TokenSecret};
-use warren_wire::status::{ApiError, Code, EPOCH, READ_ONLY, STALE};
+use warren_wire::status::{ApiError, Code, EPOCH, READ_ONLY, STALE, api_status};
 
 /// Limits on draining the body of a rejected request, in bytes and in time.
 const REFUSED_BYTES_MAX: usize = 64 * 1024;
@@ -108,7 +108,10 @@ impl AuthLayer {
         let kind = Resource::of(path);
         let (need, served_by) = need(path).ok_or_else(|| {
             let excerpt: String = path.chars().take(100).collect();
-            Status::unimplemented(format!("there is no call {excerpt}: is the client newer?"))
+            api_status(
+                Code::Unimplemented,
+                format!("there is no call {excerpt}: is the client newer?"),
+            )
         })?;
         let state = Arc::clone(&self.raft.state().borrow());
         let connection =
@@ -150,7 +153,7 @@ impl AuthLayer {
     ) -> Result<(), Status> {
         if principal.scope().is_some() && need != Permission::Nothing && !scope::allows(path) {
             let message = "this token is limited to some apps, and that call isn't: use `warren deploy` or `warren app`";
-            return Err(Status::permission_denied(message));
+            return Err(api_status(Code::PermissionDenied, message));
         }
 
         if !principal.may(need) {
@@ -246,7 +249,8 @@ impl AuthLayer {
 
         metrics::warren_calls_refused_total("token").increment(1);
         self.throttle.record_failure(address)?;
-        Err(Status::unauthenticated(
+        Err(api_status(
+            Code::Unauthenticated,
             "the access token is unknown, expired or revoked: `warren token create` on a manager creates one, \
              and `warren login` keeps it; a program sends it as `authorization: Bearer WRA-1-…`",
         ))
@@ -329,18 +333,25 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
 
     let who = principal.actor().name;
     match principal {
-        Principal::Anonymous { .. } => {
-            Status::unauthenticated(format!("unknown caller from {who}: this call needs {wanted}"))
-        }
+        Principal::Anonymous { .. } => api_status(
+            Code::Unauthenticated,
+            format!("unknown caller from {who}: this call needs {wanted}"),
+        ),
         // The caller may have joined while this manager was down, and may even be the leader.
-        Principal::Removed { node } if raft.is_stale() => Status::permission_denied(format!(
-            "this manager is out of date, and doesn't know {node}: if that lasts, run `warren doctor` on the manager"
-        )),
-        Principal::Removed { node } => Status::permission_denied(format!(
-            "{node} is not a node of the cluster, or was removed: join it again with an empty data directory"
-        )),
+        Principal::Removed { node } if raft.is_stale() => api_status(
+            Code::PermissionDenied,
+            format!(
+                "this manager is out of date, and doesn't know {node}: if that lasts, run `warren doctor` on the manager"
+            ),
+        ),
+        Principal::Removed { node } => api_status(
+            Code::PermissionDenied,
+            format!(
+                "{node} is not a node of the cluster, or was removed: join it again with an empty data directory"
+            ),
+        ),
         Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => {
-            Status::permission_denied(format!("{who} may not do this: it needs {wanted}"))
+            api_status(Code::PermissionDenied, format!("{who} may not do this: it needs {wanted}"))
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use warren_core::time::millis;
-use warren_wire::status::{ApiError, RETRY_AFTER};
+use warren_wire::status::{ApiError, with_retry_delay};
 
 /// The burst size, in seconds at the sustained rate.
 const BURST_SECONDS: f64 = 2.0;
@@ -134,15 +134,13 @@ impl AuthThrottle {
     }
 }
 
-/// Builds a `RESOURCE_EXHAUSTED` error with a retry delay, both in the message and in machine-readable metadata.
+/// Builds a `RESOURCE_EXHAUSTED` error with a retry delay, both in the message and as `RetryInfo`.
 pub(super) fn retry_later(problem: String, wait: Duration, hint: &str) -> Status {
     // Rounded up, so that a caller who waits this long is not too early.
     let wait_ms = millis(wait) + 1;
     let shown = humantime::format_duration(Duration::from_millis(wait_ms));
     let error = ApiError::new(Code::ResourceExhausted, format!("{problem}: try again in {shown}"));
-    let mut status = Status::from(error.hint(hint));
-    status.metadata_mut().insert(RETRY_AFTER, wait_ms.into());
-    status
+    with_retry_delay(&error.hint(hint).into(), Duration::from_millis(wait_ms))
 }
 
 #[cfg(test)]
@@ -179,7 +177,7 @@ mod tests {
         assert_eq!((0..100).filter(|_| at(1).is_ok()).count(), 10);
         let refused = at(1).unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted);
-        assert!(refused.metadata().contains_key(RETRY_AFTER), "{refused:?}");
+        assert!(warren_wire::status::retry_delay(&refused).is_some(), "{refused:?}");
         assert!(at(2).is_ok(), "another address");
     }
 

@@ -10,6 +10,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 use tonic::codegen::http::HeaderMap;
+use warren_wire::status::{Code, api_status};
 
 /// How often an open call checks its token.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +21,10 @@ pub(super) struct Token(pub(super) Arc<dyn Fn() -> bool + Send + Sync>);
 
 /// The error that terminates such a call.
 pub(super) fn revoked() -> Status {
-    Status::unauthenticated("the access token has expired or was revoked during this call")
+    api_status(
+        Code::Unauthenticated,
+        "the access token has expired or was revoked during this call",
+    )
 }
 
 impl Token {

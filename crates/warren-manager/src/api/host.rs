@@ -45,12 +45,10 @@ impl Api {
         };
 
         let HostUse { field, does, instead } = first;
-        Err(ApiError {
-            code: Code::PermissionDenied,
-            message: format!("needs the permission `host`, because the service {does}"),
-            field: Some(format!("spec.{field}")),
-            hint: Some(format!("{instead}, or {HOST_HINT}")),
-        })
+        let why = format!("needs the permission `host`, because the service {does}");
+        let error =
+            ApiError::new(Code::PermissionDenied, why).hint(format!("{instead}, or {HOST_HINT}"));
+        Err(ApiError { field: Some(format!("spec.{field}")), ..error })
     }
 
     /// Refuses a change of a service with access to its nodes if the caller does not have the permission `host`.

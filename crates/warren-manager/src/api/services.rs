@@ -208,11 +208,8 @@ impl Services for Api {
         let principal = principal(&request);
         let mut last = String::new();
         let work = Box::pin(self.validate(request.into_inner(), &principal, &mut last));
-        self.call("ValidateServices", RESOLVE_CALL_TIMEOUT, work).await.map_err(|mut status| {
-            if let Ok(name) = last.parse() {
-                status.metadata_mut().insert(warren_wire::status::SERVICE, name);
-            }
-            status
+        self.call("ValidateServices", RESOLVE_CALL_TIMEOUT, work).await.map_err(|status| {
+            if last.is_empty() { status } else { warren_wire::status::with_service(&status, &last) }
         })
     }
 

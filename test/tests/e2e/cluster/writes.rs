@@ -106,7 +106,7 @@ async fn create(api: &Api, name: &str) -> Result<(), Status> {
 /// What a caller who trusts the response would conclude.
 fn told_by(response: Result<(), Status>) -> Told {
     let Err(status) = response else { return Told::Created };
-    let hint = status.metadata().get("warren-hint").and_then(|hint| hint.to_str().ok());
+    let hint = warren_wire::status::ApiError::from(status.clone()).hint;
     let unchanged = hint.is_some_and(|hint| hint.starts_with("nothing was changed"));
     match status.code() {
         Code::Unavailable if unchanged => Told::NotCreated,

@@ -20,7 +20,7 @@ use warren_test::{http, wait};
 use warren_wire::channel::connect_by_ca;
 use warren_wire::internal::membership_client::MembershipClient;
 use warren_wire::pki::{NodeKey, install_provider};
-use warren_wire::status::RETRY_AFTER;
+use warren_wire::status::retry_delay;
 use warren_wire::v1;
 use warren_wire::v1::services_client::ServicesClient;
 
@@ -345,8 +345,8 @@ async fn too_often() -> anyhow::Result<()> {
     let told = refused.message();
     ensure!(told.contains("ann makes more than 5 calls a second"), "{told}");
     ensure!(told.contains("try again in"), "{told}");
-    let wait = refused.metadata().get(RETRY_AFTER).context("when to try again")?;
-    let wait_ms: u64 = wait.to_str()?.parse()?;
+    let wait = retry_delay(&refused).context("when to try again")?;
+    let wait_ms = wait.as_millis();
     ensure!((1..=201).contains(&wait_ms), "{wait_ms}ms");
     list(channel.clone(), &other).await?;
     for _ in 0..20 {
