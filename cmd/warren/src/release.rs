@@ -1,7 +1,7 @@
 //! Follows a release until it ends, with one line for each change of a service. A terminal also gets a live line
 //! for each service that's in progress.
 
-use crate::client::{Client, failover_request, request};
+use crate::client::{Client, Update, failover_request, request};
 use crate::error::{Error, Exit, Result};
 use crate::progress::{ProgressLines, WaitArgs, all_faults, check_working};
 use crate::rollout::migration::{self, MigrationLog};
@@ -9,11 +9,13 @@ use crate::rollout::probation;
 use crate::{output, rollout, runs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 use warren_core::rollout::Pause;
 use warren_view::format::images;
 use warren_wire::v1;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a release that hasn't changed is shown again, with the progress of its rollouts.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a step may be in progress without any output before the reason is shown.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(60);
@@ -56,7 +58,37 @@ pub async fn follow(client: &Client, app: &str, number: u32, wait: &WaitArgs) ->
     result
 }
 
-/// Polls a release, and prints what has changed between two polls.
+/// Keeps `latest` up to date, also while the command is busy printing the output of a job.
+///
+/// # Errors
+/// The watch has failed, or the release is gone. It doesn't return otherwise.
+async fn receive(
+    client: &Client,
+    app: &str,
+    number: u32,
+    latest: &watch::Sender<v1::Release>,
+) -> Result {
+    let mut updates = client.watch(v1::WatchReleaseRequest { app: app.to_owned(), number });
+    loop {
+        match updates.next().await? {
+            Update::Seen(message) => {
+                latest.send_replace(message.release.ok_or_else(|| no_longer_kept(number))?);
+            }
+            Update::Lost(why) => output::say(why),
+        }
+    }
+}
+
+fn no_longer_kept(number: u32) -> Error {
+    Error::new(Exit::Superseded, format!("release {number} is no longer kept"))
+}
+
+/// Whether a release has ended, or only continues once somebody raises its `advance`.
+fn is_settled(release: &v1::Release) -> bool {
+    release.ended_unix_ms != 0 || release.status == "waiting"
+}
+
+/// Prints the changes of a release.
 struct ReleaseWatcher<'a> {
     client: &'a Client,
     app: &'a str,
@@ -64,7 +96,7 @@ struct ReleaseWatcher<'a> {
     live: Option<ProgressLines>,
     /// The width of the column of service names.
     name_width: usize,
-    /// The steps at the previous poll, by service.
+    /// The steps as they were last printed, by service.
     previous_steps: BTreeMap<String, v1::ReleaseStep>,
     printed_stages: BTreeSet<ServiceStage>,
     has_failed: bool,
@@ -112,26 +144,44 @@ impl<'a> ReleaseWatcher<'a> {
 
     async fn until_end(&mut self, number: u32, wait: &WaitArgs) -> Result {
         let client = self.client;
-        let mut last_rollout_poll = Instant::now();
+        let name = self.app;
         loop {
-            let app = get(client, self.app).await?;
-            let Some(release) = app.releases.iter().find(|release| release.number == number) else {
-                let why = format!("release {number} is no longer kept");
-                return Err(Error::new(Exit::Superseded, why));
-            };
-            self.name_width = name_width(self.app, release);
+            let app = get(client, name).await?;
+            let found = app.releases.iter().find(|release| release.number == number);
+            let release = found.ok_or_else(|| no_longer_kept(number))?;
+            self.name_width = name_width(name, release);
+
+            if !is_settled(release) {
+                let (sender, latest) = watch::channel(release.clone());
+                tokio::select! {
+                    result = Box::pin(receive(client, name, number, &sender)) => result?,
+                    result = Box::pin(self.show_progress(latest)) => result?,
+                }
+                continue;
+            }
             self.print_step_changes(release).await;
 
-            if release.ended_unix_ms != 0 || release.status == "waiting" {
-                // A failed probation can change the outcome, so read the release again after each one.
-                if wait.wait_probation && probation::await_end(client, release).await? {
-                    continue;
-                }
-                return conclude(client, &app, release, wait).await;
+            // A failed probation can change the outcome, so read the release again after each one.
+            if wait.wait_probation && probation::await_end(client, release).await? {
+                continue;
             }
+            return conclude(client, &app, release, wait).await;
+        }
+    }
+
+    /// Shows the release until it [is settled](is_settled).
+    async fn show_progress(&mut self, mut latest: watch::Receiver<v1::Release>) -> Result {
+        let client = self.client;
+        let mut last_rollout_poll = Instant::now();
+        loop {
+            let release = latest.borrow_and_update().clone();
+            if is_settled(&release) {
+                return Ok(());
+            }
+            self.print_step_changes(&release).await;
 
             if last_rollout_poll.elapsed() > ROLLOUT_POLL_INTERVAL {
-                let stages = poll_rollouts(client, release, &mut self.migration_log).await?;
+                let stages = poll_rollouts(client, &release, &mut self.migration_log).await?;
                 if self.live.is_none() {
                     self.print_new_stages(stages);
                 }
@@ -139,11 +189,11 @@ impl<'a> ReleaseWatcher<'a> {
             }
 
             if let Some(live) = &mut self.live {
-                live.show(in_progress(client, self.app, release, self.name_width).await);
+                live.show(in_progress(client, self.app, &release, self.name_width).await);
             } else if self.last_report.elapsed() > EXPLAIN_AFTER {
                 self.explain_delay().await;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let _ = tokio::time::timeout(REFRESH_INTERVAL, latest.changed()).await;
         }
     }
 

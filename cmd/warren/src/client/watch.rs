@@ -48,6 +48,14 @@ impl Watched for v1::WatchRolloutRequest {
     }
 }
 
+impl Watched for v1::WatchReleaseRequest {
+    type Seen = v1::WatchReleaseResponse;
+
+    async fn open(self, client: &Client) -> Result<Response<Streaming<Self::Seen>>, Status> {
+        client.apps().watch_release(self).await
+    }
+}
+
 impl Watched for v1::WatchEventsRequest {
     type Seen = v1::WatchEventsResponse;
 

@@ -93,6 +93,7 @@ const TABLE: &[(&str, Permission, ServedBy)] = &[
     ("/warren.v1.Apps/PlanRelease", Deploy, Leader),
     ("/warren.v1.Apps/RollbackApp", Rollback, Leader),
     ("/warren.v1.Apps/SetStopped", Deploy, Leader),
+    ("/warren.v1.Apps/WatchRelease", View, Leader),
     ("/warren.v1.Clusters/Backup", Admin, Leader),
     ("/warren.v1.Clusters/CreateAccessToken", Admin, Leader),
     ("/warren.v1.Clusters/CreateJoinToken", Admin, Leader),

@@ -13,7 +13,10 @@ tokio::task_local! {
 
 /// The calls that look up their target in the restricted state, or check the scope themselves.
 const CALLS: [(&str, &str); 10] = [
-    ("Apps", "ApplyRelease DeleteApp GetApp ListApps PlanRelease RollbackApp SetStopped"),
+    (
+        "Apps",
+        "ApplyRelease DeleteApp GetApp ListApps PlanRelease RollbackApp SetStopped WatchRelease",
+    ),
     ("Clusters", "GetCaller GetCluster"),
     ("Events", "WatchEvents"),
     ("Files", "GetFile ListFiles"),

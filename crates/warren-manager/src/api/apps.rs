@@ -4,16 +4,19 @@ use super::actor::principal;
 use super::release::{Prepared, parse_list, response};
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult};
-use tonic::Request;
+use futures::stream::BoxStream;
+use tonic::{Request, Status};
 use v1::apps_server::Apps;
 use warren_core::command::Command;
 use warren_core::objects::app::{AppChange, MEMBERS_MAX, Progress, Step};
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{spec, text};
-use warren_wire::status::ApiError;
+use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
 impl Apps for Api {
+    type WatchReleaseStream = BoxStream<'static, Result<v1::WatchReleaseResponse, Status>>;
+
     async fn plan_release(
         &self,
         request: Request<v1::ReleaseRequest>,
@@ -97,6 +100,33 @@ impl Apps for Api {
             Ok(v1::GetAppResponse { app: Some(snapshot.sources().app(app, usize::MAX)) })
         })
         .await
+    }
+
+    async fn watch_release(
+        &self,
+        request: Request<v1::WatchReleaseRequest>,
+    ) -> RpcResult<Self::WatchReleaseStream> {
+        let v1::WatchReleaseRequest { app, number } = request.into_inner();
+        let work = Box::pin(async move {
+            let snapshot = self.linearizable_read().await?;
+            let app = snapshot.state.app(&text("app", &app)?)?;
+            let name = app.name.clone();
+            if app.releases.last().is_none_or(|newest| newest.number < number) {
+                return Err(ApiError::new(
+                    Code::NotFound,
+                    format!("{name} has no release {number}"),
+                ));
+            }
+
+            // A release has nothing that only deployers may see.
+            let may_deploy = false;
+            Ok(self.stream_changes(may_deploy, move |sources| {
+                let mut releases = sources.state.app(&name).ok()?.releases.iter();
+                let release = releases.rfind(|release| number == 0 || release.number == number)?;
+                Some(v1::WatchReleaseResponse { release: Some(sources.release(release)) })
+            }))
+        });
+        self.call("WatchRelease", CALL_TIMEOUT, work).await
     }
 
     async fn list_apps(

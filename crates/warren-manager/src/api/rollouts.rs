@@ -41,7 +41,12 @@ impl Rollouts for Api {
             let rollout = id.map(|id| id.parse::<RolloutId>()).transpose();
             let rollout = rollout.map_err(|error| ApiError::field("rollout_id", error))?;
             let service = lookup::service(&self.linearizable_read().await?.state, &service_id)?;
-            Ok(self.stream_changes::<v1::WatchRolloutResponse>(service.id, rollout, may_deploy))
+            let id = service.id;
+
+            Ok(self.stream_changes(may_deploy, move |sources| {
+                let rollout = sources.followed(sources.state.service(id)?, rollout);
+                Some(v1::WatchRolloutResponse { revision: sources.state.applied().0, rollout })
+            }))
         });
         self.call("WatchRollout", CALL_TIMEOUT, work).await
     }

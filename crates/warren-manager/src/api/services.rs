@@ -136,7 +136,17 @@ impl Services for Api {
         let text = request.into_inner().service_id;
         let work = Box::pin(async move {
             let service = lookup::service(&self.linearizable_read().await?.state, &text)?;
-            Ok(self.stream_changes::<v1::WatchServiceResponse>(service.id, None, may_deploy))
+            let id = service.id;
+
+            Ok(self.stream_changes(may_deploy, move |sources| {
+                let service = sources.state.service(id)?;
+                Some(v1::WatchServiceResponse {
+                    revision: sources.state.applied().0,
+                    service: Some(sources.service(service)),
+                    tasks: sources.tasks_of(service),
+                    waits: sources.waits(service),
+                })
+            }))
         });
         self.call("WatchService", CALL_TIMEOUT, work).await
     }

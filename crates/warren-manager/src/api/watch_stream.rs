@@ -1,5 +1,5 @@
-//! Streams a service or its rollout after each change. Only the newest state matters: a slow reader skips outdated
-//! ones, and nothing is queued for it.
+//! Streams a service, a rollout or a release after each change. Only the newest state matters: a slow reader skips
+//! outdated ones, and nothing is queued for it.
 
 use super::metrics::OpenStream;
 use super::{Api, Snapshot, errors};
@@ -12,37 +12,28 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use warren_core::State;
-use warren_core::id::{RolloutId, ServiceId};
-use warren_core::objects::service::Service;
 use warren_wire::render::Sources;
 use warren_wire::status::ApiError;
-use warren_wire::v1::{self, WatchRolloutResponse, WatchServiceResponse};
+use warren_wire::v1::{self, WatchReleaseResponse, WatchRolloutResponse, WatchServiceResponse};
 
 /// Minimum interval between messages. It's faster than anyone reads, and caps a service with 50,000 tasks at a tenth of
 /// a core.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// A message that is sent after each change.
-pub(super) trait WatchMessage: Clone + PartialEq + Send + 'static {
+pub(super) trait WatchMessage: Clone + Default + PartialEq + Send + 'static {
     /// The name of the call.
     const METHOD: &'static str;
-    /// Renders the service at the state's `revision`. `service` is `None` after it was deleted. `rollout` is the one to
-    /// show, if the caller named one.
-    fn of(
-        revision: u64,
-        service: Option<&Service>,
-        rollout: Option<RolloutId>,
-        sources: &Sources<'_>,
-    ) -> Self;
     /// Returns the message without the fields that change with time alone.
     fn without_ages(&self) -> Self;
 }
 
+/// Renders the current message. `None` once its subject is gone.
+type Render<P> = Box<dyn Fn(&Sources<'_>) -> Option<P> + Send + Sync>;
+
 struct Watch<P> {
     api: Api,
-    id: ServiceId,
-    /// The rollout that the caller named.
-    rollout: Option<RolloutId>,
+    render: Render<P>,
     /// Whether the caller has permission to deploy.
     may_deploy: bool,
     states: watch::Receiver<Arc<State>>,
@@ -55,17 +46,18 @@ struct Watch<P> {
 }
 
 impl Api {
-    /// Sends the current message, and another one after each change until the service is deleted.
+    /// Sends the current message, and another one after each change until `render` returns `None`. The last
+    /// message is then empty.
+    ///
+    /// `render` sees the whole state, so check first that the caller may see its subject.
     pub(super) fn stream_changes<P: WatchMessage>(
         &self,
-        id: ServiceId,
-        rollout: Option<RolloutId>,
         may_deploy: bool,
+        render: impl Fn(&Sources<'_>) -> Option<P> + Send + Sync + 'static,
     ) -> BoxStream<'static, Result<P, Status>> {
         let watch = Watch {
             api: self.clone(),
-            id,
-            rollout,
+            render: Box::new(render),
             may_deploy,
             states: self.manager.raft.state(),
             published: self.manager.published.clone(),
@@ -85,10 +77,12 @@ impl<P: WatchMessage> Watch<P> {
     /// The next message. `None` after the last one.
     async fn next(&mut self) -> Result<Option<P>, ApiError> {
         while !self.ended {
-            let (message, is_deleted) = self.render();
+            let current = self.current();
+            self.ended = current.is_none();
+            let message = current.unwrap_or_default();
+
             let without_ages = message.without_ages();
-            if self.last.as_ref() != Some(&without_ages) {
-                self.ended = is_deleted;
+            if self.ended || self.last.as_ref() != Some(&without_ages) {
                 self.last = Some(without_ages);
                 self.next_at = Instant::now() + INTERVAL_MIN;
                 return Ok(Some(message));
@@ -113,36 +107,16 @@ impl<P: WatchMessage> Watch<P> {
         if self.api.leads() { Ok(()) } else { Err(errors::leadership_lost()) }
     }
 
-    /// Returns the current message, and whether it is the last one.
-    fn render(&mut self) -> (P, bool) {
+    fn current(&mut self) -> Option<P> {
         self.states.mark_unchanged();
         self.published.mark_unchanged();
         let snapshot = Snapshot { may_deploy: self.may_deploy, ..self.api.local_read() };
-        let service = snapshot.state.service(self.id).map(AsRef::as_ref);
-        let message = P::of(snapshot.state.applied().0, service, self.rollout, &snapshot.sources());
-        (message, service.is_none())
+        (self.render)(&snapshot.sources())
     }
 }
 
 impl WatchMessage for WatchServiceResponse {
     const METHOD: &'static str = "WatchService";
-
-    fn of(
-        revision: u64,
-        service: Option<&Service>,
-        _: Option<RolloutId>,
-        sources: &Sources<'_>,
-    ) -> Self {
-        let Some(service) = service else {
-            return Self { revision, ..Self::default() };
-        };
-        Self {
-            revision,
-            service: Some(sources.service(service)),
-            tasks: sources.tasks_of(service),
-            waits: sources.waits(service),
-        }
-    }
 
     fn without_ages(&self) -> Self {
         let tasks = self.tasks.iter().map(|task| v1::Task { phase_age_ms: 0, ..task.clone() });
@@ -163,18 +137,16 @@ impl WatchMessage for WatchServiceResponse {
 impl WatchMessage for WatchRolloutResponse {
     const METHOD: &'static str = "WatchRollout";
 
-    fn of(
-        revision: u64,
-        service: Option<&Service>,
-        rollout: Option<RolloutId>,
-        sources: &Sources<'_>,
-    ) -> Self {
-        let rollout = service.and_then(|service| sources.followed(service, rollout));
-        Self { revision, rollout }
-    }
-
     fn without_ages(&self) -> Self {
         Self { revision: 0, rollout: self.rollout.clone().map(rollout_without_ages) }
+    }
+}
+
+impl WatchMessage for WatchReleaseResponse {
+    const METHOD: &'static str = "WatchRelease";
+
+    fn without_ages(&self) -> Self {
+        self.clone()
     }
 }
 

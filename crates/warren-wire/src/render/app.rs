@@ -71,7 +71,9 @@ impl Sources<'_> {
         release.steps.iter().filter_map(wait).collect()
     }
 
-    fn release(&self, release: &Release) -> v1::Release {
+    /// Renders a release.
+    #[must_use]
+    pub fn release(&self, release: &Release) -> v1::Release {
         let (failed_service, failure) = release.failure.clone().unzip();
         v1::Release {
             number: release.number,
