@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join_all;
-use warren_wire::v1::DeploymentStrategy;
+use warren_wire::v1::{DeploymentStrategy, RolloutOutcome, RolloutPhase};
 
 use crate::cluster::Node;
 use crate::load::Load;
@@ -68,12 +68,12 @@ pub async fn killed_in_each_phase(
 /// Waits for a new phase and returns the phases of all rollouts in progress. `None` if all rollouts have ended.
 async fn next_phases(
     webs: &[Web],
-    killed: &BTreeSet<String>,
-) -> anyhow::Result<Option<BTreeSet<String>>> {
+    killed: &BTreeSet<RolloutPhase>,
+) -> anyhow::Result<Option<BTreeSet<RolloutPhase>>> {
     wait::until("a phase in which no leader was killed, or the end", PHASE_TIME_MAX, async || {
         let rollouts = try_join_all(webs.iter().map(Web::rollout)).await?;
         let running = rollouts.into_iter().filter(|rollout| rollout.ended_unix_ms == 0);
-        let phases: BTreeSet<String> = running.map(|rollout| rollout.phase).collect();
+        let phases: BTreeSet<RolloutPhase> = running.map(|rollout| rollout.phase()).collect();
         if phases.is_empty() {
             return Ok(None);
         }
@@ -90,10 +90,13 @@ async fn next_phases(
 /// The message contains the rollout or the failed requests.
 pub async fn ended_well(webs: &[Web], load: &Load, asked: &Node) -> anyhow::Result<()> {
     for web in webs {
-        let (outcome, revision) =
-            if web.name == BAD { ("rolled-back", 1) } else { ("completed", 2) };
+        let (outcome, revision) = if web.name == BAD {
+            (RolloutOutcome::RolledBack, 1)
+        } else {
+            (RolloutOutcome::Completed, 2)
+        };
         let ended = web.end().await?;
-        ensure!(ended.outcome == outcome, "{ended:#?}");
+        ensure!(ended.outcome() == outcome, "{ended:#?}");
         // The agent on the node of the last killed leader may still be reconnecting.
         let what = format!("{} runs revision {revision} only", web.name);
         wait::until(&what, SETTLE_TIME_MAX, async || web.runs_only(revision).await).await?;

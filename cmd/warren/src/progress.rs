@@ -13,7 +13,7 @@ use warren_core::closed_ports::FIREWALLED;
 use warren_core::safe_text;
 use warren_core::units::counted;
 use warren_view::format::image;
-use warren_wire::v1;
+use warren_wire::v1::{self, DesiredState, ServiceStatus, TaskPhase};
 
 /// How long a node may take to report that its firewall has changed.
 const FIREWALL_WAIT_SECONDS: u32 = 10;
@@ -196,7 +196,7 @@ async fn until_reached(
 fn reached(name: &str, snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
     match &snapshot.service {
         None => format!("{name} is deleted"),
-        Some(service) if service.status == "completed" => {
+        Some(service) if service.status() == ServiceStatus::Completed => {
             format!("{name} has completed: {} succeeded", counted(service.desired, "task"))
         }
         Some(service) if is_job(service) => {
@@ -240,11 +240,12 @@ async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening
     let Some(fault) = fault(service) else { return Ok(()) };
     let mut message = format!("{opening} {fault}");
 
-    if service.status == "failed"
+    if service.status() == ServiceStatus::Failed
         && let Ok(details) = client.service(name).await
     {
-        let is_cause =
-            |task: &&v1::Task| task.phase == "failed" && task.revision == service.revision;
+        let is_cause = |task: &&v1::Task| {
+            task.phase() == TaskPhase::Failed && task.revision == service.revision
+        };
         if let Some(task) = details.tasks.iter().find(is_cause) {
             message += &format!(": {}", task.detail);
         }
@@ -273,16 +274,16 @@ async fn await_recovery(
 
 /// Tasks that crashed until their database was up may stay ready this time.
 fn may_recover(service: &v1::Service) -> bool {
-    service.status == "crash-looping" && service.ready() >= service.desired
+    service.status() == ServiceStatus::CrashLooping && service.ready() >= service.desired
 }
 
 /// Why a service doesn't work, as the rest of a sentence that begins with its name.
 fn fault(service: &v1::Service) -> Option<String> {
     const NODES_SHOWN: usize = 3;
 
-    match service.status.as_str() {
-        "crash-looping" => Some("keeps crashing".to_owned()),
-        "failed" => Some("has failed".to_owned()),
+    match service.status() {
+        ServiceStatus::CrashLooping => Some("keeps crashing".to_owned()),
+        ServiceStatus::Failed => Some("has failed".to_owned()),
         _ if is_firewalled(service) => {
             let shown: Vec<_> = service.closed_ports.iter().take(NODES_SHOWN).cloned().collect();
             Some(format!("can't be reached from outside:\n  {}", shown.join("\n  ")))
@@ -297,10 +298,10 @@ fn is_firewalled(service: &v1::Service) -> bool {
 
 /// What to do about a [`fault`].
 fn fault_hint(name: &str, service: &v1::Service) -> String {
-    match service.status.as_str() {
+    match service.status() {
         _ if is_unprepared(service) => retry_steps(name),
-        "crash-looping" => format!("see `warren service logs {name}`"),
-        "failed" => format!(
+        ServiceStatus::CrashLooping => format!("see `warren service logs {name}`"),
+        ServiceStatus::Failed => format!(
             "`warren service logs {name}` shows why; `warren service restart {name}` runs it again"
         ),
         _ if is_firewalled(service) => {
@@ -336,7 +337,7 @@ pub fn all_faults(checks: Vec<Result>) -> Result {
 /// Whether a new service has failed in its `pre_start` steps.
 pub fn is_unprepared(service: &v1::Service) -> bool {
     let has_steps = service.spec.as_ref().is_some_and(|spec| !spec.pre_start.is_empty());
-    has_steps && service.status == "failed" && service.stable_revision == 0
+    has_steps && service.status() == ServiceStatus::Failed && service.stable_revision == 0
 }
 
 /// The hint for a failed `pre_start` step.
@@ -346,14 +347,16 @@ pub fn retry_steps(name: &str) -> String {
 
 /// The hint for failing tasks. It names the logs if any task has run.
 fn stuck_hint(name: &str, snapshot: &v1::WatchServiceResponse) -> String {
-    if let Some(service) = snapshot.service.as_ref().filter(|service| service.status == "failed") {
+    if let Some(service) = &snapshot.service
+        && service.status() == ServiceStatus::Failed
+    {
         return fault_hint(name, service);
     }
 
-    let rejected = |task: &v1::Task| task.phase == "rejected";
+    let rejected = |task: &v1::Task| task.phase() == TaskPhase::Rejected;
     let mut others = snapshot.tasks.iter().filter(|task| !rejected(task));
     if snapshot.tasks.iter().any(rejected)
-        && others.all(|task| task.phase != "running" && !has_ended(task))
+        && others.all(|task| task.phase() != TaskPhase::Running && !task.has_ended())
     {
         return format!(
             "no task could start; Warren keeps trying, and `warren why {name}` shows when"
@@ -377,21 +380,24 @@ fn goal_status(snapshot: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
         return GoalStatus::InProgress;
     }
 
-    let restarted = || snapshot.tasks.iter().filter(|task| task.restarts() > 1 && !has_ended(task));
+    let restarted =
+        || snapshot.tasks.iter().filter(|task| task.restarts() > 1 && !task.has_ended());
     let is_up_again = restarted().next().is_some() && restarted().all(v1::Task::ready);
-    match service.status.as_str() {
-        "completed" => GoalStatus::Reached,
-        "stopped" => GoalStatus::Stuck("its app was stopped".into()),
+    match service.status() {
+        ServiceStatus::Completed => GoalStatus::Reached,
+        ServiceStatus::Stopped => GoalStatus::Stuck("its app was stopped".into()),
         _ if is_job(service) => GoalStatus::Reached,
-        "failed" => GoalStatus::Stuck(format!(
+        ServiceStatus::Failed => GoalStatus::Stuck(format!(
             "it failed and will not restart: {}",
             failure_reason(snapshot)
         )),
-        "crash-looping" if is_up_again || may_recover(service) => GoalStatus::InProgress,
-        "crash-looping" => {
+        ServiceStatus::CrashLooping if is_up_again || may_recover(service) => {
+            GoalStatus::InProgress
+        }
+        ServiceStatus::CrashLooping => {
             GoalStatus::Stuck(format!("its tasks keep failing: {}", failure_reason(snapshot)))
         }
-        "deleting" => GoalStatus::Stuck("it is being deleted".into()),
+        ServiceStatus::Deleting => GoalStatus::Stuck("it is being deleted".into()),
         _ if is_one_off(service) => GoalStatus::InProgress,
         _ if has_converged(service, &snapshot.tasks, goal) => GoalStatus::Reached,
         _ => GoalStatus::InProgress,
@@ -400,7 +406,8 @@ fn goal_status(snapshot: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
 
 /// Whether the service is a job that isn't being deleted.
 pub fn is_job(service: &v1::Service) -> bool {
-    service.status != "deleting" && service.spec.as_ref().is_some_and(|spec| spec.mode == "job")
+    service.status() != ServiceStatus::Deleting
+        && service.spec.as_ref().is_some_and(|spec| spec.mode == "job")
 }
 
 /// Whether the service has tasks that run a command to completion, like a migration.
@@ -419,12 +426,12 @@ fn has_converged(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> bool 
         Goal::Settled { .. } => {
             let is_proven = service.stable_revision == service.revision;
             let is_alone =
-                tasks.iter().all(|task| has_ended(task) || fills_slot(service, task, goal));
-            service.status == "running" && is_proven && is_alone
+                tasks.iter().all(|task| task.has_ended() || fills_slot(service, task, goal));
+            service.status() == ServiceStatus::Running && is_proven && is_alone
         }
         Goal::Serving { .. } => {
             let is_global = service.spec.as_ref().is_some_and(|spec| spec.mode == "global");
-            let is_surplus = |task: &v1::Task| !has_ended(task) && task.slot > service.desired;
+            let is_surplus = |task: &v1::Task| !task.has_ended() && task.slot > service.desired;
             is_global || !tasks.iter().any(is_surplus)
         }
         Goal::Gone => false,
@@ -440,20 +447,16 @@ fn filled_slots(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> u32 {
 
 /// Whether a task fills its slot: it serves, or has done its work.
 fn fills_slot(service: &v1::Service, task: &v1::Task, goal: Goal) -> bool {
-    let serves = task.ready() && task.desired == "run";
+    let serves = task.ready() && task.desired() == DesiredState::Run;
     let accepts_any_version = matches!(goal, Goal::Serving { .. });
-    (serves || task.phase == "completed")
+    (serves || task.phase() == TaskPhase::Completed)
         && (accepts_any_version || task.revision == service.revision)
-}
-
-/// Whether a task has exited.
-pub fn has_ended(task: &v1::Task) -> bool {
-    !matches!(task.phase.as_str(), "new" | "assigned" | "preparing" | "starting" | "running")
 }
 
 /// The newest reason why a task failed.
 fn failure_reason(snapshot: &v1::WatchServiceResponse) -> String {
-    let has_failed = |task: &&v1::Task| matches!(task.phase.as_str(), "failed" | "rejected");
+    let has_failed =
+        |task: &&v1::Task| matches!(task.phase(), TaskPhase::Failed | TaskPhase::Rejected);
     let has_detail = |task: &&v1::Task| !task.detail.is_empty();
     let newest = |task: &&v1::Task| std::cmp::Reverse(task.phase_age_ms);
     let tasks = || snapshot.tasks.iter().filter(has_detail);
@@ -469,8 +472,8 @@ fn failure_reason(snapshot: &v1::WatchServiceResponse) -> String {
 fn summary(snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
     match &snapshot.service {
         None => "the cluster has not responded yet".into(),
-        Some(service) if goal == Goal::Gone || service.status == "deleting" => {
-            let live = snapshot.tasks.iter().filter(|task| !has_ended(task)).count();
+        Some(service) if goal == Goal::Gone || service.status() == ServiceStatus::Deleting => {
+            let live = snapshot.tasks.iter().filter(|task| !task.has_ended()).count();
             let live = u32::try_from(live).unwrap_or(u32::MAX);
             format!("{} to stop", counted(live, "task"))
         }
@@ -582,7 +585,7 @@ fn lines(
 
     let mut task_lines = Vec::new();
     for task in &snapshot.tasks {
-        let is_pending = !has_ended(task) && !fills_slot(service, task, goal);
+        let is_pending = !task.has_ended() && !fills_slot(service, task, goal);
         if is_pending && !is_hidden(task) && !is_explained(task, &snapshot.waits) {
             task_lines.push(task_line(name, task));
         }
@@ -612,7 +615,7 @@ fn lines(
 
 /// Whether a task is starting or stopping without any sign of trouble.
 fn is_routine(task: &v1::Task) -> bool {
-    !has_ended(task) && !task.node.is_empty() && !task.restarting && task.detail.is_empty()
+    !task.has_ended() && !task.node.is_empty() && !task.restarting && task.detail.is_empty()
 }
 
 /// Whether one of the cluster's `waits` says more about a task than its own state does.
@@ -622,11 +625,11 @@ fn is_explained(task: &v1::Task, waits: &[v1::Wait]) -> bool {
 }
 
 fn task_line(service: &str, task: &v1::Task) -> String {
-    let state = match (task.phase.as_str(), task.desired.as_str()) {
-        (_, "run") if task.restarting => "waiting to restart",
-        ("running", "run") => "running, not ready yet",
-        ("running", _) => "stopping",
-        (phase, _) => phase,
+    let state = match (task.phase(), task.desired()) {
+        (_, DesiredState::Run) if task.restarting => "waiting to restart".to_owned(),
+        (TaskPhase::Running, DesiredState::Run) => "running, not ready yet".to_owned(),
+        (TaskPhase::Running, _) => "stopping".to_owned(),
+        (phase, _) => phase.to_string(),
     };
     let separator = if task.detail.is_empty() { "" } else { ": " };
     format!("{service}.{} on {}: {state}{separator}{}", task.slot, task.node, task.detail)
@@ -635,21 +638,24 @@ fn task_line(service: &str, task: &v1::Task) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_wire::v1::TaskPhase::{
+        Assigned, Completed, Failed, Rejected, Running, Starting, Stopped,
+    };
 
-    fn task(slot: u32, revision: u32, phase: &str, ready: bool) -> v1::Task {
+    fn task(slot: u32, revision: u32, phase: TaskPhase, ready: bool) -> v1::Task {
         v1::Task {
             service: "web".into(),
             slot,
             revision,
             phase: phase.into(),
-            desired: "run".into(),
+            desired: DesiredState::Run.into(),
             ready: Some(ready),
             node: "host".into(),
             ..v1::Task::default()
         }
     }
 
-    fn seen(status: &str, tasks: Vec<v1::Task>) -> v1::WatchServiceResponse {
+    fn seen(status: ServiceStatus, tasks: Vec<v1::Task>) -> v1::WatchServiceResponse {
         let service = v1::Service {
             generation: 2,
             revision: 2,
@@ -681,16 +687,28 @@ mod tests {
 
     #[test]
     fn service_settles_when_only_new_tasks_remain_and_all_serve() {
-        let both = vec![task(1, 2, "running", true), task(2, 2, "running", true)];
-        assert_eq!(goal_status(&seen("running", both.clone()), GOAL), GoalStatus::Reached);
+        let both = vec![task(1, 2, Running, true), task(2, 2, Running, true)];
+        assert_eq!(
+            goal_status(&seen(ServiceStatus::Running, both.clone()), GOAL),
+            GoalStatus::Reached
+        );
         let later = Goal::Settled { generation: 3 };
-        assert_eq!(goal_status(&seen("running", both.clone()), later), GoalStatus::InProgress);
+        assert_eq!(
+            goal_status(&seen(ServiceStatus::Running, both.clone()), later),
+            GoalStatus::InProgress
+        );
         let mut old_still_lives = both.clone();
-        old_still_lives.push(task(1, 1, "running", false));
-        assert_eq!(goal_status(&seen("running", old_still_lives), GOAL), GoalStatus::InProgress);
+        old_still_lives.push(task(1, 1, Running, false));
+        assert_eq!(
+            goal_status(&seen(ServiceStatus::Running, old_still_lives), GOAL),
+            GoalStatus::InProgress
+        );
         let mut old_has_ended = both;
-        old_has_ended.push(task(1, 1, "stopped", false));
-        assert_eq!(goal_status(&seen("running", old_has_ended), GOAL), GoalStatus::Reached);
+        old_has_ended.push(task(1, 1, Stopped, false));
+        assert_eq!(
+            goal_status(&seen(ServiceStatus::Running, old_has_ended), GOAL),
+            GoalStatus::Reached
+        );
     }
 
     #[test]
@@ -698,43 +716,44 @@ mod tests {
         let goal = Goal::Serving { generation: 2 };
         // The update to v2 waits for the end of a freeze.
         let waits = |tasks| {
-            let mut seen = seen("updating", tasks);
+            let mut seen = seen(ServiceStatus::Updating, tasks);
             seen.service.as_mut().unwrap().stable_revision = 1;
             seen
         };
-        let one = waits(vec![task(1, 1, "running", true), task(2, 1, "starting", false)]);
+        let one = waits(vec![task(1, 1, Running, true), task(2, 1, Starting, false)]);
         assert_eq!(goal_status(&one, goal), GoalStatus::InProgress);
         assert_eq!(summary(&one, goal), "1 of 2 tasks ready");
-        let both = vec![task(1, 1, "running", true), task(2, 1, "running", true)];
+        let both = vec![task(1, 1, Running, true), task(2, 1, Running, true)];
         assert_eq!(goal_status(&waits(both.clone()), goal), GoalStatus::Reached);
         let mut too_many = both.clone();
-        too_many.push(task(3, 1, "running", false));
+        too_many.push(task(3, 1, Running, false));
         assert_eq!(goal_status(&waits(too_many), goal), GoalStatus::InProgress, "scaled in");
         let mut canary = both;
-        canary.push(task(1, 2, "starting", false));
+        canary.push(task(1, 2, Starting, false));
         assert_eq!(goal_status(&waits(canary), goal), GoalStatus::Reached);
     }
 
     #[test]
     fn one_off_task_exit_ends_the_wait_with_its_result() {
-        let mut done = seen("completed", vec![task(1, 2, "completed", false)]);
+        let mut done = seen(ServiceStatus::Completed, vec![task(1, 2, Completed, false)]);
         done.service.as_mut().unwrap().desired = 1;
         assert_eq!(goal_status(&done, GOAL), GoalStatus::Reached);
         assert_eq!(reached("job", &done, GOAL), "job has completed: 1 task succeeded");
-        let mut failed = task(1, 2, "failed", false);
+        let mut failed = task(1, 2, Failed, false);
         failed.detail = "exit code 3".into();
-        let GoalStatus::Stuck(why) = goal_status(&seen("failed", vec![failed]), GOAL) else {
+        let GoalStatus::Stuck(why) = goal_status(&seen(ServiceStatus::Failed, vec![failed]), GOAL)
+        else {
             panic!("a failure is no success");
         };
         assert!(why.contains("exit code 3"), "{why}");
         // One of two is done, and the other one is meant to stay.
-        let mixed = vec![task(1, 2, "completed", false), task(2, 2, "running", true)];
-        assert_eq!(goal_status(&seen("running", mixed), GOAL), GoalStatus::Reached);
+        let mixed = vec![task(1, 2, Completed, false), task(2, 2, Running, true)];
+        assert_eq!(goal_status(&seen(ServiceStatus::Running, mixed), GOAL), GoalStatus::Reached);
     }
 
     #[test]
     fn service_without_tasks_is_not_reported_as_up() {
-        let mut none = seen("running", Vec::new());
+        let mut none = seen(ServiceStatus::Running, Vec::new());
         none.service.as_mut().unwrap().desired = 0;
         assert_eq!(goal_status(&none, GOAL), GoalStatus::Reached);
         assert_eq!(reached("web", &none, GOAL), "web has no tasks");
@@ -742,8 +761,8 @@ mod tests {
 
     #[test]
     fn ready_tasks_have_to_stay_ready_until_their_version_is_accepted() {
-        let both = vec![task(1, 2, "running", true), task(2, 2, "running", true)];
-        let mut young = seen("running", both);
+        let both = vec![task(1, 2, Running, true), task(2, 2, Running, true)];
+        let mut young = seen(ServiceStatus::Running, both);
         young.service.as_mut().unwrap().stable_revision = 0;
         assert_eq!(goal_status(&young, GOAL), GoalStatus::InProgress);
         let health = Some(v1::HealthCheck::default());
@@ -760,9 +779,11 @@ mod tests {
 
     #[test]
     fn crash_loop_reports_the_task_failure_reason() {
-        let mut failed = task(1, 2, "failed", false);
+        let mut failed = task(1, 2, Failed, false);
         failed.detail = "exited with 1".into();
-        let GoalStatus::Stuck(why) = goal_status(&seen("crash-looping", vec![failed]), GOAL) else {
+        let GoalStatus::Stuck(why) =
+            goal_status(&seen(ServiceStatus::CrashLooping, vec![failed]), GOAL)
+        else {
             panic!("not stuck");
         };
         assert!(why.contains("web.1: exited with 1"), "{why}");
@@ -771,8 +792,8 @@ mod tests {
     #[test]
     fn task_that_is_up_again_gets_a_chance_to_recover() {
         let status = |ready| {
-            let task = v1::Task { restarts: Some(2), ..task(1, 2, "running", ready) };
-            goal_status(&seen("crash-looping", vec![task]), GOAL)
+            let task = v1::Task { restarts: Some(2), ..task(1, 2, Running, ready) };
+            goal_status(&seen(ServiceStatus::CrashLooping, vec![task]), GOAL)
         };
         assert_eq!(status(true), GoalStatus::InProgress);
         assert!(matches!(status(false), GoalStatus::Stuck(_)));
@@ -780,12 +801,12 @@ mod tests {
 
     #[test]
     fn logs_hint_appears_only_if_a_task_has_run() {
-        let hint = |phases: &[&str]| {
-            let tasks = phases.iter().map(|phase| task(1, 2, phase, false)).collect();
-            stuck_hint("web", &seen("crash-looping", tasks))
+        let hint = |phases: &[TaskPhase]| {
+            let tasks = phases.iter().map(|phase| task(1, 2, *phase, false)).collect();
+            stuck_hint("web", &seen(ServiceStatus::CrashLooping, tasks))
         };
-        assert!(hint(&["rejected", "assigned"]).contains("warren why web"));
-        for ran in [&["running"][..], &["failed", "rejected"], &["running", "rejected"]] {
+        assert!(hint(&[Rejected, Assigned]).contains("warren why web"));
+        for ran in [&[Running][..], &[Failed, Rejected], &[Running, Rejected]] {
             assert!(hint(ran).contains("warren service logs web"), "{ran:?}");
         }
     }
@@ -799,8 +820,10 @@ mod tests {
 
     #[test]
     fn pending_tasks_are_listed_with_their_state() {
-        let mut seen =
-            seen("pending", vec![task(1, 2, "running", true), task(2, 2, "starting", false)]);
+        let mut seen = seen(
+            ServiceStatus::Pending,
+            vec![task(1, 2, Running, true), task(2, 2, Starting, false)],
+        );
         seen.waits.push(v1::Wait {
             subject: "web.3".into(),
             reason: "0/1 nodes: 1 insufficient memory".into(),

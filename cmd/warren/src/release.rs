@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use warren_core::rollout::Pause;
 use warren_view::format::images;
-use warren_wire::v1;
+use warren_wire::v1::{
+    self, NodeStatus, ReleaseStatus, RolloutPhase, ServiceStatus, StepProgress, TaskPhase,
+};
 
 /// How often a release that hasn't changed is shown again, with the progress of its rollouts.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -85,7 +87,7 @@ fn no_longer_kept(number: u32) -> Error {
 
 /// Whether a release has ended, or only continues once somebody raises its `advance`.
 fn is_settled(release: &v1::Release) -> bool {
-    release.ended_unix_ms != 0 || release.status == "waiting"
+    release.ended_unix_ms != 0 || release.status() == ReleaseStatus::Waiting
 }
 
 /// Prints the changes of a release.
@@ -221,8 +223,8 @@ impl<'a> ReleaseWatcher<'a> {
                 print_last_lines(self.client, step).await;
             }
 
-            let has_progressed = previous.is_none_or(|old| old.progress != step.progress);
-            let has_live_line = self.live.is_some() && step.progress == "updating";
+            let has_progressed = previous.is_none_or(|old| old.progress() != step.progress());
+            let has_live_line = self.live.is_some() && step.progress() == StepProgress::Updating;
             if has_progressed
                 && !has_live_line
                 && let Some(line) = describe_step(self.client, step).await
@@ -283,7 +285,7 @@ async fn poll_rollouts(
     log: &mut MigrationLog,
 ) -> Result<Vec<ServiceStage>> {
     let mut stages = Vec::new();
-    for step in release.steps.iter().filter(|step| step.progress == "updating") {
+    for step in release.steps.iter().filter(|step| step.progress() == StepProgress::Updating) {
         let Ok(rollout) = rollout::one(client, &step.service).await else { continue };
         if release.failure.is_empty()
             && let Some(error) = migration::held(client, &rollout).await
@@ -308,7 +310,10 @@ async fn poll_rollouts(
         if let Some(text) = rollout::smoke_problem(&rollout) {
             stages.push(ServiceStage { service: step.service.clone(), text });
         }
-        let is_trial = matches!(rollout.phase.as_str(), "holding" | "gating" | "monitoring");
+        let is_trial = matches!(
+            rollout.phase(),
+            RolloutPhase::Holding | RolloutPhase::Gating | RolloutPhase::Monitoring
+        );
         if is_trial && let Some(text) = rollout::stage(&rollout) {
             stages.push(ServiceStage { service: rollout.service, text });
         }
@@ -325,17 +330,19 @@ async fn in_progress(
 ) -> Vec<String> {
     let mut lines = Vec::new();
     for step in &release.steps {
-        let rollout = match step.progress.as_str() {
-            "unchanged" | "done" if step.detail.is_empty() => continue,
-            "reverted" | "kept" => continue,
-            "updating" | "reverting" => rollout::one(client, &step.service).await.ok(),
+        let rollout = match step.progress() {
+            StepProgress::Unchanged | StepProgress::Done if step.detail.is_empty() => continue,
+            StepProgress::Reverted | StepProgress::Kept => continue,
+            StepProgress::Updating | StepProgress::Reverting => {
+                rollout::one(client, &step.service).await.ok()
+            }
             _ => None,
         };
-        let rollout = rollout.filter(|rollout| rollout.outcome.is_empty());
+        let rollout = rollout.filter(|rollout| !rollout.has_ended());
 
         let text = match &rollout {
             Some(rollout) => rollout::status(rollout),
-            None if step.detail.is_empty() => step.progress.clone(),
+            None if step.detail.is_empty() => step.progress().to_string(),
             None => step.detail.clone(),
         };
         lines.push(format!("  {:width$}  {text}", short_name(app, &step.service)));
@@ -353,20 +360,22 @@ async fn in_progress(
 async fn describe_step(client: &Client, step: &v1::ReleaseStep) -> Option<StepLine> {
     let image_change = images(&step.old_image, &step.image);
 
-    Some(match step.progress.as_str() {
-        "stopped" => StepLine::new('→', "stopped until its migration has run"),
-        "updating" if step.rollout_id.is_empty() => return None,
-        "updating" => StepLine::new('→', image_change),
-        "done" if step.run != 0 => StepLine::new('✓', run_result(client, step).await),
-        "done" => match update_result(client, step).await {
+    Some(match step.progress() {
+        StepProgress::Stopped => StepLine::new('→', "stopped until its migration has run"),
+        StepProgress::Updating if step.rollout_id.is_empty() => return None,
+        StepProgress::Updating => StepLine::new('→', image_change),
+        StepProgress::Done if step.run != 0 => StepLine::new('✓', run_result(client, step).await),
+        StepProgress::Done => match update_result(client, step).await {
             Some(StepLine { sign, text }) => {
                 StepLine::new(sign, format!("{image_change}   {text}"))
             }
             None => StepLine::new('✓', image_change),
         },
-        "reverted" if step.old_image.is_empty() && step.run == 0 => StepLine::new('↩', "removed"),
-        "reverted" if step.run == 0 => StepLine::new('↩', "rolled back"),
-        "kept" => StepLine::new('!', format!("keeps {}: {}", step.image, step.detail)),
+        StepProgress::Reverted if step.old_image.is_empty() && step.run == 0 => {
+            StepLine::new('↩', "removed")
+        }
+        StepProgress::Reverted if step.run == 0 => StepLine::new('↩', "rolled back"),
+        StepProgress::Kept => StepLine::new('!', format!("keeps {}: {}", step.image, step.detail)),
         _ => return None,
     })
 }
@@ -385,9 +394,11 @@ async fn update_result(client: &Client, step: &v1::ReleaseStep) -> Option<StepLi
     if service.spec.as_ref()?.mode == "job" {
         return None;
     }
-    match service.status.as_str() {
-        "completed" => return Some(StepLine::new('✓', "exited with 0")),
-        "failed" | "crash-looping" => return Some(StepLine::new('!', service.status)),
+    match service.status() {
+        ServiceStatus::Completed => return Some(StepLine::new('✓', "exited with 0")),
+        ServiceStatus::Failed | ServiceStatus::CrashLooping => {
+            return Some(StepLine::new('!', service.status().to_string()));
+        }
         _ => {}
     }
 
@@ -433,7 +444,8 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
     }
 
     // Prefer a task that has failed, then one that has restarted, then one that isn't a run.
-    let rank = |task: &v1::Task| (task.phase != "failed", task.restarts() == 0, task.slot == 0);
+    let rank =
+        |task: &v1::Task| (task.phase() != TaskPhase::Failed, task.restarts() == 0, task.slot == 0);
     let Some(task) = tasks.into_iter().min_by_key(rank) else { return };
 
     let message =
@@ -469,7 +481,7 @@ async fn conclude(
         probation::check_passed(release, &rollouts)?;
     }
 
-    if release.status == "succeeded" {
+    if release.status() == ReleaseStatus::Succeeded {
         warn_of_nodes(client).await;
 
         let mut checks = Vec::new();
@@ -496,7 +508,7 @@ pub(crate) async fn warn_of_nodes(client: &Client) {
     let nodes = listed.map(|response| response.into_inner().nodes).unwrap_or_default();
 
     let mut warnings = Vec::new();
-    for node in nodes.iter().filter(|node| node.status == "up") {
+    for node in nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
         // Closed ports are reported with their services.
         for problem in node.problems.iter().filter(|problem| !problem.starts_with("port ")) {
             warnings.push(format!("warning: {}: {problem}", node.hostname));
@@ -544,20 +556,20 @@ fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Resu
     };
     let rollback = |outcome: &str| failure(Exit::RolledBack, outcome).hint(migration_hint(release));
 
-    match release.status.as_str() {
-        "succeeded" => {
+    match release.status() {
+        ReleaseStatus::Succeeded => {
             print_success(app, release, probation);
             Ok(())
         }
-        "waiting" => {
+        ReleaseStatus::Waiting => {
             output::say(format_args!(
                 "Release {number} of {name} has reached its `advance`; raise that to continue"
             ));
             Ok(())
         }
-        "rolled-back" => Err(rollback("was rolled back")),
-        "partly-rolled-back" => Err(rollback("was partly rolled back")),
-        "failed" => {
+        ReleaseStatus::RolledBack => Err(rollback("was rolled back")),
+        ReleaseStatus::PartlyRolledBack => Err(rollback("was partly rolled back")),
+        ReleaseStatus::Failed => {
             let hint = format!(
                 "nothing was rolled back: look at `warren app ps {name}` and `warren app logs {name}`, then deploy again"
             );
@@ -571,8 +583,8 @@ fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Resu
 }
 
 fn print_success(app: &v1::App, release: &v1::Release, probation: &str) {
-    let is_unchanged =
-        release.removed.is_empty() && release.steps.iter().all(|step| step.progress == "unchanged");
+    let is_unchanged = release.removed.is_empty()
+        && release.steps.iter().all(|step| step.progress() == StepProgress::Unchanged);
     if is_unchanged && release.restores.is_some() {
         let name = &app.name;
         output::say(format_args!(

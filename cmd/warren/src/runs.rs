@@ -8,7 +8,7 @@ use crate::task_output::write_line;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use warren_wire::v1;
+use warren_wire::v1::{self, RunStatus};
 
 /// How often a run is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -65,15 +65,15 @@ pub fn detach(run: &v1::Run) -> Result {
 
 /// Says how a run ended.
 pub fn ending(run: &v1::Run) -> String {
-    format!("run {} of {} {}: {}", run.number, run.service, run.status, run.detail)
+    format!("run {} of {} {}: {}", run.number, run.service, run.status(), run.detail)
 }
 
 /// The result of a command that waited for a run: the run's own exit code if it exited by itself.
 pub fn result(run: &v1::Run) -> Result {
     let error = || Error::new(Exit::Failed, ending(run));
-    match (run.status.as_str(), run.exit_code) {
-        ("succeeded", _) => Ok(()),
-        ("failed", Some(code @ 1..)) => {
+    match (run.status(), run.exit_code) {
+        (RunStatus::Succeeded, _) => Ok(()),
+        (RunStatus::Failed, Some(code @ 1..)) => {
             exec::ended(code).map_err(|code| Error { exit: code.exit, ..error() })
         }
         _ => Err(error()),
@@ -137,7 +137,7 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
     let mut newest_ns = 0_u64;
     let mut was_followed = false;
     loop {
-        run = until(client, run, |run| run.status == "running" && !was_followed).await?;
+        run = until(client, run, |run| run.status() == RunStatus::Running && !was_followed).await?;
         if has_ended(&run) && run.exit_code.is_none() {
             return Ok(run);
         }
@@ -184,7 +184,7 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
                 return Ok(run);
             }
             // Unknown until the next poll.
-            Err(_) => run.status.clear(),
+            Err(_) => run.set_status(RunStatus::Unspecified),
         }
     }
 }

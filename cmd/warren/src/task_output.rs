@@ -6,7 +6,7 @@ use crate::output;
 use std::borrow::Cow;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
-use warren_wire::v1;
+use warren_wire::v1::{self, DesiredState, TaskPhase};
 
 /// How many lines are shown from the end of each task's output.
 const LINES_MAX: u32 = 200;
@@ -23,7 +23,7 @@ pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
     let current = snapshot
         .tasks
         .iter()
-        .filter(|task| Some(task.revision) == revision && task.desired == "run");
+        .filter(|task| Some(task.revision) == revision && task.desired() == DesiredState::Run);
 
     let print = async {
         for task in current.take(TASKS_MAX) {
@@ -56,7 +56,7 @@ pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
     let Ok(listed) = client.tasks().list_tasks(request(message)).await else { return };
 
     let is_killed = |task: &&v1::Task| {
-        task.phase == "stopped"
+        task.phase() == TaskPhase::Stopped
             && task.detail.starts_with("killed: ")
             && Duration::from_millis(task.phase_age_ms) <= started_at.elapsed()
     };

@@ -3,7 +3,7 @@
 use crate::format::{counted, way};
 use crate::summary::{RolloutState, Summary};
 use std::collections::BTreeSet;
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeStatus, RunStatus, ServiceStatus};
 
 /// The cluster data that the list is derived from.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ impl ClusterData {
     fn failing(&self) -> Vec<AttentionItem> {
         let mut items = Vec::new();
         let mut seen = BTreeSet::new();
-        for node in self.nodes.iter().filter(|node| node.status == "up") {
+        for node in self.nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
             for (name, text) in node.problems.iter().filter_map(|problem| service_problem(problem))
             {
                 if seen.insert(name) {
@@ -113,10 +113,12 @@ fn of_service(service: &v1::Service) -> Option<AttentionItem> {
     if service.active_rollout().is_some() {
         return None;
     }
-    let problem = match service.status.as_str() {
-        "crash-looping" => "Tasks keep crashing",
-        "failed" => "Tasks have failed",
-        "pending" if service.ready() < service.desired => "Tasks are missing or not ready",
+    let problem = match service.status() {
+        ServiceStatus::CrashLooping => "Tasks keep crashing",
+        ServiceStatus::Failed => "Tasks have failed",
+        ServiceStatus::Pending if service.ready() < service.desired => {
+            "Tasks are missing or not ready"
+        }
         _ => return None,
     };
 
@@ -141,10 +143,15 @@ fn of_alert(service: &v1::Service) -> Option<AttentionItem> {
 
 /// Flags a job whose last run didn't succeed.
 fn of_job(job: &v1::Job) -> Option<AttentionItem> {
-    let is_bad =
-        |run: &&v1::Run| ["failed", "timed-out", "lost", "missed"].contains(&run.status.as_str());
-    let v1::Run { number, status, detail, .. } = job.last.as_ref().filter(is_bad)?;
-    let text = format!("Run {number} {status}: {detail}");
+    let run = job.last.as_ref()?;
+    let status = run.status();
+    if !matches!(
+        status,
+        RunStatus::Failed | RunStatus::TimedOut | RunStatus::Lost | RunStatus::Missed
+    ) {
+        return None;
+    }
+    let text = format!("Run {} {status}: {}", run.number, run.detail);
     Some(AttentionItem { subject: job.name.clone(), about: About::Job(job.name.clone()), text })
 }
 
@@ -154,15 +161,17 @@ fn service_problem(problem: &str) -> Option<(&str, &str)> {
 }
 
 fn of_node(node: &v1::Node) -> Option<AttentionItem> {
-    let text = match node.status.as_str() {
+    let text = match node.status() {
         // For example, its disk is nearly full.
-        "up" => {
+        NodeStatus::Up => {
             let problem =
                 node.problems.iter().find(|problem| service_problem(problem).is_none())?;
             format!("The node is up, but {problem}.")
         }
-        "down" => "The node is down. Warren has moved its tasks if they fit elsewhere.".to_owned(),
-        _ => match node.problems.first() {
+        NodeStatus::Down => {
+            "The node is down. Warren has moved its tasks if they fit elsewhere.".to_owned()
+        }
+        NodeStatus::Suspect | NodeStatus::Unspecified => match node.problems.first() {
             Some(silence) => format!("The node is not responding: {silence}."),
             None => "The node is not responding.".to_owned(),
         },
@@ -187,13 +196,14 @@ fn of_certificate(certificate: &v1::HostCertificate) -> Option<AttentionItem> {
 mod tests {
     use super::*;
     use crate::tests::{canary, node, service};
+    use warren_wire::v1::ActionNeeded;
 
     #[test]
     fn items_have_reasons_and_are_sorted_by_urgency() {
         let analysis = v1::RequestAnalysis { finding: "slower".into(), ..Default::default() };
         let doubtful = v1::Rollout { analysis: Some(analysis), ..canary() };
         let paused = v1::Rollout {
-            action_needed: "resume".into(),
+            action_needed: ActionNeeded::Resume.into(),
             pauses: vec!["by ann: lunch".into()],
             ..canary()
         };
@@ -206,16 +216,16 @@ mod tests {
         let data = ClusterData {
             jobs: Vec::new(),
             services: vec![
-                service(None, "running"),
-                v1::Service { desired: 4, ready: Some(1), ..service(None, "pending") },
-                service(None, "crash-looping"),
-                service(Some(doubtful), "updating"),
-                service(Some(paused), "updating"),
+                service(None, ServiceStatus::Running),
+                v1::Service { desired: 4, ready: Some(1), ..service(None, ServiceStatus::Pending) },
+                service(None, ServiceStatus::CrashLooping),
+                service(Some(doubtful), ServiceStatus::Updating),
+                service(Some(paused), ServiceStatus::Updating),
             ],
             nodes: vec![
-                node("a", "up"),
-                node("b", "down"),
-                v1::Node { problems: disk, ..node("c", "up") },
+                node("a", NodeStatus::Up),
+                node("b", NodeStatus::Down),
+                v1::Node { problems: disk, ..node("c", NodeStatus::Up) },
             ],
             certificates: vec![certificate, v1::HostCertificate::default()],
         };
@@ -236,8 +246,12 @@ mod tests {
     #[test]
     fn a_service_whose_requests_fail_is_listed_once() {
         let problems = vec!["service web: about 100% of its requests failed".to_owned()];
-        let node =
-            v1::Node { status: "up".into(), hostname: "m1".into(), problems, ..Default::default() };
+        let node = v1::Node {
+            status: NodeStatus::Up.into(),
+            hostname: "m1".into(),
+            problems,
+            ..Default::default()
+        };
         let data = ClusterData {
             services: Vec::new(),
             nodes: vec![node; 2],

@@ -150,7 +150,7 @@ pub fn failed(rollout: &v1::Rollout) -> Option<String> {
 #[must_use]
 pub fn traffic(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> String {
     let behind = &rollout.nodes_behind;
-    let mut text = if !rollout.outcome.is_empty() {
+    let mut text = if rollout.has_ended() {
         "The weights are final.".to_owned()
     } else if behind.is_empty() {
         "All nodes use these weights.".to_owned()

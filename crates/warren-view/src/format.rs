@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use std::time::Duration;
-use warren_wire::v1;
+use warren_wire::v1::{self, DesiredState, TaskHealth, TaskPhase};
 
 /// Formats a duration: `3s`, `2m5s`, `4h10m`, `12d3h`.
 #[must_use]
@@ -145,17 +145,18 @@ pub fn step(step: &v1::RolloutStep) -> String {
 /// Formats the state of a task in one or two words.
 #[must_use]
 pub fn task_state(task: &v1::Task) -> String {
-    if task.restarting && task.desired == "run" {
+    if task.restarting && task.desired() == DesiredState::Run {
         return "restarting".to_owned();
     }
-    match (task.phase.as_str(), task.desired.as_str(), task.ready()) {
-        ("running", "run", true) => "ready".to_owned(),
-        ("running", "run", false) if task.health.is_empty() => "running".to_owned(),
-        ("running", "run", false) => format!("running, {}", task.health),
-        ("running", "drain", _) => "draining".to_owned(),
-        ("running", _, _) => "stopping".to_owned(),
-        _ if task.crashed => "failed".to_owned(),
-        (phase, _, _) => phase.to_owned(),
+    if task.phase() != TaskPhase::Running {
+        return if task.crashed { "failed".to_owned() } else { task.phase().to_string() };
+    }
+    match task.desired() {
+        DesiredState::Run if task.ready() => "ready".to_owned(),
+        DesiredState::Run if task.health() == TaskHealth::Unspecified => "running".to_owned(),
+        DesiredState::Run => format!("running, {}", task.health()),
+        DesiredState::Drain => "draining".to_owned(),
+        DesiredState::Stop | DesiredState::Unspecified => "stopping".to_owned(),
     }
 }
 
@@ -214,7 +215,8 @@ mod tests {
 
     #[test]
     fn a_task_that_waits_for_its_restart_does_not_run() {
-        let (phase, desired) = ("running".to_owned(), "run".to_owned());
+        let phase = TaskPhase::Running.into();
+        let desired = DesiredState::Run.into();
         let mut task = v1::Task { phase, desired, restarting: true, ..v1::Task::default() };
         assert_eq!(task_state(&task), "restarting");
         task.restarting = false;
@@ -223,7 +225,8 @@ mod tests {
 
     #[test]
     fn a_task_that_crashed_before_it_was_stopped_has_failed() {
-        let (phase, desired) = ("stopped".to_owned(), "stop".to_owned());
+        let phase = TaskPhase::Stopped.into();
+        let desired = DesiredState::Stop.into();
         let mut task = v1::Task { phase, desired, ..v1::Task::default() };
         assert_eq!(task_state(&task), "stopped");
         task.crashed = true;

@@ -2,7 +2,7 @@
 
 use crate::format::counted;
 use std::collections::BTreeMap;
-use warren_wire::v1;
+use warren_wire::v1::{self, DesiredState, TaskHealth, TaskPhase};
 
 /// The tasks of one slot.
 #[derive(Clone, Debug)]
@@ -51,12 +51,16 @@ pub fn is_faulty(task: &v1::Task) -> bool {
 /// Whether a task that should be running is crash-looping or failing its health checks.
 #[must_use]
 pub fn is_unhealthy(task: &v1::Task) -> bool {
-    let fails = task.restarting || task.health == "unhealthy" || task.restarts() > 0;
-    task.desired == "run" && task.phase == "running" && fails && !task.ready()
+    let fails = task.restarting || task.health() == TaskHealth::Unhealthy || task.restarts() > 0;
+    task.desired() == DesiredState::Run
+        && task.phase() == TaskPhase::Running
+        && fails
+        && !task.ready()
 }
 
 fn has_died(task: &v1::Task) -> bool {
-    task.crashed || matches!(task.phase.as_str(), "failed" | "rejected" | "lost")
+    task.crashed
+        || matches!(task.phase(), TaskPhase::Failed | TaskPhase::Rejected | TaskPhase::Lost)
 }
 
 /// Counts the slots that a page does not show.
@@ -74,22 +78,21 @@ mod tests {
     use super::*;
     use crate::tests::canary;
 
-    fn task(id: &str, slot: u32, revision: u32, phase: &str) -> v1::Task {
-        let ready = Some(phase == "running");
-        let (id, phase) = (id.to_owned(), phase.to_owned());
-        v1::Task { id, slot, revision, phase, ready, ..Default::default() }
+    fn task(id: &str, slot: u32, revision: u32, phase: TaskPhase) -> v1::Task {
+        let ready = Some(phase == TaskPhase::Running);
+        v1::Task { id: id.into(), slot, revision, phase: phase.into(), ready, ..Default::default() }
     }
 
     #[test]
     fn each_slot_has_its_old_and_its_new_task_and_problems_come_first() {
-        let crashed = v1::Task { crashed: true, ..task("t6", 3, 2, "stopped") };
+        let crashed = v1::Task { crashed: true, ..task("t6", 3, 2, TaskPhase::Stopped) };
         let tasks = [
-            task("t4", 1, 2, "running"),
-            task("t1", 1, 1, "stopped"),
-            task("t5", 2, 2, "running"),
-            task("t2", 2, 2, "failed"),
+            task("t4", 1, 2, TaskPhase::Running),
+            task("t1", 1, 1, TaskPhase::Stopped),
+            task("t5", 2, 2, TaskPhase::Running),
+            task("t2", 2, 2, TaskPhase::Failed),
             crashed,
-            task("t3", 3, 1, "running"),
+            task("t3", 3, 1, TaskPhase::Running),
         ];
         let ids = |tasks: Vec<&v1::Task>| {
             tasks.iter().map(|task| task.id.as_str()).collect::<Vec<_>>().join(" ")

@@ -2,10 +2,17 @@
 //! pages and the CLI.
 
 use crate::format::{counted, share};
-use warren_wire::{Signs, v1};
+use warren_wire::Signs;
+use warren_wire::v1::{self, ActionNeeded, MetricVerdict, RolloutOutcome, RolloutPhase};
 
 /// The phases in which tasks of the new version start. In the others, all of them should be ready.
-const STARTING: [&str; 5] = ["queued", "preparing", "updating", "scaling", "promoting"];
+const STARTING: [RolloutPhase; 5] = [
+    RolloutPhase::Queued,
+    RolloutPhase::Preparing,
+    RolloutPhase::Updating,
+    RolloutPhase::Scaling,
+    RolloutPhase::Promoting,
+];
 
 /// A rollout's state, as displayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,29 +70,40 @@ impl Summary {
     pub fn of(rollout: &v1::Rollout) -> Self {
         let to_do = to_do(rollout);
         let Health { is_suspicious, text: health } = health(rollout);
-        let state = match rollout.outcome.as_str() {
-            "completed" => RolloutState::Completed,
-            "" if !to_do.is_empty() => RolloutState::Waiting,
-            "" if is_rollback(rollout) && !is_requested_rollback(rollout) => RolloutState::Failed,
-            "" if is_suspicious => RolloutState::Suspicious,
-            "" => RolloutState::Fine,
-            _ if is_requested_rollback(rollout) => RolloutState::Returned,
-            "superseded" | "cancelled" if rollout.trigger.is_empty() => RolloutState::Dropped,
-            _ => RolloutState::Failed,
+        if rollout.has_ended() {
+            let state = final_state(rollout);
+            return Self { state, health, next: String::new(), next_in_ms: None, to_do };
+        }
+
+        let state = if !to_do.is_empty() {
+            RolloutState::Waiting
+        } else if rollout.is_aborted() && !is_requested_rollback(rollout) {
+            RolloutState::Failed
+        } else if is_suspicious {
+            RolloutState::Suspicious
+        } else {
+            RolloutState::Fine
         };
 
-        let (next, next_in_ms) = match (rollout.outcome.as_str(), to_do.is_empty()) {
-            ("", true) => next(rollout),
-            ("", false) => ("The rollout continues after that.".to_owned(), None),
-            _ => (String::new(), None),
+        let (next, next_in_ms) = if to_do.is_empty() {
+            next(rollout)
+        } else {
+            ("The rollout continues after that.".to_owned(), None)
         };
         Self { state, health, next, next_in_ms, to_do }
     }
 }
 
-/// Whether the rollout is rolling back or has rolled back.
-fn is_rollback(rollout: &v1::Rollout) -> bool {
-    rollout.phase.starts_with("roll") || !rollout.trigger.is_empty()
+/// The state of a rollout that has ended.
+fn final_state(rollout: &v1::Rollout) -> RolloutState {
+    match rollout.outcome() {
+        RolloutOutcome::Completed => RolloutState::Completed,
+        _ if is_requested_rollback(rollout) => RolloutState::Returned,
+        RolloutOutcome::Superseded | RolloutOutcome::Cancelled if rollout.trigger.is_empty() => {
+            RolloutState::Dropped
+        }
+        _ => RolloutState::Failed,
+    }
 }
 
 /// Whether a person asked for the rollback, so that it says nothing against the new version.
@@ -112,7 +130,7 @@ impl Health {
 
 fn health(rollout: &v1::Rollout) -> Health {
     let new = format!("v{}", rollout.to_revision);
-    if !rollout.outcome.is_empty() || is_rollback(rollout) {
+    if rollout.has_ended() || rollout.is_aborted() {
         return Health::neutral(ended(rollout, &new));
     }
     if let Some(probation) = &rollout.probation {
@@ -128,8 +146,10 @@ fn health(rollout: &v1::Rollout) -> Health {
     {
         return Health::suspicious(format!("{new} is worse than the version before: {finding}."));
     }
-    let breached =
-        rollout.metrics.iter().find(|metric| ["warn", "fail"].contains(&metric.last.as_str()));
+    let breached = rollout
+        .metrics
+        .iter()
+        .find(|metric| matches!(metric.last(), MetricVerdict::Warn | MetricVerdict::Fail));
     if let Some(v1::MetricStatus { name, text, .. }) = breached {
         return Health::suspicious(format!("{name} of {new} is beyond its limit: {text}."));
     }
@@ -153,7 +173,7 @@ fn health(rollout: &v1::Rollout) -> Health {
         return Health::neutral(format!("{new} has no tasks yet."));
     }
     let total = counted(live as usize, "task");
-    if ready < live && STARTING.contains(&rollout.phase.as_str()) {
+    if ready < live && STARTING.contains(&rollout.phase()) {
         return Health::neutral(format!("{new} is starting: {ready} of {total} ready."));
     }
     if ready < live {
@@ -176,11 +196,16 @@ fn ended(rollout: &v1::Rollout, new: &str) -> String {
         "" => ".".to_owned(),
         reason => format!(": {reason}."),
     };
-    match rollout.outcome.as_str() {
-        "completed" => format!("{new} has all traffic and is the stable version{reason}"),
-        "rolled-back" => format!("{new} was rolled back{reason}"),
-        "" => format!("{new} is being rolled back{reason}"),
-        "failed" => format!("The rollout of {new} failed{reason}"),
+    match rollout.outcome() {
+        RolloutOutcome::Completed => {
+            format!("{new} has all traffic and is the stable version{reason}")
+        }
+        RolloutOutcome::RolledBack => format!("{new} was rolled back{reason}"),
+        RolloutOutcome::Unspecified if rollout.has_ended() => {
+            format!("The rollout of {new} has ended{reason}")
+        }
+        RolloutOutcome::Unspecified => format!("{new} is being rolled back{reason}"),
+        RolloutOutcome::Failed => format!("The rollout of {new} failed{reason}"),
         outcome => format!("The rollout of {new} was {outcome}{reason}"),
     }
 }
@@ -192,24 +217,27 @@ fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
 
     // While a hold's timer is stopped, the cluster reports a different wait.
     let waits = &rollout.waits;
-    let is_running = waits.is_empty() || waits.iter().any(|wait| wait.starts_with(&rollout.phase));
+    let phase_name = rollout.phase().to_string();
+    let is_running = waits.is_empty() || waits.iter().any(|wait| wait.starts_with(&phase_name));
     let left = rollout.hold_ms.saturating_sub(rollout.held_ms);
     let left = (is_running && left > 0).then_some(left);
 
     let step = usize::try_from(rollout.step).unwrap_or(usize::MAX);
     let next_weight = rollout.plan.get(step).and_then(|step| step.weight_per_mille);
-    match (rollout.phase.as_str(), left) {
-        ("holding" | "monitoring", Some(_)) if !rollout.approval_wanted.is_empty() => {
+    match (rollout.phase(), left) {
+        (RolloutPhase::Holding | RolloutPhase::Monitoring, Some(_))
+            if !rollout.approval_wanted.is_empty() =>
+        {
             ("Warren asks for an approval".to_owned(), left)
         }
-        ("holding", Some(_)) => match next_weight {
+        (RolloutPhase::Holding, Some(_)) => match next_weight {
             Some(next) => (format!("v{new} gets {} of the traffic", share(next)), left),
             None if step < rollout.plan.len() => (format!("v{new} gets more tasks"), left),
             None => (format!("v{new} is accepted"), left),
         },
-        ("monitoring", Some(_)) => (format!("v{new} is accepted"), left),
-        ("probation", Some(_)) => (format!("The probation of v{new} ends"), left),
-        ("standby", Some(_)) => (format!("The tasks of v{old} stop"), left),
+        (RolloutPhase::Monitoring, Some(_)) => (format!("v{new} is accepted"), left),
+        (RolloutPhase::Probation, Some(_)) => (format!("The probation of v{new} ends"), left),
+        (RolloutPhase::Standby, Some(_)) => (format!("The tasks of v{old} stop"), left),
         _ => match rollout.waits.first() {
             Some(wait) => (format!("Now waiting: {wait}."), None),
             None => ("The next step begins in a moment.".to_owned(), None),
@@ -219,18 +247,21 @@ fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
 
 /// Says what a person has to do. Empty if nobody has to do anything.
 fn to_do(rollout: &v1::Rollout) -> String {
+    if rollout.action_needed == i32::from(ActionNeeded::Unspecified) {
+        return String::new();
+    }
+
     let wait = rollout.waits.first().map(String::as_str).unwrap_or_default();
-    match rollout.action_needed.as_str() {
-        "" => String::new(),
-        "approve" => format!("Approve or roll back: {}.", rollout.approval_wanted),
-        "resume" => {
+    match rollout.action_needed() {
+        ActionNeeded::Approve => format!("Approve or roll back: {}.", rollout.approval_wanted),
+        ActionNeeded::Resume => {
             let pauses = rollout.pauses.join("; ");
             format!("Resume or roll back: the rollout is paused {pauses}.")
         }
-        "advance" => format!("Advance or roll back: {wait}."),
-        "rollback" => format!("Decide whether to roll back: {wait}."),
-        // Newer managers may know more.
-        _ => format!("Look into it: {wait}."),
+        ActionNeeded::Advance => format!("Advance or roll back: {wait}."),
+        ActionNeeded::Rollback => format!("Decide whether to roll back: {wait}."),
+        // An action that only newer managers know reads as unspecified.
+        ActionNeeded::Repair | ActionNeeded::Unspecified => format!("Look into it: {wait}."),
     }
 }
 
@@ -268,23 +299,26 @@ mod tests {
 
     #[test]
     fn tasks_that_are_not_ready_are_normal_only_while_they_start() {
-        let of = |phase: &str, live, ready| {
+        let of = |phase: RolloutPhase, live, ready| {
             let ready = Some(ready);
             let tasks = v1::RevisionTasks { revision: 2, live, ready, ..Default::default() };
             let rollout = v1::Rollout { phase: phase.into(), tasks: vec![tasks], ..canary() };
             let Summary { state, health, .. } = Summary::of(&rollout);
             (state, health)
         };
-        assert_eq!(of("scaling", 0, 0), (RolloutState::Fine, "v2 has no tasks yet.".into()));
+        assert_eq!(
+            of(RolloutPhase::Scaling, 0, 0),
+            (RolloutState::Fine, "v2 has no tasks yet.".into())
+        );
         let starting = (RolloutState::Fine, "v2 is starting: 1 of 4 tasks ready.".into());
-        assert_eq!(of("scaling", 4, 1), starting);
+        assert_eq!(of(RolloutPhase::Scaling, 4, 1), starting);
         let unhealthy = (RolloutState::Suspicious, "v2 is not ready: 1 of 4 tasks ready.".into());
-        assert_eq!(of("holding", 4, 1), unhealthy);
+        assert_eq!(of(RolloutPhase::Holding, 4, 1), unhealthy);
     }
 
     #[test]
     fn required_action_is_spelled_out() {
-        let of = |action: &str| {
+        let of = |action: ActionNeeded| {
             let rollout = v1::Rollout {
                 action_needed: action.into(),
                 approval_wanted: "step 2 needs 1 approval by approver, and has 0".into(),
@@ -297,9 +331,12 @@ mod tests {
             summary.to_do
         };
         let approve = "Approve or roll back: step 2 needs 1 approval by approver, and has 0.";
-        assert_eq!(of("approve"), approve);
-        assert_eq!(of("resume"), "Resume or roll back: the rollout is paused by ann: lunch.");
-        assert_eq!(of("repair"), "Look into it: needs your attention: no node fits.");
+        assert_eq!(of(ActionNeeded::Approve), approve);
+        assert_eq!(
+            of(ActionNeeded::Resume),
+            "Resume or roll back: the rollout is paused by ann: lunch."
+        );
+        assert_eq!(of(ActionNeeded::Repair), "Look into it: needs your attention: no node fits.");
     }
 
     #[test]
@@ -313,7 +350,7 @@ mod tests {
         let failed = v1::Rollout { failures: vec!["slot 2: exit code 1".into()], ..canary() };
         let metric = v1::MetricStatus {
             name: "error_rate".into(),
-            last: "warn".into(),
+            last: MetricVerdict::Warn.into(),
             text: "2.10% in 1000 requests, above 1%".into(),
             ..Default::default()
         };
@@ -333,38 +370,39 @@ mod tests {
     #[test]
     fn automatic_rollback_is_a_failure() {
         let back = v1::Rollout {
-            phase: "rolling-back".into(),
+            phase: RolloutPhase::RollingBack.into(),
             trigger: "error_rate".into(),
             reason: "25 of 52 failed".into(),
             ..canary()
         };
-        let over = v1::Rollout { outcome: "rolled-back".into(), ..back.clone() };
+        let over = v1::Rollout { outcome: RolloutOutcome::RolledBack.into(), ..back.clone() };
         for (rollout, words) in [(back, "is being rolled back"), (over, "was rolled back")] {
             let summary = Summary::of(&rollout);
             assert_eq!(summary.state, RolloutState::Failed);
             assert_eq!(summary.health, format!("v2 {words}: 25 of 52 failed."));
         }
-        let completed = v1::Rollout { outcome: "completed".into(), ..canary() };
+        let completed = v1::Rollout { outcome: RolloutOutcome::Completed.into(), ..canary() };
         assert_eq!(Summary::of(&completed).state, RolloutState::Completed);
     }
 
     #[test]
     fn manual_rollback_is_not_a_failure() {
         let back = v1::Rollout {
-            phase: "rolling-back".into(),
+            phase: RolloutPhase::RollingBack.into(),
             trigger: "manual".into(),
             reason: "ann asked for it".into(),
             ..canary()
         };
         assert_eq!(Summary::of(&back).state, RolloutState::Fine);
-        let summary = Summary::of(&v1::Rollout { outcome: "rolled-back".into(), ..back });
+        let summary =
+            Summary::of(&v1::Rollout { outcome: RolloutOutcome::RolledBack.into(), ..back });
         assert_eq!(summary.state.words(), "Rolled back");
         assert_eq!(summary.health, "v2 was rolled back: ann asked for it.");
     }
 
     #[test]
     fn superseded_update_is_not_a_failure() {
-        let over = v1::Rollout { outcome: "superseded".into(), ..canary() };
+        let over = v1::Rollout { outcome: RolloutOutcome::Superseded.into(), ..canary() };
         assert_eq!(Summary::of(&over).state.words(), "Ended early");
         let failed = v1::Rollout { trigger: "error_rate".into(), ..over };
         assert_eq!(Summary::of(&failed).state, RolloutState::Failed);

@@ -1,8 +1,8 @@
 //! Rollout analysis verdicts on the new version.
 
 use crate::format::counted;
-use warren_wire::REQUESTS_MIN;
-use warren_wire::{Signs, v1};
+use warren_wire::v1::{self, MetricResult};
+use warren_wire::{REQUESTS_MIN, Signs};
 
 /// The verdict on one metric.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,16 +53,19 @@ fn of_metric(status: &v1::MetricStatus) -> MetricVerdict {
     let metric = status.name.clone();
     let limit = limit(status);
     let measured = status.text.clone();
-    if status.last.is_empty() {
+    if status.last() == v1::MetricVerdict::Unspecified {
         let result = "not measured in this step yet".to_owned();
         let counted = String::new();
         return MetricVerdict { metric, limit, result, measured, counted };
     }
 
-    let result = if status.result.is_empty() { "undecided" } else { &status.result };
+    let result = match status.result() {
+        MetricResult::Unspecified => "undecided".to_owned(),
+        result => result.to_string(),
+    };
     let counted =
         format!("{} good and {} bad measurements in this step", status.good, status.failed);
-    MetricVerdict { metric, limit, result: result.to_owned(), measured, counted }
+    MetricVerdict { metric, limit, result, measured, counted }
 }
 
 /// Describes a metric's threshold and source. Empty if an older manager doesn't report them.

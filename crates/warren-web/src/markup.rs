@@ -3,24 +3,61 @@
 use maud::{Markup, html};
 use std::time::Duration;
 use warren_view::format::{duration, latency, percent, rate, time_of_day, timestamp, usage, utc};
-use warren_wire::v1;
+use warren_wire::v1::{self, ReleaseStatus, RunStatus, SourceState};
 
 /// A status badge. `class` selects its colour and symbol.
 pub(crate) fn badge(label: &str, class: &str) -> Markup {
     html! { span.mark.(class) { (label) } }
 }
 
-/// The badge for the status of a release, a source or a run, as the API spells it.
-pub(crate) fn status(status: &str) -> Markup {
+/// The badge for the status of a release.
+pub(crate) fn release_badge(status: ReleaseStatus) -> Markup {
     let class = match status {
-        "succeeded" | "synced" => "fine",
-        "deploying" | "pending" | "starting" | "running" => "running",
-        "waiting" | "paused" | "overridden" | "held" | "missed" => "waiting",
-        "failed" | "error" | "timed-out" | "lost" => "failed",
-        "rolling-back" | "rolled-back" | "partly-rolled-back" => "failed",
-        _ => "ended",
+        ReleaseStatus::Succeeded => "fine",
+        ReleaseStatus::Deploying => "running",
+        ReleaseStatus::Waiting => "waiting",
+        ReleaseStatus::RollingBack
+        | ReleaseStatus::RolledBack
+        | ReleaseStatus::PartlyRolledBack
+        | ReleaseStatus::Failed => "failed",
+        ReleaseStatus::Superseded | ReleaseStatus::Unspecified => "ended",
     };
+    status_badge(&status.to_string(), class)
+}
 
+/// The badge for the state of a source.
+pub(crate) fn source_badge(state: SourceState) -> Markup {
+    let class = match state {
+        SourceState::Synced => "fine",
+        SourceState::Pending | SourceState::Deploying => "running",
+        SourceState::Waiting
+        | SourceState::Paused
+        | SourceState::Overridden
+        | SourceState::Held => "waiting",
+        SourceState::Error
+        | SourceState::RollingBack
+        | SourceState::RolledBack
+        | SourceState::PartlyRolledBack
+        | SourceState::Failed => "failed",
+        SourceState::Superseded | SourceState::Unspecified => "ended",
+    };
+    status_badge(&state.to_string(), class)
+}
+
+/// The badge for the status of a run.
+pub(crate) fn run_badge(status: RunStatus) -> Markup {
+    let class = match status {
+        RunStatus::Succeeded => "fine",
+        RunStatus::Pending | RunStatus::Starting | RunStatus::Running => "running",
+        RunStatus::Missed => "waiting",
+        RunStatus::Failed | RunStatus::TimedOut | RunStatus::Lost => "failed",
+        RunStatus::Stopped | RunStatus::Skipped | RunStatus::Unspecified => "ended",
+    };
+    status_badge(&status.to_string(), class)
+}
+
+/// A badge that shows `rolled-back` as "Rolled back".
+fn status_badge(status: &str, class: &str) -> Markup {
     let mut label = status.replace('-', " ");
     if let Some(initial) = label.get_mut(..1) {
         initial.make_ascii_uppercase();

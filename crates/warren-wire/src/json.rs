@@ -1,18 +1,20 @@
 //! The JSON form of messages.
 
-use crate::v1;
 use serde::Serializer;
-use warren_core::spec::FileKind;
+use std::fmt::Display;
 
 /// Whether a field has its protobuf default, which the spec's messages treat as absent.
 pub(crate) fn is_unset<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Writes the kind as the command line does. A value that only a newer version knows stays a number.
-pub(crate) fn file_kind<S: Serializer>(number: &i32, out: S) -> Result<S::Ok, S::Error> {
-    match v1::FileKind::try_from(*number) {
-        Ok(kind) => out.collect_str(&FileKind::from(kind)),
+/// Writes a value of the enum `E` as the command line does. One that only a newer version knows stays a number.
+pub(crate) fn enum_name<E: TryFrom<i32> + Display, S: Serializer>(
+    number: &i32,
+    out: S,
+) -> Result<S::Ok, S::Error> {
+    match E::try_from(*number) {
+        Ok(value) => out.collect_str(&value),
         Err(_) => out.serialize_i32(*number),
     }
 }

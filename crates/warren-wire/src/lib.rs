@@ -11,6 +11,7 @@ pub mod convert;
 pub mod discovery;
 mod json;
 pub mod pki;
+mod predicates;
 pub mod render;
 pub mod request;
 pub mod status;

@@ -5,14 +5,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, ensure};
-use warren_wire::v1::{ListServicesRequest, ListTasksRequest, Service, Task};
+use warren_wire::v1::{DesiredState, ListServicesRequest, ListTasksRequest, Service, Task};
 
 use super::{Fleet, SOON};
 use crate::api::Api;
 use crate::{dns, wait};
-
-/// The terminal task phases.
-const ENDED: [&str; 6] = ["completed", "failed", "rejected", "stopped", "lost", "removed"];
 
 /// The maximum number of queries needed to see every address. A response contains eight random addresses, and these
 /// clusters have about twelve.
@@ -38,7 +35,7 @@ impl Fleet {
         let services = api.services.clone().list_services(ListServicesRequest::default()).await?;
         let tasks = api.tasks.clone().list_tasks(ListTasksRequest::default()).await?;
         let tasks = tasks.into_inner().tasks;
-        let live = tasks.into_iter().filter(|task| !ENDED.contains(&task.phase.as_str()));
+        let live = tasks.into_iter().filter(|task| !task.has_ended());
         let live: Vec<Task> = live.collect();
         for index in 0..self.nodes().len() {
             let seen = self.seen(alive[0], index).await?;
@@ -68,7 +65,7 @@ impl Fleet {
         let spec = service.spec.as_ref().context("a spec")?;
         let of = live.iter().filter(|task| task.service == spec.name);
         let of: Vec<&Task> = of.collect();
-        let unready = of.iter().find(|task| !task.ready() || task.desired != "run");
+        let unready = of.iter().find(|task| !task.ready() || task.desired() != DesiredState::Run);
         ensure!(unready.is_none(), "not ready: {unready:?}");
         let (count, desired) = (of.len(), service.desired as usize);
         ensure!(count == desired, "{}: {count} of {desired}", spec.name);

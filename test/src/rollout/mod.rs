@@ -9,7 +9,8 @@ use tonic::{Code, Response, Status};
 use warren_wire::v1::{
     ApproveRolloutRequest, CreateServiceRequest, DeploymentStrategy, GetRolloutRequest,
     GetServiceRequest, HealthCheck, HttpProbe, ListRolloutsRequest, Port, PublishedPort,
-    RollbackServiceRequest, Rollout, ScaleServiceRequest, ServiceSpec, Task, UpdateServiceRequest,
+    RollbackServiceRequest, Rollout, RolloutPhase, ScaleServiceRequest, ServiceSpec, Task,
+    UpdateServiceRequest,
 };
 
 mod settings;
@@ -205,8 +206,7 @@ impl Web {
         let asked = GetServiceRequest { service_id: self.name.clone() };
         let response =
             call(async || self.api.services.clone().get_service(asked.clone()).await).await?;
-        let ended = ["completed", "failed", "rejected", "stopped", "lost"];
-        let live = response.tasks.into_iter().filter(|task| !ended.contains(&task.phase.as_str()));
+        let live = response.tasks.into_iter().filter(|task| !task.has_ended());
         Ok(live.map(|task| (task.id.clone(), task)).collect())
     }
 
@@ -265,8 +265,8 @@ impl Web {
         let what = format!("{} waits for approval at {per_mille} per mille", self.name);
         wait::until(&what, ROLLOUT_TIME_MAX, async || {
             let at = self.rollout().await?;
-            let asked = at.phase == "gating" && !at.approval_wanted.is_empty();
-            ensure!(asked && at.weight_per_mille() == per_mille, "{}: {:?}", at.phase, at.waits);
+            let asked = at.phase() == RolloutPhase::Gating && !at.approval_wanted.is_empty();
+            ensure!(asked && at.weight_per_mille() == per_mille, "{}: {:?}", at.phase(), at.waits);
             Ok(())
         })
         .await
@@ -322,7 +322,7 @@ impl Web {
     pub async fn end(&self) -> anyhow::Result<Rollout> {
         wait::until(&format!("the rollout of {} ends", self.name), ROLLOUT_TIME_MAX, async || {
             let rollout = self.rollout().await?;
-            ensure!(rollout.ended_unix_ms > 0, "{}: {:?}", rollout.phase, rollout.waits);
+            ensure!(rollout.ended_unix_ms > 0, "{}: {:?}", rollout.phase(), rollout.waits);
             Ok(rollout)
         })
         .await
@@ -332,17 +332,17 @@ impl Web {
     ///
     /// # Errors
     /// The rollout ends first, or does not reach the phase in time.
-    pub async fn reach(&self, phase: &str) -> anyhow::Result<Rollout> {
+    pub async fn reach(&self, phase: RolloutPhase) -> anyhow::Result<Rollout> {
         let what = format!("the rollout of {} is {phase}", self.name);
         let found = wait::until(&what, ROLLOUT_TIME_MAX, async || {
             let rollout = self.rollout().await?;
-            let there = rollout.phase == phase;
-            ensure!(there || rollout.ended_unix_ms > 0, "{}: {:?}", rollout.phase, rollout.waits);
+            let there = rollout.phase() == phase;
+            ensure!(there || rollout.ended_unix_ms > 0, "{}: {:?}", rollout.phase(), rollout.waits);
             Ok(rollout)
         })
         .await?;
         if found.ended_unix_ms > 0 {
-            bail!("{what}: it ended before: {} {}", found.outcome, found.reason);
+            bail!("{what}: it ended before: {} {}", found.outcome(), found.reason);
         }
         Ok(found)
     }

@@ -4,6 +4,7 @@ use anyhow::ensure;
 use warren_test::cluster::{Node, Runtime, Said};
 use warren_test::rollout::Web;
 use warren_test::wait;
+use warren_wire::v1::RolloutOutcome;
 
 use crate::{EVENTUALLY, wait_for_version};
 
@@ -44,7 +45,7 @@ async fn update_completes(strategy: &str, flags: &[&str]) -> anyhow::Result<()> 
     ensure!(said.code == Some(0), "{said:?}");
 
     let rollout = site.web.end().await?;
-    ensure!(rollout.outcome == "completed", "{rollout:#?}");
+    ensure!(rollout.outcome() == RolloutOutcome::Completed, "{rollout:#?}");
     site.settles_on(2).await
 }
 

@@ -9,7 +9,8 @@ use crate::output::{self, Format, OutputArgs};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use warren_core::spec::AnalysisTemplate;
-use warren_wire::{convert, v1};
+use warren_wire::convert;
+use warren_wire::v1::{self, MetricVerdict};
 
 /// Manage metrics shared between services
 #[derive(Subcommand, Debug)]
@@ -105,7 +106,7 @@ impl Run for Test {
 
         output::ignore_broken_pipe(output::print(self.output.output, &metrics, |metrics| {
             let rows = metrics.iter().map(|metric| {
-                vec![metric.name.clone(), metric.result.clone(), metric.text.clone()]
+                vec![metric.name.clone(), metric.result().to_string(), metric.text.clone()]
             });
             output::table(&["METRIC", "RESULT", "VALUE"], rows)
         }))?;
@@ -115,7 +116,9 @@ impl Run for Test {
 
 /// Fails if a rollout with these metrics would.
 fn verdict(metrics: &[v1::TestedMetric]) -> Result {
-    let is_bad = |metric: &&v1::TestedMetric| ["fail", "error"].contains(&metric.result.as_str());
+    let is_bad = |metric: &&v1::TestedMetric| {
+        matches!(metric.result(), MetricVerdict::Fail | MetricVerdict::Error)
+    };
     let bad = metrics.iter().filter(is_bad).map(|metric| metric.name.as_str());
     match &bad.collect::<Vec<_>>()[..] {
         [] => Ok(()),
@@ -203,16 +206,27 @@ mod tests {
 
     #[test]
     fn failing_metric_fails_the_template_test() {
-        let tested = |results: &[&str]| {
+        let tested = |results: &[MetricVerdict]| {
             let metrics = results.iter().map(|result| v1::TestedMetric {
                 name: format!("m_{result}"),
-                result: (*result).to_owned(),
+                result: (*result).into(),
                 text: String::new(),
             });
             verdict(&metrics.collect::<Vec<_>>()).map_err(|failure| failure.message)
         };
-        assert_eq!(tested(&["pass", "warn", "no_data", ""]), Ok(()));
+        assert_eq!(
+            tested(&[
+                MetricVerdict::Pass,
+                MetricVerdict::Warn,
+                MetricVerdict::NoData,
+                MetricVerdict::Unspecified
+            ]),
+            Ok(())
+        );
         let failed = "failed metrics: m_fail, m_error".to_owned();
-        assert_eq!(tested(&["pass", "fail", "error"]), Err(failed));
+        assert_eq!(
+            tested(&[MetricVerdict::Pass, MetricVerdict::Fail, MetricVerdict::Error]),
+            Err(failed)
+        );
     }
 }

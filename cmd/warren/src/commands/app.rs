@@ -12,7 +12,7 @@ use crate::{release, runs, task_output};
 use clap::{Args, Subcommand};
 use futures::StreamExt as _;
 use warren_wire::status::{ApiError, DOWNGRADE};
-use warren_wire::v1;
+use warren_wire::v1::{self, StepProgress};
 
 /// List, stop, roll back and delete apps
 #[derive(Subcommand, Debug)]
@@ -54,7 +54,7 @@ impl Run for Ls {
 fn app_row(app: &v1::App) -> Vec<String> {
     let release = app.releases.last().cloned().unwrap_or_default();
     let status = match app.stopped.len() {
-        0 => release.status,
+        0 => release.status().to_string(),
         stopped if stopped == app.services.len() => "stopped".to_owned(),
         _ => "partly-stopped".to_owned(),
     };
@@ -171,7 +171,7 @@ impl Run for History {
 }
 
 fn release_row(release: &v1::Release) -> Vec<String> {
-    let changed = release.steps.iter().filter(|step| step.progress != "unchanged");
+    let changed = release.steps.iter().filter(|step| step.progress() != StepProgress::Unchanged);
     let changed: Vec<_> = changed.map(|step| step.service.as_str()).collect();
 
     let mut details = Vec::new();
@@ -186,7 +186,7 @@ fn release_row(release: &v1::Release) -> Vec<String> {
 
     vec![
         release.number.to_string(),
-        release.status.clone(),
+        release.status().to_string(),
         output::moment(release.started_unix_ms),
         release.by.clone(),
         changed.join(", "),

@@ -10,7 +10,7 @@ use crate::{output, release};
 use clap::Args;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use warren_wire::v1;
+use warren_wire::v1::{self, ServiceStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,7 +44,7 @@ impl Run for Stop {
             set_stopped(&client, &app, wave, true).await?;
             for name in wave {
                 poll(&client, name, "stopped", &wait, |details| {
-                    details.tasks.iter().all(has_exited)
+                    details.tasks.iter().all(v1::Task::has_ended)
                 })
                 .await?;
                 output::say(format_args!("  ✓ {name} stopped"));
@@ -183,15 +183,14 @@ async fn poll(
     }
 }
 
-fn has_exited(task: &v1::Task) -> bool {
-    ["completed", "failed", "rejected", "stopped", "lost"].contains(&task.phase.as_str())
-}
-
 /// A service that crashes has started too. It may need its dependents, and is reported in the end.
 fn has_started(details: &v1::GetServiceResponse) -> bool {
     details.service.as_ref().is_some_and(|service| {
         service.running > 0
-            || !["pending", "stopped", "updating"].contains(&service.status.as_str())
+            || !matches!(
+                service.status(),
+                ServiceStatus::Pending | ServiceStatus::Stopped | ServiceStatus::Updating
+            )
     })
 }
 

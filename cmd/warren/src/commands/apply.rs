@@ -15,8 +15,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use warren_core::spec::AnalysisTemplate;
 use warren_manifest::{ManifestFile, ManifestKind, export_analysis_template};
+use warren_wire::convert;
 use warren_wire::status::service_of;
-use warren_wire::{convert, v1};
+use warren_wire::v1::{self, ServiceStatus};
 
 /// Apply a manifest: services, analysis templates or the image policy
 ///
@@ -77,8 +78,9 @@ impl Applied {
     /// Even an unchanged one-off service is awaited. Otherwise, repeating a pipeline would pass although its migration
     /// has failed.
     fn needs_wait(&self) -> bool {
-        let is_incomplete =
-            |service: &v1::Service| is_one_off(service) && service.status != "completed";
+        let is_incomplete = |service: &v1::Service| {
+            is_one_off(service) && service.status() != ServiceStatus::Completed
+        };
         self.response.changed || self.response.service.as_ref().is_some_and(is_incomplete)
     }
 }

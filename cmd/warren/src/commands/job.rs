@@ -50,7 +50,7 @@ fn job_row(job: v1::Job) -> Vec<String> {
         None if !job.paused_by.is_empty() => format!("paused by {}", job.paused_by),
         next => output::moment(next.copied().unwrap_or_default()),
     };
-    let last = job.last.map(|run| format!("{} (run {})", run.status, run.number));
+    let last = job.last.map(|run| format!("{} (run {})", run.status(), run.number));
     let success = output::moment(job.last_success_unix_ms);
 
     vec![job.name, job.image, schedule.unwrap_or_default(), next, last.unwrap_or_default(), success]
@@ -121,6 +121,7 @@ impl Run for Runs {
 fn run_row(run: v1::Run) -> Vec<String> {
     // A run in progress has no end time yet.
     let duration_ms = run.ended_unix_ms.checked_sub(run.created_unix_ms).unwrap_or(run.age_ms);
+    let status = run.status().to_string();
 
     vec![
         run.number.to_string(),
@@ -129,7 +130,7 @@ fn run_row(run: v1::Run) -> Vec<String> {
         output::moment(run.created_unix_ms),
         output::duration(Duration::from_millis(duration_ms)),
         run.node,
-        run.status,
+        status,
         run.detail,
     ]
 }

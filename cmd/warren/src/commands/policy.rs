@@ -7,7 +7,8 @@ use crate::manifest::Input;
 use crate::output::{self, Format, OutputArgs};
 use clap::{Args, Subcommand};
 use std::path::Path;
-use warren_wire::{convert, v1};
+use warren_wire::convert;
+use warren_wire::v1::{self, ImageResult};
 
 /// Decide which images may run, by their names and cosign signatures
 #[derive(Subcommand, Debug)]
@@ -167,9 +168,13 @@ impl Run for Verify {
         output::ignore_broken_pipe(output::print(self.output.output, &verdict, |verdict| {
             let details: String =
                 verdict.details.iter().map(|line| format!("  {line}\n")).collect();
-            format!("{}\n{details}{}: {}\n", verdict.image, verdict.result, verdict.summary)
+            format!("{}\n{details}{}: {}\n", verdict.image, verdict.result(), verdict.summary)
         }))?;
-        if verdict.result == "passes" { Ok(()) } else { Err(Error::code(Exit::Failed as u8)) }
+        if verdict.result() == ImageResult::Passes {
+            Ok(())
+        } else {
+            Err(Error::code(Exit::Failed as u8))
+        }
     }
 }
 
@@ -177,7 +182,7 @@ fn show(format: Format, verdicts: &[v1::ImageVerdict]) -> Result {
     let printed = output::print(format, &verdicts, |verdicts| {
         let rows = verdicts.iter().cloned().map(|verdict| {
             let name = verdict.image.split('@').next().unwrap_or_default().to_owned();
-            vec![verdict.services.join(", "), name, verdict.result, verdict.summary]
+            vec![verdict.services.join(", "), name, verdict.result().to_string(), verdict.summary]
         });
         output::table(&["SERVICES", "IMAGE", "RESULT", "DETAIL"], rows)
     });
@@ -185,6 +190,6 @@ fn show(format: Format, verdicts: &[v1::ImageVerdict]) -> Result {
 }
 
 fn check_all_pass(verdicts: &[v1::ImageVerdict]) -> Result {
-    let is_failed = verdicts.iter().any(|verdict| verdict.result != "passes");
+    let is_failed = verdicts.iter().any(|verdict| verdict.result() != ImageResult::Passes);
     if is_failed { Err(Error::code(Exit::Failed as u8)) } else { Ok(()) }
 }

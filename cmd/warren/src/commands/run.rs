@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use warren_core::spec::RunSpec;
 use warren_wire::convert::spec::render;
-use warren_wire::v1;
+use warren_wire::v1::{self, RunStatus};
 
 /// How often the leader is told that the client is still there.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -111,7 +111,7 @@ impl Run for RunCommand {
 
 /// Waits for the run's container, starts it, and relays its streams.
 async fn attached(client: &Client, run: v1::Run, streams: v1::Attach) -> Result {
-    let run = runs::until(client, run, |run| run.status == "starting").await?;
+    let run = runs::until(client, run, |run| run.status() == RunStatus::Starting).await?;
     if runs::has_ended(&run) {
         return runs::result(&run);
     }

@@ -12,7 +12,7 @@ use std::io::Read as _;
 use std::path::PathBuf;
 use std::time::Duration;
 use warren_core::time::millis;
-use warren_wire::v1;
+use warren_wire::v1::{self, SourceAction, SourceState};
 
 /// The maximum size of a password on standard input, in case the wrong file is piped in.
 const PASSWORD_BYTES_MAX: u64 = 1 << 20;
@@ -47,14 +47,20 @@ impl Run for Source {
             Self::Add(command) => Box::pin(command.run(client)).await,
             Self::Ls(command) => Box::pin(command.run(client)).await,
             Self::Sync(command) => Box::pin(command.run(client)).await,
-            Self::Retry(Named { name }) => steer(client, steer_request(name, "retry")).await,
-            Self::Pause(Named { name }) => steer(client, steer_request(name, "pause")).await,
-            Self::Resume(Named { name }) => steer(client, steer_request(name, "resume")).await,
+            Self::Retry(Named { name }) => {
+                steer(client, steer_request(name, SourceAction::Retry)).await
+            }
+            Self::Pause(Named { name }) => {
+                steer(client, steer_request(name, SourceAction::Pause)).await
+            }
+            Self::Resume(Named { name }) => {
+                steer(client, steer_request(name, SourceAction::Resume)).await
+            }
             Self::Override(Override { name, span, reason }) => {
                 let message = v1::SteerSourceRequest {
                     for_ms: millis(span),
                     reason,
-                    ..steer_request(name, "override")
+                    ..steer_request(name, SourceAction::Override)
                 };
                 steer(client, message).await
             }
@@ -63,8 +69,8 @@ impl Run for Source {
     }
 }
 
-fn steer_request(name: String, action: &str) -> v1::SteerSourceRequest {
-    v1::SteerSourceRequest { name, action: action.to_owned(), ..Default::default() }
+fn steer_request(name: String, action: SourceAction) -> v1::SteerSourceRequest {
+    v1::SteerSourceRequest { name, action: action.into(), ..Default::default() }
 }
 
 /// Retries, pauses, resumes or overrides a source.
@@ -73,8 +79,8 @@ async fn steer(client: &ClientArgs, message: v1::SteerSourceRequest) -> Result {
     let source = client.sources().steer_source(change(message.clone())?).await?.into_inner();
 
     let name = &message.name;
-    output::say(match message.action.as_str() {
-        "retry" | "resume" => {
+    output::say(match message.action() {
+        SourceAction::Retry | SourceAction::Resume => {
             format!("{name} polls now; `warren source sync {name}` waits for the outcome")
         }
         _ => format!("{name}: {}", describe_state(&source)),
@@ -253,7 +259,7 @@ fn short_id(commit: &str) -> String {
 }
 
 fn describe_state(source: &v1::Source) -> String {
-    let mut text = source.state.clone();
+    let mut text = source.state().to_string();
     if !source.detail.is_empty() {
         text += &format!(": {}", source.detail);
     }
@@ -312,7 +318,7 @@ impl Run for SyncNow {
         let number = source.release;
         let commit = short_id(&source.applied);
         let is_new = before.is_none_or(|before| before.release != number);
-        if source.state == "synced" && !is_new {
+        if source.state() == SourceState::Synced && !is_new {
             output::say(format_args!("{name} runs {commit} (release {number})"));
             return Ok(());
         }
@@ -336,7 +342,7 @@ async fn preview(client: &Client, name: &str, format: Format) -> Result {
 /// Fails if the poll did, if the head of the branch isn't the expected commit, or if it has been rolled back.
 fn check_poll(source: &v1::Source, expected_commit: Option<&str>) -> Result {
     let name = &source.name;
-    if source.state == "error" {
+    if source.state() == SourceState::Error {
         return Err(Error::new(Exit::Failed, format!("{name}: {}", source.detail)));
     }
 
@@ -348,7 +354,7 @@ fn check_poll(source: &v1::Source, expected_commit: Option<&str>) -> Result {
         return Err(Error::new(Exit::Superseded, why));
     }
 
-    if source.state == "held" {
+    if source.state() == SourceState::Held {
         let why = format!("{name} doesn't run {head}: {}", source.detail);
         return Err(Error::new(Exit::RolledBack, why));
     }

@@ -4,13 +4,12 @@ use crate::client::{ClientArgs, StaleArgs, request};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
-use crate::progress::has_ended;
 use clap::Args;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_core::units::counted;
-use warren_wire::v1;
+use warren_wire::v1::{self, DesiredState, NodeAvailability, NodeStatus, TaskPhase};
 
 /// How many different problems of running tasks are shown, so that they fit a page. `service ps` shows all.
 const PROBLEMS_MAX: usize = 10;
@@ -75,7 +74,7 @@ fn table(overview: &Overview) -> String {
         None => cluster.leader_id.clone(),
     };
     let name = if cluster.name.is_empty() { &cluster.id } else { &cluster.name };
-    let nodes_up = overview.nodes.iter().filter(|node| node.status != "down");
+    let nodes_up = overview.nodes.iter().filter(|node| node.status() != NodeStatus::Down);
 
     let mut text = output::pairs(&[
         ("cluster", format!("{name}, up {}", uptime(cluster))),
@@ -116,7 +115,7 @@ fn table(overview: &Overview) -> String {
 
 /// How many tasks there are, and how many get traffic. Only the leader knows the second number.
 fn tasks(tasks: &[v1::Task]) -> String {
-    let live = tasks.iter().filter(|task| !has_ended(task)).count();
+    let live = tasks.iter().filter(|task| !task.has_ended()).count();
     let text = format!("{live} running or starting");
     if tasks.iter().any(|task| task.ready.is_none()) {
         return text;
@@ -126,7 +125,9 @@ fn tasks(tasks: &[v1::Task]) -> String {
 
 /// One line for each draining node that still has tasks. `node ls` shows all.
 fn drains(nodes: &[v1::Node]) -> String {
-    let drained = nodes.iter().filter(|node| node.availability == "drain" && node.tasks > 0);
+    let drained = nodes
+        .iter()
+        .filter(|node| node.availability() == NodeAvailability::Drain && node.tasks > 0);
     let lines = drained.take(PROBLEMS_MAX).map(|node| {
         let tasks = counted(node.tasks, "task");
         let left = super::node::drain_left(node).map(|left| format!(", {left}"));
@@ -150,7 +151,9 @@ fn problem_line(node: &str, problem: &str) -> String {
 /// Problems of tasks that are running. There is one line for each node and problem, not for each task.
 fn task_problems(tasks: &[v1::Task]) -> String {
     let mut counts: BTreeMap<(&str, &str), u32> = BTreeMap::new();
-    let running = tasks.iter().filter(|task| task.phase == "running" && task.desired == "run");
+    let running = tasks
+        .iter()
+        .filter(|task| task.phase() == TaskPhase::Running && task.desired() == DesiredState::Run);
     for task in running.filter(|task| !task.detail.is_empty()) {
         *counts.entry((&task.node, &task.detail)).or_default() += 1;
     }
@@ -185,10 +188,10 @@ mod tests {
     #[test]
     fn ready_count_is_shown_only_if_the_leader_reports_it() {
         let task =
-            |phase: &str, ready| v1::Task { phase: phase.into(), ready, ..Default::default() };
-        let led = [task("running", Some(true)), task("running", Some(false))];
+            |phase: TaskPhase, ready| v1::Task { phase: phase.into(), ready, ..Default::default() };
+        let led = [task(TaskPhase::Running, Some(true)), task(TaskPhase::Running, Some(false))];
         assert_eq!(tasks(&led), "2 running or starting, 1 ready");
-        let stale = [task("running", None), task("failed", None)];
+        let stale = [task(TaskPhase::Running, None), task(TaskPhase::Failed, None)];
         assert_eq!(tasks(&stale), "1 running or starting");
         assert_eq!(tasks(&[]), "0 running or starting, 0 ready");
     }
@@ -196,13 +199,13 @@ mod tests {
     #[test]
     fn problem_shared_by_many_tasks_is_one_line() {
         let task = |detail: &str| v1::Task {
-            phase: "running".into(),
-            desired: "run".into(),
+            phase: TaskPhase::Running.into(),
+            desired: DesiredState::Run.into(),
             node: "a".into(),
             detail: detail.into(),
             ..v1::Task::default()
         };
-        let gone = v1::Task { phase: "stopped".into(), ..task("asked to stop") };
+        let gone = v1::Task { phase: TaskPhase::Stopped.into(), ..task("asked to stop") };
         let tasks = [task("no engine"), task(""), task("no engine"), task("unhealthy"), gone];
         assert_eq!(task_problems(&tasks), "  2 tasks on a: no engine\n  1 task on a: unhealthy\n");
         assert_eq!(task_problems(&[task("")]), "");
@@ -210,18 +213,19 @@ mod tests {
 
     #[test]
     fn draining_nodes_show_remaining_tasks() {
-        let node = |hostname: &str, availability: &str, tasks, drain_left_ms| v1::Node {
-            hostname: hostname.into(),
-            availability: availability.into(),
-            tasks,
-            drain_left_ms,
-            ..v1::Node::default()
-        };
+        let node =
+            |hostname: &str, availability: NodeAvailability, tasks, drain_left_ms| v1::Node {
+                hostname: hostname.into(),
+                availability: availability.into(),
+                tasks,
+                drain_left_ms,
+                ..v1::Node::default()
+            };
         let nodes = [
-            node("a", "active", 3, None),
-            node("b", "drain", 1, None),
-            node("c", "drain", 2, Some(60_000)),
-            node("d", "drain", 0, Some(0)),
+            node("a", NodeAvailability::Active, 3, None),
+            node("b", NodeAvailability::Drain, 1, None),
+            node("c", NodeAvailability::Drain, 2, Some(60_000)),
+            node("d", NodeAvailability::Drain, 0, Some(0)),
         ];
         assert_eq!(drains(&nodes), "  b: 1 task to go\n  c: 2 tasks to go, 1m left\n");
     }

@@ -4,11 +4,10 @@ use crate::client::{ClientArgs, StaleArgs, of_service, request};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format, OutputArgs};
-use crate::progress::has_ended;
 use crate::rollout;
 use clap::Args;
 use std::time::Duration;
-use warren_wire::v1;
+use warren_wire::v1::{self, ServiceStatus};
 
 /// Explain what an app, a service or a task is waiting for
 #[derive(Args, Debug)]
@@ -47,11 +46,13 @@ impl Run for Why {
 }
 
 fn explanation(name: &str, waits: &[v1::Wait], service: Option<v1::Service>) -> String {
-    let status = service.as_ref().map_or("", |service| &service.status);
+    let status = service.as_ref().map(v1::Service::status).unwrap_or_default();
     let summary = match (waits, name, status) {
         ([], "", _) => "nothing is waiting\n".into(),
         // The leader hasn't planned the latest change yet, or is between two steps.
-        ([], _, "updating" | "pending") => format!("{name} is {status}; ask again in a moment\n"),
+        ([], _, ServiceStatus::Updating | ServiceStatus::Pending) => {
+            format!("{name} is {status}; ask again in a moment\n")
+        }
         ([], ..) => format!("{name} is not waiting for anything\n"),
         _ => lines(waits),
     };
@@ -103,7 +104,7 @@ fn of_slot(details: v1::GetServiceResponse, slot: &str) -> Result<Vec<v1::Wait>>
     let subject = format!("{name}.{slot}");
     let number: u32 = slot.parse().unwrap_or(0);
 
-    let has_task = details.tasks.iter().any(|task| task.slot == number && !has_ended(task));
+    let has_task = details.tasks.iter().any(|task| task.slot == number && !task.has_ended());
     let (own, others): (Vec<_>, Vec<_>) =
         details.waits.into_iter().partition(|wait| wait.subject == subject);
     if has_task || !own.is_empty() {
@@ -138,14 +139,16 @@ fn times(wait: &v1::Wait) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_wire::v1::TaskPhase;
 
     fn seen(desired: u32, waits: &[&str]) -> v1::GetServiceResponse {
         let spec = v1::ServiceSpec { name: "web".into(), ..Default::default() };
         let wait = |subject: &&str| v1::Wait { subject: (*subject).into(), ..Default::default() };
-        let task = |slot, phase: &str| v1::Task { slot, phase: phase.into(), ..Default::default() };
+        let task =
+            |slot, phase: TaskPhase| v1::Task { slot, phase: phase.into(), ..Default::default() };
         v1::GetServiceResponse {
             service: Some(v1::Service { spec: Some(spec), desired, ..Default::default() }),
-            tasks: vec![task(1, "running"), task(2, "failed")],
+            tasks: vec![task(1, TaskPhase::Running), task(2, TaskPhase::Failed)],
             waits: waits.iter().map(wait).collect(),
         }
     }
@@ -161,12 +164,12 @@ mod tests {
 
     #[test]
     fn unsettled_service_is_not_reported_as_idle() {
-        let of = |status: &str| {
+        let of = |status: ServiceStatus| {
             let service = v1::Service { status: status.into(), ..seen(2, &[]).service.unwrap() };
             explanation("web", &[], Some(service))
         };
-        assert_eq!(of("updating"), "web is updating; ask again in a moment\n");
-        assert_eq!(of("running"), "web is not waiting for anything\n");
+        assert_eq!(of(ServiceStatus::Updating), "web is updating; ask again in a moment\n");
+        assert_eq!(of(ServiceStatus::Running), "web is not waiting for anything\n");
     }
 
     #[test]

@@ -8,7 +8,8 @@ use tokio::time::timeout;
 use warren_core::rollout::PROBATION_CUT_SHORT;
 use warren_core::rollout::REQUESTS_MIN;
 use warren_core::smoke;
-use warren_wire::{latency, safe_text, v1};
+use warren_wire::v1::{self, RolloutOutcome};
+use warren_wire::{latency, safe_text};
 
 /// How many lines of a task's output are shown. That's the end of a stack trace.
 const LINES: u32 = 5;
@@ -86,7 +87,7 @@ pub const RELEASE_ANYWAY: &str = "to release it anyway, repeat the command with 
 /// What a user should know after a rollout has failed, besides the reason.
 pub fn advice(rollout: &v1::Rollout) -> Vec<&'static str> {
     let mut advice = Vec::new();
-    if rollout.has_unwatched_data && rollout.outcome != "failed" {
+    if rollout.has_unwatched_data && rollout.outcome() != RolloutOutcome::Failed {
         advice.push("if the new image migrated a database, that was not undone");
     }
     advice.extend(overrule(rollout));

@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use warren_core::time::millis;
 use warren_core::units::counted;
 use warren_view::format::{image, versions};
-use warren_wire::v1;
+use warren_wire::v1::{self, ActionNeeded, RolloutOutcome, RolloutPhase};
 
 /// The rollout that a command waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,14 +30,9 @@ impl AwaitedRollout {
     /// Waits until the service reaches the rollout's current target version.
     pub fn of(rollout: &v1::Rollout) -> Self {
         let revision =
-            if is_rolling_back(rollout) { rollout.from_revision } else { rollout.to_revision };
+            if rollout.is_aborted() { rollout.from_revision } else { rollout.to_revision };
         Self { id: rollout.id.clone(), revision, step: None }
     }
-}
-
-/// Whether the rollout is rolling back or was rolled back.
-fn is_rolling_back(rollout: &v1::Rollout) -> bool {
-    rollout.phase.starts_with("roll") || !rollout.trigger.is_empty()
 }
 
 /// The number in an ID such as `r7`, by which rollouts are sorted.
@@ -94,7 +89,7 @@ pub async fn follow(
         Ok(line) => line,
         Err(error) => return Err(with_evidence(client, &end, error).await),
     };
-    if show == Show::Stderr && end.outcome == "completed" {
+    if show == Show::Stderr && end.outcome() == RolloutOutcome::Completed {
         let service = client.service(name).await?.service.unwrap_or_default();
         check_working(client, name, &service).await?;
     }
@@ -133,7 +128,7 @@ fn stopped_waiting(name: &str, screen: &Screen, why: &str) -> Error {
             .hint(format!("it starts when it can; {status_hint}"));
     };
 
-    let (what, instead) = if is_rolling_back(last) {
+    let (what, instead) = if last.is_aborted() {
         let now = format!("`warren service rollback {name} --now`");
         ("the rollback", format!("move all traffic back at once with {now}"))
     } else {
@@ -230,8 +225,8 @@ pub async fn until_begun(client: &Client, name: &str) {
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
     let is_about_to_begin = |rollout: v1::Rollout| {
-        rollout.phase == "preparing"
-            && rollout.outcome.is_empty()
+        rollout.phase() == RolloutPhase::Preparing
+            && !rollout.has_ended()
             && rollout.waits.iter().all(|wait| wait.starts_with("the smoke test"))
     };
     let polling = async {
@@ -266,7 +261,7 @@ fn awaited_status(
         return AwaitedStatus::Ended(Box::new(v1::Rollout {
             id: awaited.id.clone(),
             service: name.to_owned(),
-            outcome: "cancelled".into(),
+            outcome: RolloutOutcome::Cancelled.into(),
             reason: "the service was deleted".into(),
             ..v1::Rollout::default()
         }));
@@ -281,20 +276,21 @@ fn awaited_status(
         };
     }
 
-    if rollout.outcome.is_empty() && early {
-        rollout.outcome.clone_from(&rollout.expected_outcome);
+    if !rollout.has_ended() && early {
+        rollout.outcome = rollout.expected_outcome;
     }
-    let is_held = early && rollout.action_needed == "advance";
+    let is_held = early && rollout.action_needed() == ActionNeeded::Advance;
     let is_over = is_held
-        || !rollout.outcome.is_empty()
+        || rollout.has_ended()
         || awaited.step.is_some_and(|step| has_passed(&rollout, step));
     if is_over { AwaitedStatus::Ended(rollout) } else { AwaitedStatus::InProgress(rollout) }
 }
 
 /// Whether a rollout in progress has passed a step. This includes the time in which it only waits for an approval.
 fn has_passed(rollout: &v1::Rollout, step: u32) -> bool {
-    let awaits_approval = rollout.phase == "gating" && !rollout.approval_wanted.is_empty();
-    !is_rolling_back(rollout) && (rollout.step > step || (rollout.step == step && awaits_approval))
+    let awaits_approval =
+        rollout.phase() == RolloutPhase::Gating && !rollout.approval_wanted.is_empty();
+    !rollout.is_aborted() && (rollout.step > step || (rollout.step == step && awaits_approval))
 }
 
 /// The outcome of a queued update that was dropped before its rollout started. `rollout` is the rollout that took its
@@ -305,39 +301,39 @@ fn dropped(rollout: &v1::Rollout, awaited: &AwaitedRollout) -> Box<v1::Rollout> 
     Box::new(v1::Rollout {
         id: awaited.id.clone(),
         service: rollout.service.clone(),
-        outcome: DROPPED.into(),
+        outcome: RolloutOutcome::Superseded.into(),
         reason: why.unwrap_or_else(|| format!("rollout {} took its place", rollout.id)),
         ..v1::Rollout::default()
     })
 }
-
-/// The outcome of a queued update that was dropped.
-const DROPPED: &str = "dropped";
 
 /// Turns the end of a rollout into the result of the command that waited for it.
 fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
     let name = &end.service;
 
     // The wait can end before the rollout does.
-    if end.outcome.is_empty() && end.action_needed == "advance" {
+    if !end.has_ended() && end.action_needed() == ActionNeeded::Advance {
         return Ok(format!(
             "{name}: {}; continue with `warren service update {name} --advance finished`",
             super::brief(end)
         ));
     }
-    if end.outcome.is_empty()
+    if !end.has_ended()
         && let Some(step) = awaited.step
     {
         return Ok(format!("{name}: step {step} is over; {}", super::brief(end)));
     }
 
-    if end.outcome == "completed" && end.phase == "probation" && !end.reason.is_empty() {
+    if end.outcome() == RolloutOutcome::Completed
+        && end.phase() == RolloutPhase::Probation
+        && !end.reason.is_empty()
+    {
         return Err(explain::probation_error(end, &end.reason));
     }
 
-    let reached = match end.outcome.as_str() {
-        "completed" => end.to_revision,
-        "rolled-back" | "cancelled" => end.from_revision,
+    let reached = match end.outcome() {
+        RolloutOutcome::Completed => end.to_revision,
+        RolloutOutcome::RolledBack | RolloutOutcome::Cancelled => end.from_revision,
         _ => 0,
     };
     let wanted = if awaited.revision == 0 { end.to_revision } else { awaited.revision };
@@ -351,7 +347,7 @@ fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
 /// The last line about a rollout that has left its service on the wanted revision, `reached`.
 fn success_message(end: &v1::Rollout, reached: u32) -> String {
     let name = &end.service;
-    if end.outcome == "cancelled" {
+    if end.outcome() == RolloutOutcome::Cancelled {
         return format!("{name}: {} was cancelled before anything changed", end.id);
     }
 
@@ -372,11 +368,18 @@ fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
         _ => format!("the rollout {}", versions(end)),
     };
 
-    let (exit, what) = match end.outcome.as_str() {
-        "rolled-back" => (Exit::RolledBack, format!("{rollout} was rolled back after {after}")),
-        "superseded" | "cancelled" => (Exit::Superseded, format!("{rollout} was {}", end.outcome)),
-        DROPPED => (Exit::Superseded, format!("the queued update {} never started", end.id)),
-        "completed" => (Exit::Superseded, format!("{rollout} completed instead")),
+    let (exit, what) = match end.outcome() {
+        RolloutOutcome::RolledBack => {
+            (Exit::RolledBack, format!("{rollout} was rolled back after {after}"))
+        }
+        // A queued update that was dropped has no revision.
+        RolloutOutcome::Superseded if end.to_revision == 0 => {
+            (Exit::Superseded, format!("the queued update {} never started", end.id))
+        }
+        RolloutOutcome::Superseded | RolloutOutcome::Cancelled => {
+            (Exit::Superseded, format!("{rollout} was {}", end.outcome()))
+        }
+        RolloutOutcome::Completed => (Exit::Superseded, format!("{rollout} completed instead")),
         _ => (Exit::Failed, format!("{rollout} failed after {after}")),
     };
     let reason = if end.reason.is_empty() { String::new() } else { format!(": {}", end.reason) };
@@ -394,7 +397,7 @@ fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
 
 /// Mentions the tasks that still run without traffic, if the command does not wait for their end.
 fn kept(end: &v1::Rollout, reached: u32) -> String {
-    if end.expected_outcome.is_empty() {
+    if end.expected_outcome() == RolloutOutcome::Unspecified {
         return String::new();
     }
     let others = end.tasks.iter().filter(|tasks| tasks.revision != reached && tasks.live > 0);
@@ -432,7 +435,7 @@ impl Screen {
     /// Prints what a queued update is waiting for, once for each change.
     fn show_queued(&mut self, current: &v1::Rollout) {
         let Some(queued) = &current.queued else { return };
-        if !current.outcome.is_empty() {
+        if current.has_ended() {
             return;
         }
 
@@ -509,12 +512,13 @@ impl Screen {
 mod tests {
     use super::super::tests::canary;
     use super::*;
+    use warren_wire::v1::RolloutKind;
 
     fn awaiting(revision: u32) -> AwaitedRollout {
         AwaitedRollout { id: "r7".into(), revision, step: None }
     }
 
-    fn ended(outcome: &str, kind: &str) -> v1::Rollout {
+    fn ended(outcome: RolloutOutcome, kind: RolloutKind) -> v1::Rollout {
         let (outcome, kind) = (outcome.into(), kind.into());
         v1::Rollout { outcome, kind, reason: "slot 1 failed".into(), ..canary() }
     }
@@ -548,12 +552,12 @@ mod tests {
             analysis: Some(analysis),
             duration_ms: 200_000,
             verdict: "errors 0.1% → 0.1%, p95 91ms → 74ms over 1458 requests".into(),
-            ..ended("completed", "update")
+            ..ended(RolloutOutcome::Completed, RolloutKind::Update)
         };
         let sample = |anchor, text: String| crate::tests::sample("analysis.md", anchor, &text);
         sample("<!-- sample: accepted", verdict(&good, &awaiting(0)).unwrap());
         let bad = v1::Rollout {
-            outcome: "rolled-back".into(),
+            outcome: RolloutOutcome::RolledBack.into(),
             trigger: "error_rate".into(),
             duration_ms: 58_000,
             reason: "after 26s at 25%, POST /checkout is failing. …".into(),
@@ -567,18 +571,27 @@ mod tests {
     fn the_exit_code_says_how_a_rollout_ended() {
         // The service went from v1 to v2. Some commands want v2, and a rollback wants v1.
         for (outcome, forward, back) in [
-            ("completed", 0, 7),
-            ("rolled-back", 6, 0),
-            ("superseded", 7, 7),
-            ("cancelled", 7, 0),
-            ("failed", 1, 1),
+            (RolloutOutcome::Completed, 0, 7),
+            (RolloutOutcome::RolledBack, 6, 0),
+            (RolloutOutcome::Superseded, 7, 7),
+            (RolloutOutcome::Cancelled, 7, 0),
+            (RolloutOutcome::Failed, 1, 1),
         ] {
-            assert_eq!(exit(&ended(outcome, "update"), &awaiting(2)), forward, "{outcome}");
-            assert_eq!(exit(&ended(outcome, "update"), &awaiting(0)), forward, "{outcome}");
-            assert_eq!(exit(&ended(outcome, "update"), &awaiting(1)), back, "{outcome}");
+            let end = ended(outcome, RolloutKind::Update);
+            assert_eq!(exit(&end, &awaiting(2)), forward, "{outcome}");
+            assert_eq!(exit(&end, &awaiting(0)), forward, "{outcome}");
+            assert_eq!(exit(&end, &awaiting(1)), back, "{outcome}");
         }
-        assert_eq!(exit(&ended("completed", "rollback"), &AwaitedRollout::of(&canary())), 0);
-        let told = verdict(&ended("rolled-back", "update"), &awaiting(0)).unwrap_err().to_string();
+        assert_eq!(
+            exit(
+                &ended(RolloutOutcome::Completed, RolloutKind::Rollback),
+                &AwaitedRollout::of(&canary())
+            ),
+            0
+        );
+        let told = verdict(&ended(RolloutOutcome::RolledBack, RolloutKind::Update), &awaiting(0))
+            .unwrap_err()
+            .to_string();
         assert!(
             told.contains("v1 (web:v1) → v2 (web:v2) was rolled back after 6m22s: slot 1 failed"),
             "{told}"
@@ -587,22 +600,35 @@ mod tests {
     }
 
     /// The messages about r7, which waits for r5 first, until it has ended like this.
-    fn history(outcome: &str) -> Vec<Option<v1::Rollout>> {
+    fn history(outcome: RolloutOutcome) -> Vec<Option<v1::Rollout>> {
         let queued = v1::QueuedUpdate { id: "r7".into(), ..Default::default() };
         let before = v1::Rollout { id: "r5".into(), queued: Some(queued), ..canary() };
-        let over = v1::Rollout { outcome: "completed".into(), ..before.clone() };
-        let phase = |phase: &str| v1::Rollout { phase: phase.into(), ..canary() };
-        let mut way = vec![before, over, phase("preparing"), phase("scaling"), phase("gating")];
-        if outcome == "rolled-back" {
-            way.push(v1::Rollout { trigger: "health_check".into(), ..phase("rolling-back") });
+        let over = v1::Rollout { outcome: RolloutOutcome::Completed.into(), ..before.clone() };
+        let phase = |phase: RolloutPhase| v1::Rollout { phase: phase.into(), ..canary() };
+        let mut way = vec![
+            before,
+            over,
+            phase(RolloutPhase::Preparing),
+            phase(RolloutPhase::Scaling),
+            phase(RolloutPhase::Gating),
+        ];
+        if outcome == RolloutOutcome::RolledBack {
+            way.push(v1::Rollout {
+                trigger: "health_check".into(),
+                ..phase(RolloutPhase::RollingBack)
+            });
         }
-        way.push(ended(outcome, "update"));
+        way.push(ended(outcome, RolloutKind::Update));
         way.into_iter().map(Some).collect()
     }
 
     #[test]
     fn outcome_is_unaffected_by_messages_lost_in_failover() {
-        for (outcome, code) in [("completed", 0), ("rolled-back", 6), ("superseded", 7)] {
+        for (outcome, code) in [
+            (RolloutOutcome::Completed, 0),
+            (RolloutOutcome::RolledBack, 6),
+            (RolloutOutcome::Superseded, 7),
+        ] {
             let messages = history(outcome);
             let last = messages.len() - 1;
             // Every selection of messages that contains the last one.
@@ -633,20 +659,24 @@ mod tests {
             AwaitedStatus::Ended(end) => Some(exit(&end, &aim)),
             AwaitedStatus::Queued(_) | AwaitedStatus::InProgress(_) => None,
         };
-        let gating = v1::Rollout { phase: "gating".into(), ..canary() };
+        let gating = v1::Rollout { phase: RolloutPhase::Gating.into(), ..canary() };
         assert_eq!((code(canary()), code(gating.clone())), (None, None));
         let approval_wanted = "step 2 needs 1 approval".to_owned();
         assert_eq!(code(v1::Rollout { approval_wanted, ..gating }), Some(0));
         assert_eq!(code(v1::Rollout { step: 3, ..canary() }), Some(0));
         let back = v1::Rollout { step: 3, trigger: "error_rate".into(), ..canary() };
         assert_eq!(code(back), None, "its end says whether the service has the old version again");
-        assert_eq!(code(ended("rolled-back", "update")), Some(Exit::RolledBack as u8));
+        assert_eq!(
+            code(ended(RolloutOutcome::RolledBack, RolloutKind::Update)),
+            Some(Exit::RolledBack as u8)
+        );
     }
 
     #[test]
     fn command_returns_once_traffic_is_back_and_mentions_remaining_tasks() {
         let mut back = canary();
-        (back.phase, back.trigger) = ("rolling-back".into(), "health_check".into());
+        back.set_phase(RolloutPhase::RollingBack);
+        back.trigger = "health_check".into();
         let awaited_status = |seen: &v1::Rollout, early| {
             awaited_status("web", Some(seen.clone()), &awaiting(2), early)
         };
@@ -654,7 +684,7 @@ mod tests {
             matches!(awaited_status(&back, true), AwaitedStatus::InProgress(_)),
             "traffic still moves"
         );
-        back.expected_outcome = "rolled-back".into();
+        back.set_expected_outcome(RolloutOutcome::RolledBack);
         assert!(
             matches!(awaited_status(&back, false), AwaitedStatus::InProgress(_)),
             "`rollout watch`"
@@ -679,7 +709,7 @@ mod tests {
         for says in ["continues", "rollout watch web", "service rollback web", "step 2 of 4"] {
             assert!(told.contains(says), "{told}");
         }
-        screen.last = Some(v1::Rollout { phase: "rolling-back".into(), ..canary() });
+        screen.last = Some(v1::Rollout { phase: RolloutPhase::RollingBack.into(), ..canary() });
         let told = stopped_waiting("web", &screen, "stopped watching").to_string();
         assert!(told.contains("the rollback continues"), "{told}");
         assert!(told.contains("rollback web --now") && !told.contains("undo"), "{told}");

@@ -1,7 +1,7 @@
 //! Describes a rollout's metric results.
 
 use warren_view::verdict::limit;
-use warren_wire::v1;
+use warren_wire::v1::{self, MetricResult, MetricVerdict};
 
 /// Summarizes each metric's measurements in the current step.
 pub fn metrics(rollout: &v1::Rollout) -> Vec<String> {
@@ -9,15 +9,18 @@ pub fn metrics(rollout: &v1::Rollout) -> Vec<String> {
 }
 
 fn line(metric: &v1::MetricStatus) -> String {
-    let v1::MetricStatus { name, result, last, text, good, failed, .. } = metric;
+    let v1::MetricStatus { name, text, good, failed, .. } = metric;
     let name = match limit(metric) {
         limit if limit.is_empty() => name.clone(),
         limit => format!("{name} ({limit})"),
     };
-    if last.is_empty() {
+    if metric.last() == MetricVerdict::Unspecified {
         return format!("{name}: not measured in this step yet");
     }
-    let verdict = if result.is_empty() { "undecided" } else { result };
+    let verdict = match metric.result() {
+        MetricResult::Unspecified => "undecided".to_owned(),
+        result => result.to_string(),
+    };
     format!("{name}: {verdict} after {good} good and {failed} bad measurements; the last: {text}")
 }
 
@@ -28,7 +31,7 @@ mod tests {
 
     #[test]
     fn a_metric_is_shown_with_its_last_measurement() {
-        let metric = |name: &str, result: &str, last: &str| v1::MetricStatus {
+        let metric = |name: &str, result: MetricResult, last: MetricVerdict| v1::MetricStatus {
             name: name.into(),
             result: result.into(),
             last: last.into(),
@@ -38,9 +41,9 @@ mod tests {
             ..Default::default()
         };
         let mut metrics = vec![
-            metric("error_rate", "passed", "pass"),
-            metric("latency_p95", "", "warn"),
-            metric("memory", "", ""),
+            metric("error_rate", MetricResult::Passed, MetricVerdict::Pass),
+            metric("latency_p95", MetricResult::Unspecified, MetricVerdict::Warn),
+            metric("memory", MetricResult::Unspecified, MetricVerdict::Unspecified),
         ];
         metrics[2].limit = "> 90%".into();
         metrics[2].query = "container: memory".into();

@@ -17,7 +17,7 @@ pub use warren_view::format::{share, way};
 
 use crate::output;
 use std::time::Duration;
-use warren_wire::v1;
+use warren_wire::v1::{self, DeploymentStrategy, RolloutKind, RolloutPhase};
 
 /// Formats milliseconds as a human-readable duration.
 pub fn span(ms: u64) -> String {
@@ -25,12 +25,12 @@ pub fn span(ms: u64) -> String {
 }
 
 /// The kind of a rollout in one word. A rollback without steps is a switch, whatever the strategy of the service is.
-pub fn strategy_label(rollout: &v1::Rollout) -> &str {
+pub fn strategy_label(rollout: &v1::Rollout) -> String {
     let is_instant = |step: &v1::RolloutStep| step.weight_per_mille == Some(0) && step.hold_ms == 0;
-    let is_switch = rollout.kind == "rollback"
-        && rollout.strategy == "blue-green"
+    let is_switch = rollout.kind() == RolloutKind::Rollback
+        && rollout.strategy() == DeploymentStrategy::BlueGreen
         && rollout.plan.first().is_some_and(is_instant);
-    if is_switch { "one switch" } else { &rollout.strategy }
+    if is_switch { "one switch".to_owned() } else { rollout.strategy().to_string() }
 }
 
 /// The progress of a running rollout as a short text: `canary v1 → v2: holding, step 2 of 4, 25%`.
@@ -40,17 +40,21 @@ pub fn brief(rollout: &v1::Rollout) -> String {
     for pause in &rollout.pauses {
         text.push_str(&format!(", paused {pause}"));
     }
-    let is_at_gate = matches!(rollout.phase.as_str(), "preparing" | "gating");
+    let is_at_gate = matches!(rollout.phase(), RolloutPhase::Preparing | RolloutPhase::Gating);
     if is_at_gate && !rollout.approval_wanted.is_empty() {
         text.push_str(", waits for approval");
     }
     text
 }
 
+/// How a rollout has ended, or else what it's doing.
+pub fn outcome_or_phase(rollout: &v1::Rollout) -> String {
+    if rollout.has_ended() { rollout.outcome().to_string() } else { rollout.phase().to_string() }
+}
+
 /// The phase, the step and the traffic weight: `holding, step 2 of 4, 25%`.
 pub fn phase_summary(rollout: &v1::Rollout) -> String {
-    let mut text =
-        if rollout.outcome.is_empty() { &rollout.phase } else { &rollout.outcome }.clone();
+    let mut text = outcome_or_phase(rollout);
     if rollout.steps > 0 && rollout.step > 0 {
         text.push_str(&format!(", step {} of {}", rollout.step, rollout.steps));
     }
@@ -91,8 +95,8 @@ pub mod tests {
             service: "web".into(),
             from_revision: 1,
             to_revision: 2,
-            strategy: "canary".into(),
-            phase: "holding".into(),
+            strategy: DeploymentStrategy::Canary.into(),
+            phase: RolloutPhase::Holding.into(),
             attempt: 1,
             step: 2,
             steps: 4,
@@ -100,7 +104,7 @@ pub mod tests {
             started_by: "ann".into(),
             started_unix_ms: 1_000_000,
             waits: vec!["holding for another 228s".into()],
-            kind: "update".into(),
+            kind: RolloutKind::Update.into(),
             weight_per_mille: Some(250),
             phase_for_ms: 72_000,
             held_ms: 72_000,
@@ -131,8 +135,8 @@ pub mod tests {
     fn a_rollout_is_described_in_a_few_words() {
         assert_eq!(brief(&canary()), "canary v1 → v2: holding, step 2 of 4, 25%");
         let first = v1::Rollout {
-            strategy: "rolling".into(),
-            phase: "updating".into(),
+            strategy: DeploymentStrategy::Rolling.into(),
+            phase: RolloutPhase::Updating.into(),
             to_revision: 1,
             pauses: vec!["by ann: lunch".into()],
             weight_per_mille: Some(333),
@@ -140,15 +144,15 @@ pub mod tests {
         };
         assert_eq!(brief(&first), "rolling v1: updating, 33.3%, paused by ann: lunch");
         let asks = v1::Rollout {
-            phase: "gating".into(),
+            phase: RolloutPhase::Gating.into(),
             approval_wanted: "step 2 needs 1 approval".into(),
             ..canary()
         };
         assert!(brief(&asks).ends_with(", waits for approval"), "{}", brief(&asks));
         let step = v1::RolloutStep { weight_per_mille: Some(0), ..Default::default() };
         let back = v1::Rollout {
-            kind: "rollback".into(),
-            strategy: "blue-green".into(),
+            kind: RolloutKind::Rollback.into(),
+            strategy: DeploymentStrategy::BlueGreen.into(),
             plan: vec![step],
             ..canary()
         };

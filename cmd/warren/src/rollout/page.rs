@@ -4,7 +4,7 @@ use super::metrics::metrics;
 use super::{phase_summary, requests, share, span, strategy_label, view};
 use crate::output;
 use warren_view::format::versions;
-use warren_wire::v1;
+use warren_wire::v1::{self, DeploymentStrategy, RolloutOutcome};
 
 /// How many of the last events the page shows. `rollout timeline` shows all.
 const MOMENTS_SHOWN: usize = 8;
@@ -14,7 +14,7 @@ pub fn page(rollout: &v1::Rollout) -> String {
     let tasks = rollout.tasks.iter();
     let tasks = tasks.map(|tasks| format!("v{} {}", tasks.revision, view::ready(tasks)));
     let mut text = output::pairs(&[
-        ("rollout", format!("{} of {}, {}", rollout.id, rollout.service, rollout.kind)),
+        ("rollout", format!("{} of {}, {}", rollout.id, rollout.service, rollout.kind())),
         ("versions", format!("{}, {}", versions(rollout), strategy_label(rollout))),
         ("image", output::detail(rollout.to_image.clone())),
         ("digest", output::detail(rollout.to_digest.clone())),
@@ -77,7 +77,7 @@ fn started(rollout: &v1::Rollout) -> String {
 
 fn current_state(rollout: &v1::Rollout) -> String {
     let phase_summary = phase_summary(rollout);
-    if !rollout.outcome.is_empty() {
+    if rollout.has_ended() {
         return phase_summary;
     }
     let held = match rollout.hold_ms {
@@ -93,7 +93,7 @@ fn step(rollout: &v1::Rollout, index: usize, step: &v1::RolloutStep) -> String {
     match step.weight_per_mille {
         Some(0) => parts.push("no traffic".into()),
         Some(per_mille) => parts.push(share(per_mille)),
-        None if rollout.strategy == "rolling" => parts.push("all tasks".into()),
+        None if rollout.strategy() == DeploymentStrategy::Rolling => parts.push("all tasks".into()),
         None => {}
     }
     if step.hold_ms > 0 {
@@ -122,9 +122,9 @@ fn step(rollout: &v1::Rollout, index: usize, step: &v1::RolloutStep) -> String {
 
     let number = index + 1;
     let current = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    let mark = match (number.cmp(&current), rollout.outcome.as_str()) {
-        (std::cmp::Ordering::Less, _) | (_, "completed") => " (done)",
-        (std::cmp::Ordering::Equal, "") => " (now)",
+    let mark = match (number.cmp(&current), rollout.outcome()) {
+        (std::cmp::Ordering::Less, _) | (_, RolloutOutcome::Completed) => " (done)",
+        (std::cmp::Ordering::Equal, _) if !rollout.has_ended() => " (now)",
         (std::cmp::Ordering::Equal, _) => " (reached)",
         (std::cmp::Ordering::Greater, _) => "",
     };
@@ -207,7 +207,8 @@ recent events:
             ..Default::default()
         };
         let plan = vec![step(Some(100), 20_000), step(None, 60_000)];
-        let text = page(&v1::Rollout { strategy: "rolling".into(), plan, ..canary() });
+        let text =
+            page(&v1::Rollout { strategy: DeploymentStrategy::Rolling.into(), plan, ..canary() });
         let steps = "steps:\n  1. 10%, for 20s (done)\n  2. all tasks, for 1m (now)\n";
         assert!(text.contains(steps), "{text}");
     }
@@ -228,7 +229,7 @@ waiting:
     #[test]
     fn rolled_back_page_shows_the_reason() {
         let rollout = v1::Rollout {
-            outcome: "rolled-back".into(),
+            outcome: RolloutOutcome::RolledBack.into(),
             trigger: "health_check".into(),
             reason: "slot 2: exited with 1".into(),
             ended_unix_ms: 2_000_000,

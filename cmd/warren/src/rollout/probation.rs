@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use std::time::Duration;
-use warren_wire::v1;
+use warren_wire::v1::{self, ReleaseStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The cluster doesn't respond, or one of the services is gone.
 pub async fn rollouts(client: &Client, release: &v1::Release) -> Result<Vec<v1::Rollout>> {
     let mut rollouts = Vec::new();
-    if release.status == "succeeded" {
+    if release.status() == ReleaseStatus::Succeeded {
         for step in release.steps.iter().filter(|step| !step.rollout_id.is_empty()) {
             rollouts.push(one(client, &step.service).await?);
         }

@@ -1,6 +1,7 @@
 //! Describes the request analysis of a new version.
 
-use warren_wire::{Signs, v1};
+use warren_wire::Signs;
+use warren_wire::v1::{self, RolloutKind};
 
 /// The cap on the evidence that is printed. Larger values add no information.
 const EVIDENCE_SHOWN: f64 = 1e6;
@@ -20,7 +21,7 @@ pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     lines.extend(evidence(analysis, is_verbose));
     lines.extend_from_slice(&analysis.outlier_tasks);
     lines.extend(analysis.flags.iter().map(|flag| format!("flagged: {flag}")));
-    if rollout.kind != "rollback" {
+    if rollout.kind() != RolloutKind::Rollback {
         return lines;
     }
 
@@ -108,7 +109,7 @@ pub mod tests {
     fn outlier_task_is_named_and_rollback_names_its_versions() {
         let outlier = with(|seen| seen.outlier_tasks = vec!["t7 failed more requests".into()]);
         assert_eq!(outlier[2], "t7 failed more requests");
-        let (kind, from_revision, to_revision) = ("rollback".into(), 3, 1);
+        let (kind, from_revision, to_revision) = (RolloutKind::Rollback.into(), 3, 1);
         let back = v1::Rollout { kind, from_revision, to_revision, ..failing(3.4) };
         assert_eq!(requests(&back)[0], "25 of 52 to v1 failed, 1 of 981 to v3");
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use warren_core::units::counted;
 use warren_view::format::{images, versions};
 use warren_view::summary::{RolloutState, Summary};
-use warren_wire::v1;
+use warren_wire::v1::{self, RolloutKind, RolloutPhase};
 
 /// How long a phase may take, in milliseconds, before its reasons are shown.
 const SLOW_MS: u64 = 30_000;
@@ -29,17 +29,19 @@ pub fn status(rollout: &v1::Rollout) -> String {
     let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == rollout.to_revision);
     let ready = tasks.and_then(|tasks| Some(format!("{}/{}  ", tasks.ready?, tasks.live)));
 
-    let stage = stage(rollout).unwrap_or_else(|| match rollout.phase.as_str() {
-        "scaling" | "promoting" => "checking that the new tasks stay ready".to_owned(),
-        "shifting" => "moving traffic".to_owned(),
-        phase => phase.to_owned(),
+    let stage = stage(rollout).unwrap_or_else(|| match rollout.phase() {
+        RolloutPhase::Scaling | RolloutPhase::Promoting => {
+            "checking that the new tasks stay ready".to_owned()
+        }
+        RolloutPhase::Shifting => "moving traffic".to_owned(),
+        phase => phase.to_string(),
     });
 
     let images = images(&rollout.from_image, &rollout.to_image);
     let mut line = format!("{images}  {}{stage}", ready.unwrap_or_default());
     if let Some(remaining_ms) = Summary::of(rollout).next_in_ms {
         line += &format!(", {} left", span(remaining_ms));
-    } else if rollout.phase == "gating"
+    } else if rollout.phase() == RolloutPhase::Gating
         && let Some(analysis) = &rollout.analysis
     {
         line += &format!(", {} {}s so far", analysis.new_requests, analysis.unit());
@@ -49,30 +51,36 @@ pub fn status(rollout: &v1::Rollout) -> String {
 
 /// What the rollout is doing. `None` in the brief phases between two stages, and after the end.
 pub fn stage(rollout: &v1::Rollout) -> Option<String> {
-    if !rollout.outcome.is_empty() {
+    if rollout.has_ended() {
         return None;
     }
 
     let new = rollout.to_revision;
     let is_starting =
         |tasks: &v1::RevisionTasks| tasks.revision == new && tasks.ready() < tasks.live;
-    Some(match rollout.phase.as_str() {
-        "queued" => "queued".to_owned(),
-        "scaling" | "promoting" if rollout.tasks.iter().any(is_starting) => {
+    Some(match rollout.phase() {
+        RolloutPhase::Queued => "queued".to_owned(),
+        RolloutPhase::Scaling | RolloutPhase::Promoting
+            if rollout.tasks.iter().any(is_starting) =>
+        {
             format!("starting tasks of v{new}")
         }
-        "updating" if rollout.from_revision == 0 => "waiting for stable tasks".to_owned(),
-        "updating" => "replacing tasks".to_owned(),
-        "holding" | "gating" if rollout.steps == 0 => format!("checking v{new}"),
-        "holding" | "gating" => {
+        RolloutPhase::Updating if rollout.from_revision == 0 => {
+            "waiting for stable tasks".to_owned()
+        }
+        RolloutPhase::Updating => "replacing tasks".to_owned(),
+        RolloutPhase::Holding | RolloutPhase::Gating if rollout.steps == 0 => {
+            format!("checking v{new}")
+        }
+        RolloutPhase::Holding | RolloutPhase::Gating => {
             let v1::Rollout { step, steps, .. } = rollout;
             let weight = share(rollout.weight_per_mille());
             format!("{weight} of the traffic to v{new} (step {step} of {steps})")
         }
-        "monitoring" => format!("monitoring v{new} with all traffic"),
-        "standby" | "finalizing" => format!("v{new} is accepted"),
-        "probation" => format!("v{new} is on probation"),
-        "rolling-back" | "rollback-stalled" => "rolling back".to_owned(),
+        RolloutPhase::Monitoring => format!("monitoring v{new} with all traffic"),
+        RolloutPhase::Standby | RolloutPhase::Finalizing => format!("v{new} is accepted"),
+        RolloutPhase::Probation => format!("v{new} is on probation"),
+        RolloutPhase::RollingBack | RolloutPhase::RollbackStalled => "rolling back".to_owned(),
         _ => return None,
     })
 }
@@ -86,10 +94,12 @@ pub fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     }
     notes.extend(smoke_problem(rollout));
 
-    let is_blocked = summary.state == RolloutState::Waiting || rollout.phase == "queued";
+    let is_blocked =
+        summary.state == RolloutState::Waiting || rollout.phase() == RolloutPhase::Queued;
     if is_verbose || is_blocked || rollout.phase_for_ms >= SLOW_MS {
         // The wait that begins with the phase is the countdown of a hold.
-        let waits = rollout.waits.iter().filter(|wait| !wait.starts_with(&rollout.phase));
+        let phase = rollout.phase().to_string();
+        let waits = rollout.waits.iter().filter(|wait| !wait.starts_with(&phase));
         notes.extend(waits.take(WAITS_MAX).map(|wait| format!("waiting: {wait}")));
     }
 
@@ -129,8 +139,11 @@ impl Log {
         let mut lines = Vec::new();
         if !self.has_header {
             self.has_header = true;
-            let kind =
-                if rollout.kind == "rollback" { "rollback" } else { strategy_label(rollout) };
+            let kind = if rollout.kind() == RolloutKind::Rollback {
+                "rollback".to_owned()
+            } else {
+                strategy_label(rollout)
+            };
             lines.push(format!("{kind}, {}", versions(rollout)));
         }
 
@@ -212,6 +225,7 @@ mod tests {
     use super::super::requests::tests::failing;
     use super::super::tests::canary;
     use super::*;
+    use warren_wire::v1::{ActionNeeded, DeploymentStrategy};
 
     /// The canary with all its tasks ready.
     fn healthy() -> v1::Rollout {
@@ -233,7 +247,7 @@ mod tests {
             ["  v2 shows signs of a fault: 25 of 52 requests failed."]
         );
         let paused = v1::Rollout {
-            action_needed: "resume".into(),
+            action_needed: ActionNeeded::Resume.into(),
             waits: vec!["paused by ann: lunch".into()],
             phase_for_ms: 0,
             ..healthy()
@@ -243,11 +257,11 @@ mod tests {
 
     /// The messages about a slow rolling update of this many tasks.
     fn rolling_update(replicas: u32) -> Vec<v1::Rollout> {
-        let at = |phase: &str, step, per_mille, hold_ms, (ready, live)| {
+        let at = |phase: RolloutPhase, step, per_mille, hold_ms, (ready, live)| {
             let tasks =
                 v1::RevisionTasks { revision: 2, live, ready: Some(ready), per_mille: None };
             v1::Rollout {
-                strategy: "rolling".into(),
+                strategy: DeploymentStrategy::Rolling.into(),
                 phase: phase.into(),
                 step,
                 steps: 3,
@@ -259,14 +273,27 @@ mod tests {
                 ..canary()
             }
         };
-        let mut all = vec![at("preparing", 0, 0, 0, (0, 0)), at("scaling", 1, 0, 0, (0, 1))];
+        let mut all = vec![
+            at(RolloutPhase::Preparing, 0, 0, 0, (0, 0)),
+            at(RolloutPhase::Scaling, 1, 0, 0, (0, 1)),
+        ];
         for (step, weight, hold_ms) in [(1, 100, 20_000), (2, 200, 0)] {
-            let phases = ["scaling", "shifting", "holding", "gating"];
+            let phases = [
+                RolloutPhase::Scaling,
+                RolloutPhase::Shifting,
+                RolloutPhase::Holding,
+                RolloutPhase::Gating,
+            ];
             all.extend(phases.map(|phase| at(phase, step, weight, hold_ms, (1, 1))));
         }
-        all.extend((1..replicas).map(|ready| at("updating", 3, 500, 0, (ready, ready + 1))));
+        all.extend(
+            (1..replicas).map(|ready| at(RolloutPhase::Updating, 3, 500, 0, (ready, ready + 1))),
+        );
         let waits = vec!["monitoring for another 12s".into()];
-        all.push(v1::Rollout { waits, ..at("monitoring", 3, 1000, 30_000, (replicas, replicas)) });
+        all.push(v1::Rollout {
+            waits,
+            ..at(RolloutPhase::Monitoring, 3, 1000, 30_000, (replicas, replicas))
+        });
         all
     }
 

@@ -10,7 +10,7 @@ use warren_view::format::{step, task_state, utc};
 use warren_view::slots::{Slot, is_faulty, rest};
 use warren_view::summary::Summary;
 use warren_view::verdict::MetricVerdict;
-use warren_wire::v1;
+use warren_wire::v1::{self, ActionNeeded};
 
 /// How many of the last events the page shows, as in the dashboard.
 const MOMENTS_SHOWN: usize = 8;
@@ -61,7 +61,7 @@ fn overview(
         sheet.text("Next     ", &next, PLAIN);
     }
 
-    if !rollout.outcome.is_empty() {
+    if rollout.has_ended() {
         let now = format!("`warren why {}` says how the service is doing.", rollout.service);
         sheet.text("Now      ", &now, PLAIN);
     } else if to_do.is_empty() {
@@ -76,10 +76,10 @@ fn overview(
 fn commands(rollout: &v1::Rollout) -> String {
     let name = &rollout.service;
     let back = format!("warren service rollback {name}");
-    match rollout.action_needed.as_str() {
-        "approve" => format!("Type `warren rollout approve {name}` or `{back}`."),
-        "resume" => format!("Type `warren rollout resume {name}` or `{back}`."),
-        "rollback" => format!("To roll back, type `{back}`."),
+    match rollout.action_needed() {
+        ActionNeeded::Approve => format!("Type `warren rollout approve {name}` or `{back}`."),
+        ActionNeeded::Resume => format!("Type `warren rollout resume {name}` or `{back}`."),
+        ActionNeeded::Rollback => format!("To roll back, type `{back}`."),
         // Newer managers may know more.
         _ => format!("`warren why {name}` explains it."),
     }
@@ -97,7 +97,7 @@ fn steps(sheet: &mut Sheet, rollout: &v1::Rollout) {
         let text = step(planned);
         if index + 1 < current {
             sheet.text("  done  ", &text, FAINT);
-        } else if index + 1 == current && rollout.outcome.is_empty() {
+        } else if index + 1 == current && !rollout.has_ended() {
             let held = match rollout.hold_ms {
                 0 => String::new(),
                 _ => format!(" ({} have passed)", span(rollout.held_ms)),

@@ -45,7 +45,7 @@ fn idle(service: &v1::Service) -> Option<Entry> {
     let version = format!("v{}", service.revision);
     let tasks = format!("{} of {} ready", service.ready().min(service.desired), service.desired);
     Some(Entry {
-        cells: vec![name.clone(), version, tasks, service.status.clone()],
+        cells: vec![name.clone(), version, tasks, service.status().to_string()],
         opens: Some(Page::Rollout(name)),
         ..Entry::default()
     })

@@ -108,7 +108,7 @@ mod tests {
     use ratatui::buffer::{Buffer, Cell};
     use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
     use warren_view::attention;
-    use warren_wire::v1;
+    use warren_wire::v1::{self, ActionNeeded, DesiredState, ServiceStatus, TaskPhase};
 
     /// When the cluster was read, as milliseconds and as people read it.
     const READ: (u64, &str) = (1_309_000, "00:21:49 UTC");
@@ -130,11 +130,21 @@ mod tests {
 
     fn service(name: &str, rollout: Option<v1::Rollout>) -> v1::Service {
         let spec = Some(v1::ServiceSpec { name: name.into(), ..Default::default() });
-        v1::Service { spec, rollout, revision: 3, status: "running".into(), ..Default::default() }
+        v1::Service {
+            spec,
+            rollout,
+            revision: 3,
+            status: ServiceStatus::Running.into(),
+            ..Default::default()
+        }
     }
 
     fn paused(why: &str) -> v1::Rollout {
-        v1::Rollout { action_needed: "resume".into(), pauses: vec![why.into()], ..canary() }
+        v1::Rollout {
+            action_needed: ActionNeeded::Resume.into(),
+            pauses: vec![why.into()],
+            ..canary()
+        }
     }
 
     /// The first page with this rollout.
@@ -209,20 +219,20 @@ mod tests {
 
     #[test]
     fn old_and_new_tasks_of_a_slot_are_side_by_side() {
-        let task = |slot, revision, phase: &str, detail: &str| v1::Task {
+        let task = |slot, revision, phase: TaskPhase, detail: &str| v1::Task {
             slot,
             revision,
             phase: phase.into(),
-            desired: "run".into(),
-            ready: Some(phase == "running"),
+            desired: DesiredState::Run.into(),
+            ready: Some(phase == TaskPhase::Running),
             node: "berlin-1".into(),
             detail: detail.into(),
             ..Default::default()
         };
         let tasks = vec![
-            task(1, 2, "running", ""),
-            task(1, 1, "stopped", "replaced"),
-            task(2, 2, "failed", "exit code 70"),
+            task(1, 2, TaskPhase::Running, ""),
+            task(1, 1, TaskPhase::Stopped, "replaced"),
+            task(2, 2, TaskPhase::Failed, "exit code 70"),
         ];
         let mut model = rollout();
         let rollout = Box::new(canary());

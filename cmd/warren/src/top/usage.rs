@@ -14,8 +14,13 @@ pub fn write(sheet: &mut Sheet, data: &ClusterData) {
         let [cpu, memory] = usage(node.usage);
         let cpu = format!("{cpu}/{}", MilliCpu(node.cpu_milli));
         let memory = format!("{memory}/{}", size(node.memory_bytes));
-        let cells =
-            vec![node.hostname.clone(), cpu, memory, node.tasks.to_string(), node.status.clone()];
+        let cells = vec![
+            node.hostname.clone(),
+            cpu,
+            memory,
+            node.tasks.to_string(),
+            node.status().to_string(),
+        ];
         Entry { cells, ..Entry::default() }
     });
     sheet.table(&["Node", "CPU", "Memory", "Tasks", "State"], nodes.collect());
@@ -27,7 +32,7 @@ pub fn write(sheet: &mut Sheet, data: &ClusterData) {
         let name = service.spec.as_ref()?.name.clone();
         let [cpu, memory] = usage(service.usage);
         let tasks = format!("{}/{}", service.ready().min(service.desired), service.desired);
-        let cells = vec![name.clone(), cpu, memory, tasks, service.status.clone()];
+        let cells = vec![name.clone(), cpu, memory, tasks, service.status().to_string()];
         Some(Entry { cells, opens: Some(Page::Rollout(name)), ..Entry::default() })
     });
     sheet.table(&["Service", "CPU", "Memory", "Tasks", "State"], services.collect());

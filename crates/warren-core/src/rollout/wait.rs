@@ -242,16 +242,31 @@ impl fmt::Display for RolloutWait {
     }
 }
 
+/// What a person must do before a rollout continues.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ActionNeeded {
+    /// Approve the step.
+    Approve,
+    /// Raise the service's `advance`.
+    Advance,
+    /// Resume the paused rollout.
+    Resume,
+    /// Roll back the new revision, which has failed.
+    Rollback,
+    /// Find out why the rollback has stalled.
+    Repair,
+}
+
 impl RolloutWait {
     /// What a person must do before the rollout continues, in one word. `None` if it continues on its own.
     #[must_use]
-    pub const fn action_needed(&self) -> Option<&'static str> {
+    pub const fn action_needed(&self) -> Option<ActionNeeded> {
         match self {
-            Self::Approval { .. } => Some("approve"),
-            Self::Declared(_) => Some("advance"),
-            Self::Paused { .. } => Some("resume"),
-            Self::Failed { .. } => Some("rollback"),
-            Self::Stalled { .. } => Some("repair"),
+            Self::Approval { .. } => Some(ActionNeeded::Approve),
+            Self::Declared(_) => Some(ActionNeeded::Advance),
+            Self::Paused { .. } => Some(ActionNeeded::Resume),
+            Self::Failed { .. } => Some(ActionNeeded::Rollback),
+            Self::Stalled { .. } => Some(ActionNeeded::Repair),
             Self::Frozen { .. }
             | Self::Hooks { .. }
             | Self::PreStart { .. }

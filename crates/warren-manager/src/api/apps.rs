@@ -12,7 +12,7 @@ use warren_core::objects::app::{AppChange, MEMBERS_MAX, Progress, Step};
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{spec, text};
 use warren_wire::status::{ApiError, Code};
-use warren_wire::v1;
+use warren_wire::v1::{self, PlannedAction};
 
 impl Apps for Api {
     type WatchReleaseStream = BoxStream<'static, Result<v1::WatchReleaseResponse, Status>>;
@@ -152,9 +152,9 @@ impl Api {
 pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiError> {
     let Prepared { app, before, state, result, mut warnings, .. } = prepared;
     let planned =
-        |name: &ServiceName, action: &str, new: Option<&ServiceSpec>| v1::PlannedService {
+        |name: &ServiceName, action: PlannedAction, new: Option<&ServiceSpec>| v1::PlannedService {
             name: name.to_string(),
-            action: action.to_owned(),
+            action: action.into(),
             old: before.service_named(name).map(|service| spec::redacted(&service.spec, true)),
             new: new.map(|new| spec::redacted(new, true)),
         };
@@ -171,20 +171,21 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
                 _ => &step.member.spec,
             };
             let action = match before.service_named(name).filter(|service| !service.deleting) {
-                None => "create",
-                Some(old) if old.spec == *new && has_begun => "none",
-                Some(old) if old.spec == *new && step.member.runs => "run",
-                Some(old) if old.spec == *new && step.is_restart => "restart",
+                None => PlannedAction::Create,
+                Some(old) if old.spec == *new && has_begun => PlannedAction::None,
+                Some(old) if old.spec == *new && step.member.runs => PlannedAction::Run,
+                Some(old) if old.spec == *new && step.is_restart => PlannedAction::Restart,
                 Some(old) if has_begun && old.is_settled() && new.advance != Advance::Finished => {
-                    "advance-later"
+                    PlannedAction::AdvanceLater
                 }
-                Some(_) => "update",
+                Some(_) => PlannedAction::Update,
             };
 
             warnings.extend(client_address_warning(step, state.nodes().count()));
             services.push(planned(name, action, Some(new)));
         }
-        services.extend(release.removed.iter().map(|name| planned(name, "remove", None)));
+        services
+            .extend(release.removed.iter().map(|name| planned(name, PlannedAction::Remove, None)));
     }
 
     let created = state.volumes().filter(|volume| before.volume(&volume.name).is_none());

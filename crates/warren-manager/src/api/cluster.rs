@@ -14,7 +14,7 @@ use warren_core::spec::ClusterProxies;
 use warren_wire::convert::{self, text};
 use warren_wire::pki::{hex, sha256};
 use warren_wire::status::ApiError;
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeRole};
 
 /// Maximum audit entries per page. An entry is a few hundred bytes, so a page stays far below the response size limit.
 const AUDIT_PAGE_MAX: u32 = 1_000;
@@ -72,7 +72,7 @@ impl Clusters for Api {
         request: Request<v1::RevokeJoinTokensRequest>,
     ) -> RpcResult<v1::RevokeJoinTokensResponse> {
         let apply = |request: v1::RevokeJoinTokensRequest, author: Author| async move {
-            let role = text("role", &request.role)?;
+            let role = request.role().try_into()?;
             let by = author.by.clone();
             self.commit_as(&author, Command::RevokeJoinTokens { role, by }).await
         };
@@ -271,7 +271,7 @@ impl Api {
 
 fn render_token(token: &JoinToken) -> v1::JoinTokenInfo {
     v1::JoinTokenInfo {
-        role: token.role.to_string(),
+        role: NodeRole::from(token.role).into(),
         expires_unix_ms: token.expires.0,
         by: token.by.name.clone(),
         labels: convert::labels_text(&token.labels),

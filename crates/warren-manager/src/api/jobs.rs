@@ -19,7 +19,7 @@ use warren_core::spec::{Mode, RunSpec, ServiceSpec};
 use warren_core::time::millis;
 use warren_wire::convert::spec::{read, render};
 use warren_wire::status::{ApiError, Code};
-use warren_wire::v1;
+use warren_wire::v1::{self, RunStatus};
 
 impl Jobs for Api {
     async fn list_jobs(
@@ -192,15 +192,15 @@ impl Snapshot {
 
     fn run(&self, service: &Service, run: &Run) -> v1::Run {
         let (status, detail) = match &run.end {
-            Some(end) => (end.outcome.to_string(), end.message.clone()),
-            None => (self.progress(run).to_owned(), self.wait_of(service, run).unwrap_or_default()),
+            Some(end) => (RunStatus::from(end.outcome), end.message.clone()),
+            None => (self.progress(run), self.wait_of(service, run).unwrap_or_default()),
         };
         let task = run.task.and_then(|task| self.state.task(task));
         let retry = service.runs.kept.iter().find(|later| {
             later.number > run.number && later.cause == run.cause && later.retry == run.retry + 1
         });
         let retried_as = match retry {
-            Some(retry) if status == "failed" => retry.number,
+            Some(retry) if status == RunStatus::Failed => retry.number,
             _ => 0,
         };
 
@@ -221,22 +221,24 @@ impl Snapshot {
             ended_unix_ms: run.end.as_ref().map_or(0, |end| end.wall.0),
             age_ms: millis(self.now.since(run.due)),
             retried_as,
-            status,
+            status: status.into(),
         }
     }
 
     /// The status of a run in progress. It's only `running` once that is committed, because its logs need that.
-    fn progress(&self, run: &Run) -> &'static str {
-        let Some(task) = run.task.and_then(|task| self.state.task(task)) else { return "pending" };
+    fn progress(&self, run: &Run) -> RunStatus {
+        let Some(task) = run.task.and_then(|task| self.state.task(task)) else {
+            return RunStatus::Pending;
+        };
         let reported = self.sources().observed.tasks.get(&task.id);
         if !self.state.node(task.node).is_some_and(|node| node.up) {
-            "lost"
+            RunStatus::Lost
         } else if task.phase >= TaskPhase::Running {
-            "running"
+            RunStatus::Running
         } else if reported.is_some_and(|reported| reported.phase >= TaskPhase::Starting) {
-            "starting"
+            RunStatus::Starting
         } else {
-            "pending"
+            RunStatus::Pending
         }
     }
 

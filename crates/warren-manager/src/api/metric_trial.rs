@@ -26,7 +26,7 @@ use warren_core::units::Weight;
 use warren_outbound::metric_server::MetricResponse;
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
-use warren_wire::v1;
+use warren_wire::v1::{self, MetricVerdict};
 
 /// The interval between two scrapes of a task. Rates are computed from the difference.
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(2);
@@ -274,11 +274,11 @@ fn render_result(rule: &Rule, sample: Option<&Sample>) -> v1::TestedMetric {
     let name = rule.check.name.to_string();
     let Some(sample) = sample else {
         let text = "Warren measures it itself during rollouts".to_owned();
-        return v1::TestedMetric { name, result: String::new(), text };
+        return v1::TestedMetric { name, result: MetricVerdict::Unspecified.into(), text };
     };
     let Measurement { verdict, text, .. } =
         assess(&rule.check.limits, &rule.measuring, sample, None);
-    v1::TestedMetric { name, result: verdict.to_string(), text }
+    v1::TestedMetric { name, result: MetricVerdict::from(verdict).into(), text }
 }
 
 #[cfg(test)]

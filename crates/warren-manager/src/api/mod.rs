@@ -93,7 +93,7 @@ use warren_core::traffic::{Host, service_traffic};
 use warren_raft::Leadership;
 use warren_wire::render::Sources;
 use warren_wire::status::{ApiError, Code};
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeStatus};
 
 /// The timeout of a call that reads or writes. A proposal and a barrier both have a timeout of 10 s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -267,7 +267,7 @@ impl Snapshot {
         let mut shown = self.sources().node(node, managers::leader(&self.raft));
         shown.traffic = self.watched.recent().nodes.get(&node.id, self.now);
         if let Some(silence) = self.silence(node) {
-            "suspect".clone_into(&mut shown.status);
+            shown.set_status(NodeStatus::Suspect);
             shown.problems.insert(0, silence);
         }
         shown

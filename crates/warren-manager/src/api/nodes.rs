@@ -60,7 +60,7 @@ impl Nodes for Api {
         request: Request<v1::SetNodeAvailabilityRequest>,
     ) -> RpcResult<v1::SetNodeAvailabilityResponse> {
         let apply = |request: v1::SetNodeAvailabilityRequest, author: Author| async move {
-            let availability = text("availability", &request.availability)?;
+            let availability = Availability::try_from(request.availability())?;
             let within = request.within_ms.map(|ms| drain_within(availability, ms)).transpose()?;
             let node = lookup::node(&self.linearizable_read().await?.state, &request.node_id)?.id;
             let by = author.by.clone();
@@ -102,7 +102,7 @@ impl Nodes for Api {
     ) -> RpcResult<v1::SetNodeRoleResponse> {
         let departure = &OnceLock::new();
         let apply = |request: v1::SetNodeRoleRequest, author: Author| async move {
-            let role: Role = text("role", &request.role)?;
+            let role = Role::try_from(request.role())?;
             let state = self.linearizable_read().await?.state;
             let node = lookup::node(&state, &request.node_id)?.id;
             if role == Role::Worker {

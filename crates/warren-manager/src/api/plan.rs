@@ -11,7 +11,7 @@ use warren_core::spec::{Image, PinnedImage, ProfileName, RolloutSections, Servic
 use warren_core::time::millis;
 use warren_wire::convert;
 use warren_wire::status::ApiError;
-use warren_wire::v1;
+use warren_wire::v1::{self, DeploymentStrategy};
 
 impl Api {
     /// Previews an update. Nothing is proposed, and no node is asked to resolve an image: the last known digest is
@@ -119,7 +119,7 @@ pub(super) fn render(preview: &Preview) -> v1::PlanUpdateResponse {
         at_least_ms: millis(preview.at_least()),
         triggers: preview.triggers.clone(),
         notes: preview.notes.clone(),
-        strategy: preview.strategy.to_string(),
+        strategy: DeploymentStrategy::from(preview.strategy).into(),
         from_revision: preview.from.map_or(0, |number| number.0),
         to_revision: preview.to.map_or(0, |number| number.0),
         ..Default::default()

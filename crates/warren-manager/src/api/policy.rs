@@ -19,7 +19,7 @@ use warren_core::spec::{Image, PinnedImage, PullPolicy, Template};
 use warren_outbound::signature::{self, Failure, Key};
 use warren_wire::convert::{spec, text};
 use warren_wire::status::{ApiError, Code};
-use warren_wire::v1;
+use warren_wire::v1::{self, ImageResult};
 
 /// How many images one call checks at once. Each may hold 64 MiB.
 const CHECKS_AT_ONCE: usize = 4;
@@ -333,9 +333,9 @@ fn to_record(subject: Subject<'_>, generation: u64, result: &Result<String, Fail
 
 fn verdict(image: String, result: Result<String, Failure>) -> v1::ImageVerdict {
     let (result, summary) = match result {
-        Ok(summary) => ("passes", summary),
-        Err(Failure::Violation(why)) => ("fails", why),
-        Err(Failure::CannotCheck(why)) => ("unknown", format!("cannot check: {why}")),
+        Ok(summary) => (ImageResult::Passes, summary),
+        Err(Failure::Violation(why)) => (ImageResult::Fails, why),
+        Err(Failure::CannotCheck(why)) => (ImageResult::Unknown, format!("cannot check: {why}")),
     };
-    v1::ImageVerdict { image, result: result.to_owned(), summary, ..v1::ImageVerdict::default() }
+    v1::ImageVerdict { image, result: result.into(), summary, ..v1::ImageVerdict::default() }
 }

@@ -20,7 +20,7 @@ use warren_core::units::Span;
 use warren_outbound::git::Repository;
 use warren_wire::convert::{text, words};
 use warren_wire::status::{ApiError, Code};
-use warren_wire::v1;
+use warren_wire::v1::{self, PlannedAction, ReleaseStatus, SourceAction, SourceState};
 use zeroize::Zeroizing;
 
 /// A source's settings, after its repository has been tried.
@@ -151,7 +151,7 @@ impl ReleaseClient for Api {
             let name = service.spec.name.to_string();
             let is_planned = plan.services.iter().any(|planned| planned.name == name);
             if !source.declares(&service.spec.name) && !is_planned {
-                let action = "orphan".to_owned();
+                let action = PlannedAction::Orphan.into();
                 plan.services.push(v1::PlannedService { name, action, ..Default::default() });
             }
         }
@@ -310,7 +310,7 @@ impl Api {
             commit: poll.head,
             applied: applied.unwrap_or_default(),
             release: source.release,
-            state,
+            state: state.into(),
             detail,
             orphaned,
             deploy_key: settings.deploy_key.clone(),
@@ -321,8 +321,16 @@ impl Api {
     pub(super) fn source_waits(&self, snapshot: &Snapshot) -> Vec<v1::Wait> {
         let mut waits = Vec::new();
         for source in snapshot.state.sources() {
-            let v1::Source { name, state, detail, .. } = self.render_source(snapshot, source);
-            if matches!(state.as_str(), "paused" | "overridden" | "error" | "held") {
+            let rendered = self.render_source(snapshot, source);
+            let state = rendered.state();
+            let v1::Source { name, detail, .. } = rendered;
+            if matches!(
+                state,
+                SourceState::Paused
+                    | SourceState::Overridden
+                    | SourceState::Error
+                    | SourceState::Held
+            ) {
                 let reason = format!("source {state}: {detail}").trim_end_matches(": ").to_owned();
                 waits.push(v1::Wait { subject: name, reason, ..v1::Wait::default() });
             }
@@ -333,59 +341,76 @@ impl Api {
 
 /// A source's state as users see it, with its explanation.
 struct SourceStatus {
-    state: String,
+    state: SourceState,
     detail: String,
 }
 
 impl SourceStatus {
     /// Several states can apply at once. They are checked in order of precedence.
     fn of(snapshot: &Snapshot, source: &Source, poll_error: Option<String>) -> Self {
-        let status = |state: &str, detail: String| Self { state: state.to_owned(), detail };
+        let status = |state, detail| Self { state, detail };
 
         if source.is_paused {
-            return status("paused", String::new());
+            return status(SourceState::Paused, String::new());
         }
         if let Some((until, why)) = &source.overridden
             && source.is_overridden(snapshot.now)
         {
             let left = Span(Duration::from_secs(until.since(snapshot.now).as_secs()));
-            return status("overridden", format!("for another {left}: {why}"));
+            return status(SourceState::Overridden, format!("for another {left}: {why}"));
         }
         if let Some(error) = poll_error {
-            return status("error", error);
+            return status(SourceState::Error, error);
         }
         if let Some((service, hold)) = source.held.iter().next() {
-            return status("held", held_message(&source.name, service, &hold.why));
+            return status(SourceState::Held, held_message(&source.name, service, &hold.why));
         }
         if source.is_stale {
-            return status("pending", String::new());
+            return status(SourceState::Pending, String::new());
         }
 
         let app = snapshot.state.app(&source.name).ok();
         let latest = app.and_then(|app| snapshot.sources().app(app, 1).releases.pop());
         match latest {
-            Some(release) if release.number == source.release && release.status != "succeeded" => {
-                Self { state: release.status, detail: release.failure }
-            }
-            _ => status("synced", String::new()),
+            Some(release) if release.number == source.release => Self::of_release(release),
+            _ => status(SourceState::Synced, String::new()),
         }
+    }
+
+    fn of_release(release: v1::Release) -> Self {
+        let state = match release.status() {
+            ReleaseStatus::Succeeded => {
+                return Self { state: SourceState::Synced, detail: String::new() };
+            }
+            ReleaseStatus::Unspecified => SourceState::Unspecified,
+            ReleaseStatus::Deploying => SourceState::Deploying,
+            ReleaseStatus::Waiting => SourceState::Waiting,
+            ReleaseStatus::RollingBack => SourceState::RollingBack,
+            ReleaseStatus::RolledBack => SourceState::RolledBack,
+            ReleaseStatus::PartlyRolledBack => SourceState::PartlyRolledBack,
+            ReleaseStatus::Failed => SourceState::Failed,
+            ReleaseStatus::Superseded => SourceState::Superseded,
+        };
+        Self { state, detail: release.failure }
     }
 }
 
 fn parse_action(request: &v1::SteerSourceRequest) -> Result<SourceChange, ApiError> {
     check_reason("reason", &request.reason)?;
-    match request.action.as_str() {
-        "pause" => Ok(SourceChange::Pause(true)),
-        "resume" => Ok(SourceChange::Pause(false)),
-        "retry" => Ok(SourceChange::Retry),
-        "override" => {
+    match request.action() {
+        SourceAction::Pause => Ok(SourceChange::Pause(true)),
+        SourceAction::Resume => Ok(SourceChange::Pause(false)),
+        SourceAction::Retry => Ok(SourceChange::Retry),
+        SourceAction::Override => {
             if request.reason.trim().is_empty() {
                 return Err(ApiError::field("reason", "is empty"));
             }
             let span = Duration::from_millis(request.for_ms).min(SPAN_MAX);
             Ok(SourceChange::Override(span, request.reason.clone()))
         }
-        _ => Err(ApiError::field("action", "write pause, resume, retry or override")),
+        SourceAction::Unspecified => {
+            Err(ApiError::field("action", "write pause, resume, retry or override"))
+        }
     }
 }
 

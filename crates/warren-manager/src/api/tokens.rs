@@ -47,7 +47,7 @@ impl Api {
     ) -> RpcResult<v1::CreateJoinTokenResponse> {
         let issued = &OnceLock::new();
         let apply = |request: v1::CreateJoinTokenRequest, author: Author| async move {
-            let role = text("role", &request.role)?;
+            let role = request.role().try_into()?;
             let labels = node_labels("labels", request.labels)?;
             let new_token =
                 self.generate_token(request.lifetime_ms, JOIN_LIFETIME, JOIN_LIFETIME_MAX).await?;

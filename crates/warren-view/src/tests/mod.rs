@@ -1,6 +1,8 @@
 //! Fixtures, which the tests of the dashboard include too.
 
-use warren_wire::v1;
+use warren_wire::v1::{
+    self, DeploymentStrategy, NodeStatus, RolloutKind, RolloutPhase, ServiceStatus,
+};
 
 /// A canary in the hold of its second step.
 pub(crate) fn canary() -> v1::Rollout {
@@ -30,14 +32,14 @@ pub(crate) fn canary() -> v1::Rollout {
         service: "web".into(),
         from_revision: 1,
         to_revision: 2,
-        strategy: "canary".into(),
-        phase: "holding".into(),
+        strategy: DeploymentStrategy::Canary.into(),
+        phase: RolloutPhase::Holding.into(),
         attempt: 1,
         step: 2,
         steps: 4,
         started_by: "ann".into(),
         started_unix_ms: 1_000_000,
-        kind: "update".into(),
+        kind: RolloutKind::Update.into(),
         weight_per_mille: Some(250),
         held_ms: 72_000,
         hold_ms: 300_000,
@@ -51,13 +53,13 @@ pub(crate) fn canary() -> v1::Rollout {
 }
 
 /// The service `web`.
-pub(crate) fn service(rollout: Option<v1::Rollout>, status: &str) -> v1::Service {
+pub(crate) fn service(rollout: Option<v1::Rollout>, status: ServiceStatus) -> v1::Service {
     let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
     v1::Service { spec, rollout, status: status.into(), ..Default::default() }
 }
 
 /// A node.
-pub(crate) fn node(hostname: &str, status: &str) -> v1::Node {
+pub(crate) fn node(hostname: &str, status: NodeStatus) -> v1::Node {
     v1::Node { hostname: hostname.into(), status: status.into(), ..Default::default() }
 }
 

@@ -4,7 +4,7 @@ use super::services;
 use crate::api::{Api, if_permitted, read};
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::{moment, status};
+use crate::markup::{moment, release_badge, source_badge};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -13,7 +13,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use std::cmp::Reverse;
 use warren_view::format::images;
-use warren_wire::v1;
+use warren_wire::v1::{self, StepProgress};
 
 /// The page of one app, or the list of all.
 struct Apps(Option<String>);
@@ -119,7 +119,7 @@ fn release_row(app: &str, release: &v1::Release) -> Markup {
                 @if let Some(old) = release.restores { small { "returns to " (old) } }
             }
             td {
-                (status(&release.status))
+                (release_badge(release.status()))
                 @if !release.failure.is_empty() {
                     small { (release.failed_service) ": " (release.failure) }
                     @for job in release.steps.iter().filter(|step| step.run != 0) {
@@ -134,8 +134,9 @@ fn release_row(app: &str, release: &v1::Release) -> Markup {
 }
 
 fn changes(release: &v1::Release) -> Markup {
+    let changed = release.steps.iter().filter(|step| step.progress() != StepProgress::Unchanged);
     html! {
-        @for step in release.steps.iter().filter(|step| step.progress != "unchanged") {
+        @for step in changed {
             div {
                 (step.service) " " code { (images(&step.old_image, &step.image)) }
                 small { (step.detail) }
@@ -158,7 +159,7 @@ fn table(visit: &Visit, sources: &[v1::Source]) -> Markup {
                         tr {
                             td { (source.name) }
                             td {
-                                (status(&source.state))
+                                (source_badge(source.state()))
                                 @if !is_guest { small { (source.detail) } }
                             }
                             td {

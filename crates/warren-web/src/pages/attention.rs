@@ -13,7 +13,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use warren_view::attention::{About, AttentionItem, ClusterData};
 use warren_view::format::{counted, size};
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeStatus, ServiceStatus};
 
 /// How many services and releases the overview shows. Their own pages have all.
 const SERVICES_SHOWN: usize = 20;
@@ -64,8 +64,12 @@ fn parts(data: &ClusterData) -> Vec<Part> {
     let attention = if items.is_empty() { all_clear(data) } else { list(&items) };
 
     // Jobs have their own page, and a failed one is listed above.
-    let mut all: Vec<_> =
-        data.services.iter().filter(|service| service.status != "idle").cloned().collect();
+    let mut all: Vec<_> = data
+        .services
+        .iter()
+        .filter(|service| service.status() != ServiceStatus::Idle)
+        .cloned()
+        .collect();
     all.sort_by(|one, other| one.app.cmp(&other.app));
     let (shown, hidden) = all.split_at(all.len().min(SERVICES_SHOWN));
     let services = html! {
@@ -91,7 +95,7 @@ fn stats(data: &ClusterData) -> Markup {
     });
     let cores = cpu.capacity as f64 / 1_000.0;
 
-    let up = data.nodes.iter().filter(|node| node.status == "up").count();
+    let up = data.nodes.iter().filter(|node| node.status() == NodeStatus::Up).count();
     let ready: u32 = data.services.iter().map(|service| service.ready().min(service.desired)).sum();
     let desired: u32 = data.services.iter().map(|service| service.desired).sum();
 
@@ -184,6 +188,7 @@ mod tests {
     use super::*;
     use crate::fixture::canary;
     use crate::fixture::{node, service};
+    use warren_wire::v1::ActionNeeded;
 
     fn text(data: &ClusterData) -> String {
         parts(data).into_iter().map(|part| part.body.into_string()).collect()
@@ -191,9 +196,15 @@ mod tests {
 
     #[test]
     fn an_empty_list_is_good_news() {
-        let services = vec![service(Some(canary()), "updating"), service(None, "running")];
-        let text =
-            text(&ClusterData { services, nodes: vec![node("a", "up")], ..ClusterData::default() });
+        let services = vec![
+            service(Some(canary()), ServiceStatus::Updating),
+            service(None, ServiceStatus::Running),
+        ];
+        let text = text(&ClusterData {
+            services,
+            nodes: vec![node("a", NodeStatus::Up)],
+            ..ClusterData::default()
+        });
         assert!(text.contains("Nothing needs your attention."), "{text}");
         assert!(text.contains("2 services on 1 node"), "{text}");
         assert!(text.contains("Rollouts in progress"), "{text}");
@@ -201,9 +212,12 @@ mod tests {
 
     #[test]
     fn each_item_links_to_its_details() {
-        let lost = v1::Node { id: "n7".into(), ..node("a", "down") };
-        let paused = v1::Rollout { action_needed: "resume".into(), ..canary() };
-        let services = vec![service(None, "failed"), service(Some(paused), "updating")];
+        let lost = v1::Node { id: "n7".into(), ..node("a", NodeStatus::Down) };
+        let paused = v1::Rollout { action_needed: ActionNeeded::Resume.into(), ..canary() };
+        let services = vec![
+            service(None, ServiceStatus::Failed),
+            service(Some(paused), ServiceStatus::Updating),
+        ];
         let text = text(&ClusterData { services, nodes: vec![lost], ..ClusterData::default() });
         assert!(text.contains(r#"<a href="services/web" data-row>web</a>"#), "{text}");
         assert!(text.contains(r#"<a href="rollouts/web" data-row>web v1 → v2</a>"#), "{text}");

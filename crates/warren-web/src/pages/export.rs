@@ -71,7 +71,8 @@ fn to_markdown(rollout: &v1::Rollout) -> String {
         text.push_str("\n## Metrics\n\n| Metric | Result | Last measurement |\n|-|-|-|\n");
     }
     for metric in &rollout.metrics {
-        let cells = [&metric.name, &metric.result, &metric.text].map(|cell| escape(cell));
+        let result = metric.result().to_string();
+        let cells = [&metric.name, &result, &metric.text].map(|cell| escape(cell));
         text.push_str(&format!("| {} |\n", cells.join(" | ")));
     }
 
@@ -103,6 +104,7 @@ fn escape(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::fixture::canary;
+    use warren_wire::v1::RolloutOutcome;
 
     #[test]
     fn markdown_export_has_escaped_facts_and_timeline() {
@@ -114,7 +116,7 @@ mod tests {
             ..Default::default()
         };
         let rollout = v1::Rollout {
-            outcome: "rolled-back".into(),
+            outcome: RolloutOutcome::RolledBack.into(),
             reason: "25 of 52 failed".into(),
             cause: "a <b>faster</b> answer\n# done".into(),
             timeline: vec![event],

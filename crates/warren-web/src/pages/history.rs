@@ -14,7 +14,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use warren_view::format::way;
 use warren_view::summary::Summary;
-use warren_wire::v1;
+use warren_wire::v1::{self, RolloutOutcome};
 
 struct History {
     service: String,
@@ -79,7 +79,7 @@ fn rollout_row(service: &str, rollout: &v1::Rollout) -> Markup {
                     (rollout.id)
                 }
             }
-            td { (way(rollout)) small { (rollout.kind) } }
+            td { (way(rollout)) small { (rollout.kind()) } }
             td {
                 (moment(rollout.started_unix_ms)) " by " (rollout.started_by)
                 small { (rollout.cause) }
@@ -148,7 +148,10 @@ fn role(version: &v1::Revision) -> String {
         (true, true) => "current and stable".to_owned(),
         (true, false) => "current".to_owned(),
         (false, true) => "stable".to_owned(),
-        (false, false) => version.outcome.clone(),
+        (false, false) => match version.outcome() {
+            RolloutOutcome::Unspecified => version.phase().to_string(),
+            outcome => outcome.to_string(),
+        },
     }
 }
 
@@ -161,7 +164,7 @@ mod tests {
     #[test]
     fn each_rollout_shows_its_result_and_links_to_its_record() {
         let back = v1::Rollout {
-            outcome: "rolled-back".into(),
+            outcome: RolloutOutcome::RolledBack.into(),
             reason: "25 of 52 failed".into(),
             cause: "a faster <b>answer</b>".into(),
             ..canary()

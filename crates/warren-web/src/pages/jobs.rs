@@ -3,7 +3,7 @@
 use crate::api::{Api, read};
 use crate::failure::Failure;
 use crate::live;
-use crate::markup::{moment, status};
+use crate::markup::{moment, run_badge};
 use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
@@ -87,7 +87,7 @@ fn jobs(jobs: &[v1::Job]) -> Markup {
 }
 
 fn outcome(run: &v1::Run) -> Markup {
-    html! { (status(&run.status)) small { (run.detail) } }
+    html! { (run_badge(run.status())) small { (run.detail) } }
 }
 
 /// `runs` has the oldest first.

@@ -14,7 +14,7 @@ use maud::{Markup, html};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_view::format::{counted, duration, size, task_state, usage};
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeAvailability, NodeStatus};
 
 struct NodePage {
     node: String,
@@ -46,7 +46,8 @@ impl Page for NodePage {
         )?;
 
         let node = node.into_inner().node.unwrap_or_default();
-        let tasks: Vec<v1::Task> = tasks.into_inner().tasks.into_iter().filter(is_live).collect();
+        let tasks: Vec<v1::Task> =
+            tasks.into_inner().tasks.into_iter().filter(|task| !task.has_ended()).collect();
 
         let parts = vec![
             Part::new("now", headline(visit, &node)),
@@ -61,18 +62,13 @@ impl Page for NodePage {
     }
 }
 
-/// Whether a task isn't in a terminal phase yet.
-pub(super) fn is_live(task: &v1::Task) -> bool {
-    !["completed", "failed", "rejected", "stopped", "lost"].contains(&task.phase.as_str())
-}
-
 /// A node's state. Further details are in [`notes`].
 pub(super) fn state(node: &v1::Node) -> NodeState {
-    let (word, class) = match (node.status.as_str(), node.availability.as_str(), node.tasks) {
-        ("up", "drain", 0) => ("Drained", "running"),
-        ("up", "drain", _) => ("Draining", "running"),
-        ("up", _, _) => ("Up", "fine"),
-        ("down", _, _) => ("Down", "failed"),
+    let (word, class) = match (node.status(), node.availability(), node.tasks) {
+        (NodeStatus::Up, NodeAvailability::Drain, 0) => ("Drained", "running"),
+        (NodeStatus::Up, NodeAvailability::Drain, _) => ("Draining", "running"),
+        (NodeStatus::Up, _, _) => ("Up", "fine"),
+        (NodeStatus::Down, _, _) => ("Down", "failed"),
         _ => ("Unresponsive", "suspicious"),
     };
     NodeState { word, class }
@@ -81,7 +77,7 @@ pub(super) fn state(node: &v1::Node) -> NodeState {
 /// What a drain means for a node now, and the problems of the node.
 pub(super) fn notes(node: &v1::Node) -> Vec<String> {
     let mut notes = Vec::new();
-    if node.availability == "drain" {
+    if node.availability() == NodeAvailability::Drain {
         notes.push(drain_note(node));
     }
     notes.extend_from_slice(&node.problems);
@@ -163,10 +159,11 @@ fn about(node: &v1::Node) -> Markup {
         pairs.join(", ")
     };
 
-    let role = if node.leader { "manager, and the leader" } else { &node.role };
+    let role =
+        if node.leader { "manager, and the leader".to_owned() } else { node.role().to_string() };
     let facts = [
         ("ID", node.id.clone()),
-        ("Role", role.to_owned()),
+        ("Role", role),
         ("Address", node.address.clone()),
         ("Task subnet", node.subnet.clone()),
         ("Labels", labels(&node.labels)),
@@ -192,8 +189,9 @@ fn about(node: &v1::Node) -> Markup {
 mod tests {
     use super::*;
     use crate::visit::tests::visit;
+    use warren_wire::v1::{DesiredState, TaskPhase};
 
-    fn node(status: &str, availability: &str, tasks: u32) -> v1::Node {
+    fn node(status: NodeStatus, availability: NodeAvailability, tasks: u32) -> v1::Node {
         v1::Node {
             id: "n3".into(),
             status: status.into(),
@@ -210,28 +208,39 @@ mod tests {
     #[test]
     fn a_node_says_how_it_is_doing_and_how_long_a_drain_may_take() {
         let words = |node: &v1::Node| (state(node).word, notes(node).join("; "));
-        assert_eq!(words(&node("up", "active", 3)), ("Up", String::new()));
-        let drained = words(&node("up", "drain", 0));
+        assert_eq!(
+            words(&node(NodeStatus::Up, NodeAvailability::Active, 3)),
+            ("Up", String::new())
+        );
+        let drained = words(&node(NodeStatus::Up, NodeAvailability::Drain, 0));
         assert_eq!(drained, ("Drained", "it gets no tasks until somebody activates it".into()));
-        let draining = v1::Node { drain_left_ms: Some(125_000), ..node("up", "drain", 3) };
+        let draining = v1::Node {
+            drain_left_ms: Some(125_000),
+            ..node(NodeStatus::Up, NodeAvailability::Drain, 3)
+        };
         assert_eq!(words(&draining), ("Draining", "all remaining tasks move in 2m5s".into()));
         let problems = vec!["silent for 12s".into()];
-        let silent = v1::Node { problems, ..node("suspect", "active", 3) };
+        let silent =
+            v1::Node { problems, ..node(NodeStatus::Suspect, NodeAvailability::Active, 3) };
         assert_eq!(words(&silent), ("Unresponsive", "silent for 12s".into()));
-        assert_eq!(words(&node("down", "active", 0)).0, "Down");
+        assert_eq!(words(&node(NodeStatus::Down, NodeAvailability::Active, 0)).0, "Down");
     }
 
     #[test]
     fn page_shows_capacity_and_tasks() {
-        let text = headline(&visit("nodes/n3", &["admin"]), &node("up", "active", 1)).into_string();
+        let text = headline(
+            &visit("nodes/n3", &["admin"]),
+            &node(NodeStatus::Up, NodeAvailability::Active, 1),
+        )
+        .into_string();
         assert!(text.contains("1.5 of 4 cores") && text.contains("512Mi of 16Gi"), "{text}");
         assert!(text.contains(r#"href="nodes/n3/drain""#), "{text}");
         let task = v1::Task {
             service: "web".into(),
             slot: 2,
             revision: 3,
-            phase: "running".into(),
-            desired: "run".into(),
+            phase: TaskPhase::Running.into(),
+            desired: DesiredState::Run.into(),
             ready: Some(true),
             ..Default::default()
         };

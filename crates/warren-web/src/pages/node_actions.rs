@@ -13,7 +13,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use std::collections::BTreeSet;
 use warren_view::format::counted;
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeAvailability};
 
 /// The field with the deadline of a drain.
 const MINUTES: &str = "minutes";
@@ -53,7 +53,7 @@ impl Action {
 
     /// Whether it would change anything now.
     fn is_available(self, node: &v1::Node) -> bool {
-        let is_drained = node.availability == "drain";
+        let is_drained = node.availability() == NodeAvailability::Drain;
         match self {
             Self::Drain => !is_drained,
             Self::Activate => is_drained,
@@ -90,10 +90,10 @@ impl Action {
     /// Sends the request of a form.
     async fn send(self, visit: &Visit, node_id: String) -> Result<(), Failure> {
         let (availability, within_ms) = match self {
-            Self::Drain => ("drain", deadline(visit.fields.get(MINUTES))?),
-            Self::Activate => ("active", None),
+            Self::Drain => (NodeAvailability::Drain, deadline(visit.fields.get(MINUTES))?),
+            Self::Activate => (NodeAvailability::Active, None),
         };
-        let availability = availability.to_owned();
+        let availability = availability.into();
         let request = v1::SetNodeAvailabilityRequest { node_id, availability, within_ms };
         visit.api().nodes().set_node_availability(visit.change(request)?).await?;
         Ok(())
@@ -198,7 +198,7 @@ mod tests {
     use crate::visit::Fields;
     use crate::visit::tests::visit;
 
-    fn node(availability: &str, tasks: u32) -> v1::Node {
+    fn node(availability: NodeAvailability, tasks: u32) -> v1::Node {
         let (id, hostname) = ("n3".into(), "worker-2".into());
         v1::Node { id, hostname, availability: availability.into(), tasks, ..Default::default() }
     }
@@ -210,11 +210,11 @@ mod tests {
             buttons(&visit, &node(availability, 0)).into_string()
         };
         let drain = r#"<a class="button" href="nodes/n3/drain">Drain</a>"#;
-        assert_eq!(shown("admin", "active"), drain);
-        let activate = shown("admin", "drain");
+        assert_eq!(shown("admin", NodeAvailability::Active), drain);
+        let activate = shown("admin", NodeAvailability::Drain);
         assert!(activate.contains("nodes/n3/activate"), "{activate}");
         assert!(!activate.contains("nodes/n3/drain"), "{activate}");
-        let forbidden = shown("deploy", "active");
+        let forbidden = shown("deploy", NodeAvailability::Active);
         assert!(forbidden.contains("disabled"), "{forbidden}");
         assert!(forbidden.contains("needs the role admin"), "{forbidden}");
     }
@@ -222,10 +222,11 @@ mod tests {
     #[test]
     fn a_drain_names_the_tasks_that_stop_because_of_their_volumes() {
         let bound = ["db.1".to_owned(), "cache.1".to_owned()].into();
-        let effects = Action::Drain.effects(&Data { node: node("active", 5), bound });
+        let effects =
+            Action::Drain.effects(&Data { node: node(NodeAvailability::Active, 5), bound });
         assert!(effects[1].contains("moves its 5 tasks"), "{effects:?}");
         assert!(effects[2].ends_with("their volumes are here: cache.1, db.1."), "{effects:?}");
-        let idle = Data { node: node("active", 0), bound: BTreeSet::new() };
+        let idle = Data { node: node(NodeAvailability::Active, 0), bound: BTreeSet::new() };
         assert_eq!(Action::Drain.effects(&idle).len(), 1);
     }
 
@@ -238,7 +239,7 @@ mod tests {
         }
         let fields = Fields::parse(b"minutes=10m");
         let visit = Visit { fields, ..visit("nodes/n3/drain", &["admin"]) };
-        let data = Data { node: node("active", 0), bound: BTreeSet::new() };
+        let data = Data { node: node(NodeAvailability::Active, 0), bound: BTreeSet::new() };
         let choices = Action::Drain.confirmation(&visit, &data).choices.into_string();
         assert!(choices.contains(r#"value="10m""#), "{choices}");
     }

@@ -1,6 +1,6 @@
 //! The node list: health, capacity, and optionally where one service's tasks run.
 
-use super::node::{NodeState, is_live, notes, reserved_cpu, reserved_memory, state};
+use super::node::{NodeState, notes, reserved_cpu, reserved_memory, state};
 use super::search;
 use crate::api::{Api, read};
 use crate::failure::Failure;
@@ -72,7 +72,7 @@ async fn find_placement(api: &Api, service: &str) -> Result<Option<Placement>, F
     let found = api.tasks().list_tasks(read(request)).await?.into_inner().tasks;
 
     let mut tasks: BTreeMap<String, usize> = BTreeMap::new();
-    for task in found.into_iter().filter(is_live) {
+    for task in found.into_iter().filter(|task| !task.has_ended()) {
         *tasks.entry(task.node_id).or_default() += 1;
     }
     Ok(Some(Placement { service, tasks }))
@@ -125,7 +125,7 @@ fn node_row(node: &v1::Node, placement: Option<&Placement>) -> Markup {
         tr class=[count.map(|_| "lit")] {
             td {
                 a href={ "nodes/" (node.id) } data-row { (node.hostname) }
-                small { @if node.leader { "leader" } @else { (node.role) } }
+                small { @if node.leader { "leader" } @else { (node.role()) } }
             }
             td { (badge(word, class)) @for note in notes(node) { small { (note) } } }
             @if placement.is_some() {
@@ -150,6 +150,7 @@ mod tests {
     use std::time::Duration;
     use tonic::Status;
     use warren_wire::request::Message;
+    use warren_wire::v1::{NodeStatus, TaskPhase};
 
     /// The page of a cluster with two nodes. Service web has two tasks on the first, and one that has ended on the
     /// second.
@@ -159,7 +160,7 @@ mod tests {
                 let node = |id: &str, hostname: &str| v1::Node {
                     id: id.into(),
                     hostname: hostname.into(),
-                    status: "up".into(),
+                    status: NodeStatus::Up.into(),
                     ..Default::default()
                 };
                 let nodes = vec![node("n1", "one"), node("n2", "two")];
@@ -168,12 +169,16 @@ mod tests {
             if v1::ListTasksRequest::decode(request).unwrap().service_id != "web" {
                 return Err(Status::not_found("there is no service wbe; did you mean web?"));
             }
-            let task = |node_id: &str, phase: &str| v1::Task {
+            let task = |node_id: &str, phase: TaskPhase| v1::Task {
                 node_id: node_id.into(),
                 phase: phase.into(),
                 ..Default::default()
             };
-            let tasks = vec![task("n1", "running"), task("n1", "starting"), task("n2", "failed")];
+            let tasks = vec![
+                task("n1", TaskPhase::Running),
+                task("n1", TaskPhase::Starting),
+                task("n2", TaskPhase::Failed),
+            ];
             Ok(vec![v1::ListTasksResponse { tasks }.encode_to_vec()])
         });
         let ann = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };

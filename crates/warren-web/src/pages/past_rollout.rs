@@ -68,7 +68,7 @@ pub(super) fn facts(rollout: &v1::Rollout) -> Vec<(&'static str, String)> {
         from => format!("{from} → {}", rollout.to_image),
     };
     let facts = [
-        ("Rollout", format!("{}, {}, attempt {}", rollout.id, rollout.strategy, rollout.attempt)),
+        ("Rollout", format!("{}, {}, attempt {}", rollout.id, rollout.strategy(), rollout.attempt)),
         ("Started by", rollout.started_by.clone()),
         ("Reason", rollout.cause.clone()),
         ("Freeze override", rollout.freeze_override.clone()),
@@ -127,6 +127,7 @@ fn timeline(rollout: &v1::Rollout) -> Markup {
 mod tests {
     use super::*;
     use crate::fixture::canary;
+    use warren_wire::v1::RolloutOutcome;
 
     #[test]
     fn the_record_says_how_it_ended_why_and_what_happened() {
@@ -138,7 +139,7 @@ mod tests {
             action: "promoted".into(),
         };
         let rollout = v1::Rollout {
-            outcome: "rolled-back".into(),
+            outcome: RolloutOutcome::RolledBack.into(),
             reason: "25 of 52 failed".into(),
             trigger: "error_rate".into(),
             timeline: vec![event],

@@ -1,6 +1,5 @@
 //! One service: whether it works, what it waits for, and its tasks.
 
-use super::node::is_live;
 use super::service_actions;
 use super::services::{ServiceState, name_of, state};
 use crate::api::read;
@@ -129,7 +128,7 @@ fn current(all: &[v1::Task]) -> Vec<&v1::Task> {
     let slots = all.chunk_by(|one, next| one.slot == next.slot);
     let of_slot = slots.flat_map(|slot| {
         let newest = slot.iter().take(1);
-        newest.chain(slot.iter().skip(1).filter(|task| is_live(task)))
+        newest.chain(slot.iter().skip(1).filter(|task| !task.has_ended()))
     });
     let mut tasks: Vec<&v1::Task> = of_slot.collect();
     tasks.sort_by_key(|task| task.ready());
@@ -172,15 +171,16 @@ fn table(all: &[v1::Task]) -> Markup {
 mod tests {
     use super::*;
     use crate::visit::tests::visit;
+    use warren_wire::v1::{DesiredState, ServiceStatus, TaskPhase};
 
-    fn task(id: &str, slot: u32, phase: &str) -> v1::Task {
+    fn task(id: &str, slot: u32, phase: TaskPhase) -> v1::Task {
         v1::Task {
             id: id.into(),
             service: "web".into(),
             slot,
             phase: phase.into(),
-            desired: "run".into(),
-            ready: Some(phase == "running"),
+            desired: DesiredState::Run.into(),
+            ready: Some(phase == TaskPhase::Running),
             ..Default::default()
         }
     }
@@ -188,16 +188,17 @@ mod tests {
     #[test]
     fn tasks_with_problems_come_first_and_replaced_ones_are_left_out() {
         let all = [
-            task("t9", 1, "running"),
-            task("t1", 1, "stopped"),
-            task("t8", 2, "failed"),
-            task("t2", 2, "failed"),
-            task("t7", 3, "starting"),
-            task("t3", 3, "running"),
+            task("t9", 1, TaskPhase::Running),
+            task("t1", 1, TaskPhase::Stopped),
+            task("t8", 2, TaskPhase::Failed),
+            task("t2", 2, TaskPhase::Failed),
+            task("t7", 3, TaskPhase::Starting),
+            task("t3", 3, TaskPhase::Running),
         ];
         let ids: Vec<&str> = current(&all).into_iter().map(|task| task.id.as_str()).collect();
         assert_eq!(ids, ["t8", "t7", "t9", "t3"]);
-        let many: Vec<v1::Task> = (0..60).map(|slot| task("t1", slot, "running")).collect();
+        let many: Vec<v1::Task> =
+            (0..60).map(|slot| task("t1", slot, TaskPhase::Running)).collect();
         assert!(table(&many).into_string().contains("<p>10 more tasks.</p>"));
     }
 
@@ -219,7 +220,7 @@ mod tests {
     #[test]
     fn service_page_links_to_related_pages() {
         let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
-        let (status, ready) = ("running".into(), Some(2));
+        let (status, ready) = (ServiceStatus::Running.into(), Some(2));
         let service = v1::Service { spec, status, ready, desired: 2, ..Default::default() };
         let text = headline(&visit("services/web", &["deploy"]), &service).into_string();
         for part in [

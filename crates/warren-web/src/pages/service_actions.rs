@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
 use warren_view::format::counted;
-use warren_wire::v1;
+use warren_wire::v1::{self, ServiceStatus};
 
 /// The field with the wanted number of tasks.
 const TASKS: &str = "tasks";
@@ -50,7 +50,7 @@ impl Action {
     /// Whether the service allows it now.
     fn is_available(self, service: &v1::Service) -> bool {
         let is_global = service.spec.as_ref().is_some_and(|spec| spec.mode == "global");
-        service.status != "deleting" && !(self == Self::Scale && is_global)
+        service.status() != ServiceStatus::Deleting && !(self == Self::Scale && is_global)
     }
 
     /// What will happen, one sentence each.
@@ -208,7 +208,7 @@ mod tests {
 
     fn web() -> v1::Service {
         let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
-        let (revision, desired, status) = (3, 4, "running".into());
+        let (revision, desired, status) = (3, 4, ServiceStatus::Running.into());
         v1::Service { spec, revision, desired, status, ..Default::default() }
     }
 
@@ -223,7 +223,7 @@ mod tests {
         let mut global = web();
         global.spec.as_mut().unwrap().mode = "global".into();
         assert_eq!(offered(&global), [true, false, true], "it has a task on every node");
-        let gone = v1::Service { status: "deleting".into(), ..web() };
+        let gone = v1::Service { status: ServiceStatus::Deleting.into(), ..web() };
         assert_eq!(offered(&gone), [false; 3]);
     }
 

@@ -11,7 +11,7 @@ use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
 use warren_view::format::{counted, image_of, images, way};
-use warren_wire::v1;
+use warren_wire::v1::{self, ServiceStatus};
 
 /// The field with a part of the name.
 const NAME: &str = "name";
@@ -60,18 +60,18 @@ pub(super) fn name_of(service: &v1::Service) -> &str {
 
 /// How a service is doing.
 pub(super) fn state(service: &v1::Service) -> ServiceState {
-    let (word, class) = match service.status.as_str() {
-        "running" => ("Running", "fine"),
-        "completed" => ("Completed", "fine"),
-        "stopped" => ("Stopped", "ended"),
-        "idle" => ("Idle", "ended"),
-        "updating" => ("Updating", "running"),
-        "deleting" => ("Deleting", "running"),
-        "pending" => ("Pending", "suspicious"),
-        "crash-looping" => ("Crash looping", "failed"),
-        "failed" => ("Failed", "failed"),
-        // Newer managers may know more.
-        other => (other, "running"),
+    let (word, class) = match service.status() {
+        ServiceStatus::Running => ("Running", "fine"),
+        ServiceStatus::Completed => ("Completed", "fine"),
+        ServiceStatus::Stopped => ("Stopped", "ended"),
+        ServiceStatus::Idle => ("Idle", "ended"),
+        ServiceStatus::Updating => ("Updating", "running"),
+        ServiceStatus::Deleting => ("Deleting", "running"),
+        ServiceStatus::Pending => ("Pending", "suspicious"),
+        ServiceStatus::CrashLooping => ("Crash looping", "failed"),
+        ServiceStatus::Failed => ("Failed", "failed"),
+        // The response is stale, or from a newer manager.
+        ServiceStatus::Unspecified => ("", "running"),
     };
     let tasks = counted(service.desired as usize, "task");
     let tasks = format!("{} of {tasks} ready", service.ready().min(service.desired));
@@ -145,7 +145,7 @@ mod tests {
             revision: 3,
             desired: 4,
             ready: Some(1),
-            status: "crash-looping".into(),
+            status: ServiceStatus::CrashLooping.into(),
             ..Default::default()
         };
         let text = table(&[service]).into_string();

@@ -5,7 +5,10 @@ use crate::fixture::canary;
 use crate::tests::fake_cluster::Answer;
 use tonic::Status;
 use warren_wire::request::Message;
-use warren_wire::v1;
+use warren_wire::v1::{
+    self, DesiredState, MetricResult, MetricVerdict, NodeAvailability, NodeRole, NodeStatus,
+    ReleaseStatus, RolloutOutcome, RolloutPhase, RunStatus, ServiceStatus, SourceState, TaskPhase,
+};
 
 /// 2025-01-01 12:00:00 UTC.
 const NOON_MS: u64 = 1_735_732_800_000;
@@ -139,7 +142,7 @@ impl Shop {
     }
 
     fn services(&self) -> Vec<v1::Service> {
-        let service = |id: &str, name: &str, ready, status: &str| v1::Service {
+        let service = |id: &str, name: &str, ready, status: ServiceStatus| v1::Service {
             id: id.to_owned(),
             spec: Some(self.spec(name)),
             generation: 4,
@@ -148,7 +151,7 @@ impl Shop {
             desired: 4,
             running: 4,
             ready: Some(ready),
-            status: status.to_owned(),
+            status: status.into(),
             changed_by: self.text("ann"),
             app: "shop".to_owned(),
             usage: (ready > 1).then_some(USAGE),
@@ -157,8 +160,12 @@ impl Shop {
             ..Default::default()
         };
         let rollout = Some(self.rollout());
-        let web = v1::Service { rollout, ..service("s1", "web", 4, "updating") };
-        vec![service("s2", "api", 4, "running"), service("s3", "mail", 1, "crash-looping"), web]
+        let web = v1::Service { rollout, ..service("s1", "web", 4, ServiceStatus::Updating) };
+        vec![
+            service("s2", "api", 4, ServiceStatus::Running),
+            service("s3", "mail", 1, ServiceStatus::CrashLooping),
+            web,
+        ]
     }
 
     fn service(&self) -> v1::GetServiceResponse {
@@ -172,7 +179,7 @@ impl Shop {
     }
 
     fn versions(&self) -> Vec<v1::Revision> {
-        let version = |number: u32, tag: &str, cart_size: &str, outcome: &str| v1::Revision {
+        let version = |number: u32, tag: &str, cart_size: &str| v1::Revision {
             number,
             template: Some(self.template(tag, cart_size)),
             created_unix_ms: NOON_MS + u64::from(number) * MINUTE_MS,
@@ -182,10 +189,12 @@ impl Shop {
             stable: number == 1,
             running: 2,
             last_good_ago_ms: (number == 1).then_some(MINUTE_MS),
-            outcome: outcome.to_owned(),
-            deployment_labels: std::collections::BTreeMap::new(),
+            ..Default::default()
         };
-        vec![version(2, "v2", "2", "holding"), version(1, "v1", "1", "completed")]
+        vec![
+            v1::Revision { phase: RolloutPhase::Holding.into(), ..version(2, "v2", "2") },
+            v1::Revision { outcome: RolloutOutcome::Completed.into(), ..version(1, "v1", "1") },
+        ]
     }
 
     /// One sample for every ten seconds. The new version is a little slower.
@@ -217,7 +226,7 @@ impl Shop {
     }
 
     fn tasks(&self) -> Vec<v1::Task> {
-        let task = |slot: u32, revision: u32, phase: &str, detail: &str| v1::Task {
+        let task = |slot: u32, revision: u32, phase: TaskPhase, detail: &str| v1::Task {
             id: format!("t{slot}{revision}"),
             service_id: "s1".to_owned(),
             service: self.text("web"),
@@ -226,21 +235,21 @@ impl Shop {
             node_id: "n1".to_owned(),
             node: self.text("berlin-1"),
             address: format!("10.210.0.{slot}"),
-            phase: phase.to_owned(),
-            desired: "run".to_owned(),
-            ready: Some(phase == "running"),
+            phase: phase.into(),
+            desired: DesiredState::Run.into(),
+            ready: Some(phase == TaskPhase::Running),
             restarts: Some(0),
             detail: self.text(detail),
-            exit_code: (phase == "failed").then_some(70),
+            exit_code: (phase == TaskPhase::Failed).then_some(70),
             phase_age_ms: MINUTE_MS,
             image: self.text("registry.example/web:v2"),
             ..Default::default()
         };
         vec![
-            task(1, 2, "running", ""),
-            task(1, 1, "stopped", "replaced"),
-            task(2, 2, "failed", "exit code 70"),
-            task(2, 1, "running", ""),
+            task(1, 2, TaskPhase::Running, ""),
+            task(1, 1, TaskPhase::Stopped, "replaced"),
+            task(2, 2, TaskPhase::Failed, "exit code 70"),
+            task(2, 1, TaskPhase::Running, ""),
         ]
     }
 
@@ -268,8 +277,8 @@ impl Shop {
         };
         let metric = v1::MetricStatus {
             name: self.text("error_rate"),
-            result: "passed".to_owned(),
-            last: "pass".to_owned(),
+            result: MetricResult::Passed.into(),
+            last: MetricVerdict::Pass.into(),
             text: self.text("0.20% in 1000 requests"),
             good: 3,
             limit: "> 1%".to_owned(),
@@ -296,8 +305,8 @@ impl Shop {
     fn ended_rollout(&self) -> v1::Rollout {
         v1::Rollout {
             id: "r6".to_owned(),
-            outcome: "rolled-back".to_owned(),
-            phase: "ended".to_owned(),
+            outcome: RolloutOutcome::RolledBack.into(),
+            phase: RolloutPhase::RollingBack.into(),
             reason: self.text("25 of 52 requests to the new version failed"),
             trigger: "error_rate".to_owned(),
             ended_unix_ms: NOON_MS + MINUTE_MS,
@@ -307,12 +316,12 @@ impl Shop {
     }
 
     fn nodes(&self) -> Vec<v1::Node> {
-        let node = |number: u32, status: &str, problems: Vec<String>| v1::Node {
+        let node = |number: u32, status: NodeStatus, problems: Vec<String>| v1::Node {
             id: format!("n{number}"),
             hostname: self.text(&format!("berlin-{number}")),
-            role: "manager".to_owned(),
-            status: status.to_owned(),
-            availability: "active".to_owned(),
+            role: NodeRole::Manager.into(),
+            status: status.into(),
+            availability: NodeAvailability::Active.into(),
             address: format!("10.0.0.{number}:7400"),
             subnet: format!("10.210.{number}.0/24"),
             labels: [(self.text("disk"), self.text("ssd"))].into(),
@@ -324,24 +333,28 @@ impl Shop {
             cpu_reserved_milli: 1_000,
             memory_reserved_bytes: 2 * GIB,
             tasks: 4,
-            usage: (status == "up").then_some(USAGE),
-            traffic: (status == "up").then_some(TRAFFIC),
+            usage: (status == NodeStatus::Up).then_some(USAGE),
+            traffic: (status == NodeStatus::Up).then_some(TRAFFIC),
             leader: number == 1,
             problems,
             own_labels: [(self.text("zone"), self.text("a"))].into(),
             ..Default::default()
         };
         let silent = vec![self.text("silent for 2m5s")];
-        vec![node(1, "up", Vec::new()), node(2, "suspect", silent), node(3, "down", Vec::new())]
+        vec![
+            node(1, NodeStatus::Up, Vec::new()),
+            node(2, NodeStatus::Suspect, silent),
+            node(3, NodeStatus::Down, Vec::new()),
+        ]
     }
 
     /// The app, without its first `skipped` releases.
     fn app(&self, skipped: usize) -> v1::App {
-        let release = |number: u32, status: &str, failure: &str| v1::Release {
+        let release = |number: u32, status: ReleaseStatus, failure: &str| v1::Release {
             number,
             by: self.text("ann"),
             reason: self.text("faster checkout"),
-            status: status.to_owned(),
+            status: status.into(),
             failed_service: self.text("web"),
             failure: self.text(failure),
             started_unix_ms: NOON_MS + u64::from(number) * MINUTE_MS,
@@ -353,8 +366,10 @@ impl Shop {
             }],
             ..Default::default()
         };
-        let releases =
-            [release(17, "rolled-back", "POST /checkout is failing"), release(18, "deploying", "")];
+        let releases = [
+            release(17, ReleaseStatus::RolledBack, "POST /checkout is failing"),
+            release(18, ReleaseStatus::Deploying, ""),
+        ];
         v1::App {
             name: self.text("shop"),
             releases: releases[skipped..].to_vec(),
@@ -369,7 +384,7 @@ impl Shop {
             url: self.text("https://git.example/shop"),
             branch: self.text("main"),
             applied: "9c1e07a0".repeat(5),
-            state: "deploying".to_owned(),
+            state: SourceState::Deploying.into(),
             ..Default::default()
         }
     }
@@ -385,11 +400,11 @@ impl Shop {
     }
 
     fn runs(&self) -> Vec<v1::Run> {
-        let run = |number: u32, status: &str, detail: &str| v1::Run {
+        let run = |number: u32, status: RunStatus, detail: &str| v1::Run {
             service: self.text("backup"),
             number,
             cause: self.text("scheduled"),
-            status: status.to_owned(),
+            status: status.into(),
             detail: self.text(detail),
             task_id: "t22".to_owned(),
             node: self.text("berlin-1"),
@@ -397,7 +412,7 @@ impl Shop {
             ended_unix_ms: NOON_MS + 72_000,
             ..Default::default()
         };
-        vec![run(1, "succeeded", ""), run(2, "failed", "exit code 1")]
+        vec![run(1, RunStatus::Succeeded, ""), run(2, RunStatus::Failed, "exit code 1")]
     }
 
     fn volume(&self) -> v1::Volume {

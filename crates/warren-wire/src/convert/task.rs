@@ -99,9 +99,8 @@ impl From<v1::Usage> for Usage {
     }
 }
 
-/// The API's name for the result of health checks.
-#[must_use]
-pub const fn render_health(healthy: Option<bool>) -> &'static str {
+/// The name of a health check's result in an agent's report.
+const fn render_health(healthy: Option<bool>) -> &'static str {
     match healthy {
         Some(true) => "healthy",
         Some(false) => "unhealthy",

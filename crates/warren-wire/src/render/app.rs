@@ -1,7 +1,7 @@
 //! Apps and their releases.
 
 use super::{Sources, image_name};
-use crate::v1;
+use crate::v1::{self, ActionNeeded, ReleaseStatus, StepProgress};
 use warren_core::objects::app::{App, Progress, Release, Step};
 use warren_core::spec::{IngressRoute, RouteTls};
 use warren_core::time::millis;
@@ -80,7 +80,7 @@ impl Sources<'_> {
             by: release.by.to_string(),
             reason: release.reason.clone(),
             restores: release.restores,
-            status: self.release_status(release),
+            status: self.release_status(release).into(),
             failed_service: failed_service.map(String::from).unwrap_or_default(),
             failure: failure.unwrap_or_default(),
             started_unix_ms: release.started.0,
@@ -90,12 +90,12 @@ impl Sources<'_> {
         }
     }
 
-    fn release_status(&self, release: &Release) -> String {
+    fn release_status(&self, release: &Release) -> ReleaseStatus {
         match release.outcome() {
-            Some(outcome) => outcome.to_string(),
-            None if release.failure.is_some() => "rolling-back".to_owned(),
-            None if self.is_waiting_for_advance(release) => "waiting".to_owned(),
-            None => "deploying".to_owned(),
+            Some(outcome) => outcome.into(),
+            None if release.failure.is_some() => ReleaseStatus::RollingBack,
+            None if self.is_waiting_for_advance(release) => ReleaseStatus::Waiting,
+            None => ReleaseStatus::Deploying,
         }
     }
 
@@ -104,7 +104,8 @@ impl Sources<'_> {
         let is_held = |step: &Step| {
             let service = self.state.service_named(&step.member.spec.name);
             step.progress == Progress::Updating
-                && service.is_some_and(|service| self.action_needed(service) == "advance")
+                && service
+                    .is_some_and(|service| self.action_needed(service) == ActionNeeded::Advance)
         };
         let is_idle = |step: &Step| match step.progress {
             Progress::Pending | Progress::Stopped => {
@@ -130,7 +131,7 @@ impl Sources<'_> {
 
         v1::ReleaseStep {
             service: spec.name.to_string(),
-            progress: step.progress.to_string(),
+            progress: StepProgress::from(step.progress).into(),
             detail: detail.clone(),
             old_image,
             image: image_name(&spec.template.image, spec.template.pinned.as_ref()),

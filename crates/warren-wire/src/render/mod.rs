@@ -6,13 +6,15 @@ mod thresholds;
 
 pub use rollout::freeze;
 
-use crate::convert::task::render_health;
 use crate::convert::traffic::render_weights;
 use crate::convert::{event, labels_text, spec};
-use crate::v1;
+use crate::v1::{
+    self, DesiredState, NodeAvailability, NodeRole, NodeStatus, RolloutOutcome, RolloutPhase,
+    TaskHealth,
+};
 use warren_core::State;
 use warren_core::closed_ports::closed_ports;
-use warren_core::id::{NodeId, RevisionNumber};
+use warren_core::id::NodeId;
 use warren_core::objects::event::Event;
 use warren_core::objects::node::Node;
 use warren_core::objects::service::{Revision, Service};
@@ -70,7 +72,7 @@ impl Sources<'_> {
             desired: report.desired,
             running: report.running,
             ready: self.leads.then_some(report.ready),
-            status: self.status(service, &report),
+            status: self.status(service, &report).into(),
             changed_by: service.changed_by.to_string(),
             created_unix_ms: service.created_wall.0,
             split: render_weights(&service.split.weights),
@@ -94,23 +96,23 @@ impl Sources<'_> {
     }
 
     /// The status in one word. A follower can only derive some statuses.
-    fn status(&self, service: &Service, report: &ServiceReport) -> String {
+    fn status(&self, service: &Service, report: &ServiceReport) -> v1::ServiceStatus {
         if service.stopped && !service.deleting {
-            return ServiceStatus::Stopped.to_string();
+            return v1::ServiceStatus::Stopped;
         }
         if service.spec.mode == Mode::Job && report.status == ServiceStatus::Running {
-            let status = if service.runs.live().next().is_some() { "running" } else { "idle" };
-            return status.to_owned();
+            let is_busy = service.runs.live().next().is_some();
+            return if is_busy { v1::ServiceStatus::Running } else { v1::ServiceStatus::Idle };
         }
         if self.leads || service.deleting {
-            return report.status.to_string();
+            return report.status.into();
         }
 
         if service.active_rollout().is_some_and(|live| live.from.is_some()) {
-            return ServiceStatus::Updating.to_string();
+            return v1::ServiceStatus::Updating;
         }
         let is_short = report.running < report.desired;
-        if is_short { ServiceStatus::Pending.to_string() } else { String::new() }
+        if is_short { v1::ServiceStatus::Pending } else { v1::ServiceStatus::Unspecified }
     }
 
     fn unplanned(&self, service: &Service) -> ServiceReport {
@@ -169,10 +171,10 @@ impl Sources<'_> {
             node_id: task.node.to_string(),
             node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
             address: task.address.to_string(),
-            phase: phase.to_string(),
-            desired: desired_state(task).to_owned(),
+            phase: v1::TaskPhase::from(phase).into(),
+            desired: desired_state(task).into(),
             ready: self.leads.then(|| task.serves() && self.observed.is_ready(task.id)),
-            health: render_health(reported.and_then(|reported| reported.healthy)).to_owned(),
+            health: health(reported.and_then(|reported| reported.healthy)).into(),
             restarts: self.leads.then(|| reported.map_or(0, |reported| reported.restarts)),
             oom_kills: self.leads.then(|| reported.map_or(0, |reported| reported.oom_kills)),
             detail: crash.map_or_else(|| self.detail(task), str::to_owned),
@@ -256,9 +258,9 @@ impl Sources<'_> {
         v1::Node {
             id: node.id.to_string(),
             hostname: node.facts.hostname.to_string(),
-            role: node.role.to_string(),
-            status: if node.up { "up" } else { "down" }.to_owned(),
-            availability: node.availability.to_string(),
+            role: NodeRole::from(node.role).into(),
+            status: if node.up { NodeStatus::Up } else { NodeStatus::Down }.into(),
+            availability: NodeAvailability::from(node.availability).into(),
             address: node.facts.address.to_string(),
             subnet: node.subnet.to_string(),
             labels: labels_text(&node.labels),
@@ -317,6 +319,17 @@ impl Sources<'_> {
         let running = tasks
             .filter(|task| task.revision == revision.number && task.phase == TaskPhase::Running)
             .count();
+
+        let mut newest_first = service.rollout.iter().chain(service.past.iter().rev());
+        let mut outcome = RolloutOutcome::Unspecified;
+        let mut phase = RolloutPhase::Unspecified;
+        if let Some(last) = newest_first.find(|rollout| rollout.to == revision.number) {
+            match &last.end {
+                Some(end) => outcome = end.outcome.into(),
+                None => phase = last.phase.into(),
+            }
+        }
+
         v1::Revision {
             number: revision.number.0,
             template: Some(spec::render(&revision.template)),
@@ -327,7 +340,8 @@ impl Sources<'_> {
             stable: service.stable == Some(revision.number),
             running: u32::try_from(running).unwrap_or(u32::MAX),
             last_good_ago_ms: revision.last_good.map(|at| millis(self.now.since(at))),
-            outcome: outcome(service, revision.number),
+            outcome: outcome.into(),
+            phase: phase.into(),
             deployment_labels: service.deployment_labels(revision.number).into_iter().collect(),
         }
     }
@@ -375,18 +389,6 @@ fn is_normal_stop(code: i32, stop_signal: Option<Signal>) -> bool {
     code == 0 || died_of_stop_signal || died_of(SIGKILL)
 }
 
-/// The outcome of the last rollout to a revision, or its phase if it is in progress.
-fn outcome(service: &Service, revision: RevisionNumber) -> String {
-    let mut newest_first = service.rollout.iter().chain(service.past.iter().rev());
-    let Some(last) = newest_first.find(|rollout| rollout.to == revision) else {
-        return String::new();
-    };
-    match &last.end {
-        Some(end) => end.outcome.to_string(),
-        None => last.phase.to_string(),
-    }
-}
-
 /// The message with the events of one log entry, oldest first.
 #[must_use]
 pub fn events(state: &State, revision: u64, events: &[&Event]) -> v1::WatchEventsResponse {
@@ -394,11 +396,19 @@ pub fn events(state: &State, revision: u64, events: &[&Event]) -> v1::WatchEvent
     v1::WatchEventsResponse { revision, events }
 }
 
-const fn desired_state(task: &Task) -> &'static str {
+const fn desired_state(task: &Task) -> DesiredState {
     match task.desired {
-        Desired::Run => "run",
-        Desired::Drain { .. } => "drain",
-        Desired::Stop { .. } => "stop",
+        Desired::Run => DesiredState::Run,
+        Desired::Drain { .. } => DesiredState::Drain,
+        Desired::Stop { .. } => DesiredState::Stop,
+    }
+}
+
+const fn health(healthy: Option<bool>) -> TaskHealth {
+    match healthy {
+        Some(true) => TaskHealth::Healthy,
+        Some(false) => TaskHealth::Unhealthy,
+        None => TaskHealth::Unspecified,
     }
 }
 

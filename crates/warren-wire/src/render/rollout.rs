@@ -3,7 +3,9 @@
 use super::Sources;
 use super::thresholds::metrics;
 use crate::convert::spec;
-use crate::v1;
+use crate::v1::{
+    self, ActionNeeded, DeploymentStrategy, RolloutKind, RolloutOutcome, RolloutPhase,
+};
 use std::time::Duration;
 use warren_core::analysis::judge::{NEEDED, Sides};
 use warren_core::id::{RevisionNumber, RolloutId};
@@ -83,6 +85,7 @@ impl Sources<'_> {
         let live = end.is_none();
         let abort = rollout.abort.as_ref();
         let evidence = self.evidence(rollout);
+        let action = if live { self.action_needed(service) } else { ActionNeeded::Unspecified };
 
         let hold = if live { hold_of(rollout) } else { Duration::ZERO };
         let held = held(rollout, until).min(hold);
@@ -100,19 +103,19 @@ impl Sources<'_> {
             service: service.spec.name.to_string(),
             from_revision: rollout.from.map_or(0, |from| from.0),
             to_revision: rollout.to.0,
-            strategy: rollout.strategy.to_string(),
-            phase: rollout.phase.to_string(),
+            strategy: DeploymentStrategy::from(rollout.strategy).into(),
+            phase: RolloutPhase::from(rollout.phase).into(),
             attempt: rollout.attempt,
             step: if is_in_step { rollout.step + 1 } else { 0 },
             steps: u32::try_from(rollout.steps.len()).unwrap_or(u32::MAX),
             progress_percent: rollout.progress(self.replicas(service)),
-            outcome: end.map(|end| end.outcome.to_string()).unwrap_or_default(),
+            outcome: end.map_or(RolloutOutcome::Unspecified, |end| end.outcome.into()).into(),
             reason: end_reason(rollout),
             started_by: rollout.by.to_string(),
             started_unix_ms: rollout.started_wall.0,
             ended_unix_ms: end.map_or(0, |end| end.wall.0),
             waits: if live { self.rollout_waits(service) } else { Vec::new() },
-            kind: rollout.kind.to_string(),
+            kind: RolloutKind::from(rollout.kind).into(),
             weight_per_mille: weight.map(|weight| weight.per_mille().into()),
             pauses: pauses(rollout),
             phase_for_ms: millis(until.since(rollout.since)),
@@ -133,7 +136,7 @@ impl Sources<'_> {
             queued: None,
             hook_responses: if self.deploys { rollout.hook_responses.clone() } else { Vec::new() },
             freeze_override: rollout.overrides_freeze().unwrap_or_default().to_owned(),
-            expected_outcome: if live { self.expected(service, rollout) } else { String::new() },
+            expected_outcome: self.expected(service, rollout).into(),
             analysis: evidence.map(|evidence| analysis(self.observed, rollout, evidence)),
             verdict: verdict(service, rollout),
             smoke_test: rollout.smoke_summary.clone().unwrap_or_default(),
@@ -143,7 +146,7 @@ impl Sources<'_> {
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
             probation: self.probation(rollout),
             metrics: metrics(service, rollout),
-            action_needed: if live { self.action_needed(service) } else { String::new() },
+            action_needed: action.into(),
             nodes_behind: if live { self.nodes_behind(service) } else { Vec::new() },
         }
     }
@@ -200,14 +203,18 @@ impl Sources<'_> {
     }
 
     /// The outcome that commands may report before the rollout has ended.
-    fn expected(&self, service: &Service, rollout: &Rollout) -> String {
+    fn expected(&self, service: &Service, rollout: &Rollout) -> RolloutOutcome {
+        if rollout.end.is_some() {
+            return RolloutOutcome::Unspecified;
+        }
+
         let report = self.report.services.get(&service.id);
         let mut waits = report.into_iter().flat_map(|report| &report.waits);
         let is_decided = waits.any(|wait| rollout_wait(&wait.reason).is_some_and(is_after_outcome));
         if !is_decided {
-            return String::new();
+            return RolloutOutcome::Unspecified;
         }
-        rollout.outcome().map(|(outcome, _)| outcome.to_string()).unwrap_or_default()
+        rollout.outcome().map_or(RolloutOutcome::Unspecified, |(outcome, _)| outcome.into())
     }
 
     fn replicas(&self, service: &Service) -> u32 {
@@ -234,9 +241,9 @@ impl Sources<'_> {
         self.live_waits(service).map(|wait| self.describe_wait(service, wait)).collect()
     }
 
-    pub(super) fn action_needed(&self, service: &Service) -> String {
+    pub(super) fn action_needed(&self, service: &Service) -> ActionNeeded {
         let needed = self.live_waits(service).find_map(RolloutWait::action_needed);
-        needed.unwrap_or_default().to_owned()
+        needed.map(ActionNeeded::from).unwrap_or_default()
     }
 
     /// The nodes that do not use the current traffic split yet. Only the leader knows them.

@@ -107,11 +107,11 @@ impl Scene {
 fn a_task_shows_the_furthest_phase_that_is_known() {
     let scene = Scene::new();
     let quiet = scene.task(&Observed::default());
-    assert_eq!((quiet.phase.as_str(), quiet.phase_age_ms), ("preparing", 1500));
+    assert_eq!((quiet.phase(), quiet.phase_age_ms), (v1::TaskPhase::Preparing, 1500));
     assert_eq!((quiet.service.as_str(), quiet.node.as_str()), ("web", "one"));
-    assert_eq!((quiet.image.as_str(), quiet.health.as_str()), ("web:v1", ""));
+    assert_eq!((quiet.image.as_str(), quiet.health()), ("web:v1", TaskHealth::Unspecified));
     let ahead = scene.task(&scene.heard(TaskPhase::Starting, false, "pulling 40 %"));
-    assert_eq!((ahead.phase.as_str(), ahead.detail.as_str()), ("starting", "pulling 40 %"));
+    assert_eq!((ahead.phase(), ahead.detail.as_str()), (v1::TaskPhase::Starting, "pulling 40 %"));
     // An observed status alone doesn't make a task ready: it serves once its running phase is committed.
     assert!(!scene.task(&scene.heard(TaskPhase::Running, true, "")).ready());
 }
@@ -126,8 +126,8 @@ fn a_task_that_waits_for_its_restart_shows_so_and_since_when() {
     observed.runs.insert(scene.task, Run { waiting: true, since, restarts: 1 });
     let shown = scene.task(&observed);
     assert_eq!(
-        (shown.phase.as_str(), shown.restarting, shown.phase_age_ms),
-        ("running", true, 1000)
+        (shown.phase(), shown.restarting, shown.phase_age_ms),
+        (v1::TaskPhase::Running, true, 1000)
     );
     observed.runs.insert(scene.task, Run { waiting: false, since, restarts: 1 });
     let shown = scene.task(&observed);
@@ -148,7 +148,7 @@ fn exited_task_shows_its_exit_instead_of_the_last_observation() {
     };
     scene.reach(TaskPhase::Failed, Some(end));
     let task = scene.task(&scene.heard(TaskPhase::Running, true, "fine"));
-    assert_eq!((task.phase.as_str(), task.detail.as_str()), ("failed", "out of memory"));
+    assert_eq!((task.phase(), task.detail.as_str()), (v1::TaskPhase::Failed, "out of memory"));
     assert_eq!((task.exit_code, task.ready), (Some(137), Some(false)));
 }
 
@@ -186,7 +186,7 @@ fn stopping_task_shows_the_reason() {
     let tasks = vec![scene.task];
     scene.apply(Command::StopTasks { tasks, reason: StopReason::ScaledIn });
     let task = scene.task(&observed);
-    assert_eq!((task.desired.as_str(), task.detail.as_str()), ("stop", "scaled in"));
+    assert_eq!((task.desired(), task.detail.as_str()), (DesiredState::Stop, "scaled in"));
     assert!(!task.ready());
 }
 
@@ -194,22 +194,34 @@ fn stopping_task_shows_the_reason() {
 fn service_status_comes_from_the_plan_or_else_from_its_tasks() {
     let mut scene = Scene::new();
     let before = scene.service(&Observed::default(), &Report::default());
-    assert_eq!((before.status.as_str(), before.desired, before.ready), ("pending", 1, Some(0)));
+    assert_eq!(
+        (before.status(), before.desired, before.ready),
+        (v1::ServiceStatus::Pending, 1, Some(0))
+    );
     assert_eq!((before.created_unix_ms, before.generation), (5, 1));
     scene.reach(TaskPhase::Running, None);
     let ready = scene.heard(TaskPhase::Running, true, "");
     let plain = scene.service(&ready, &Report::default());
-    assert_eq!((plain.status.as_str(), plain.running, plain.ready), ("running", 1, Some(1)));
+    assert_eq!(
+        (plain.status(), plain.running, plain.ready),
+        (v1::ServiceStatus::Running, 1, Some(1))
+    );
     let report = |generation| {
         let (status, generation) = (ServiceStatus::CrashLooping, Generation(generation));
         let planned = ServiceReport { generation, status, desired: 9, ..Default::default() };
         Report { releases: Default::default(), services: [(scene.service, planned)].into() }
     };
     let shown = scene.service(&ready, &report(1));
-    assert_eq!((shown.status.as_str(), shown.desired, shown.ready), ("crash-looping", 9, Some(0)));
+    assert_eq!(
+        (shown.status(), shown.desired, shown.ready),
+        (v1::ServiceStatus::CrashLooping, 9, Some(0))
+    );
     // A plan from before the last change doesn't describe the current service.
     let stale = scene.service(&ready, &report(0));
-    assert_eq!((stale.status.as_str(), stale.desired, stale.ready), ("updating", 1, Some(1)));
+    assert_eq!(
+        (stale.status(), stale.desired, stale.ready),
+        (v1::ServiceStatus::Updating, 1, Some(1))
+    );
 }
 
 #[test]
@@ -222,9 +234,12 @@ fn follower_omits_what_only_the_leader_knows() {
     let follower =
         Sources { state, observed: &observed, report: &report, now, leads: false, deploys: true };
     let shown = follower.service(state.service(scene.service).unwrap());
-    assert_eq!((shown.status.as_str(), shown.running, shown.ready), ("", 1, None));
+    assert_eq!(
+        (shown.status(), shown.running, shown.ready),
+        (v1::ServiceStatus::Unspecified, 1, None)
+    );
     let task = follower.task(state.task(scene.task).unwrap());
-    assert_eq!((task.phase.as_str(), task.ready, task.restarts), ("running", None, None));
+    assert_eq!((task.phase(), task.ready, task.restarts), (v1::TaskPhase::Running, None, None));
     let rollout = follower.live_or_last(state.service(scene.service).unwrap()).unwrap();
     assert_eq!((rollout.weight_per_mille, rollout.tasks[0].ready), (None, None));
 }

@@ -1,6 +1,6 @@
 //! Renders the metrics that a rollout checks, with their thresholds.
 
-use crate::v1;
+use crate::v1::{self, MetricResult, MetricVerdict};
 use warren_core::analysis::checks::Rule;
 use warren_core::objects::service::Service;
 use warren_core::rollout::Rollout;
@@ -17,11 +17,12 @@ pub(super) fn metrics(service: &Service, rollout: &Rollout) -> Vec<v1::MetricSta
         let tally = tallies.get(i).cloned().unwrap_or_default();
         let result = tally.result(rule.measuring.failures);
         let last = tally.last;
+        let verdict = last.as_ref().map(|last| MetricVerdict::from(last.verdict));
         let stable = last.as_ref().and_then(|last| last.stable);
         v1::MetricStatus {
             name: rule.title(),
-            result: result.map(|result| result.to_string()).unwrap_or_default(),
-            last: last.as_ref().map(|last| last.verdict.to_string()).unwrap_or_default(),
+            result: result.map(MetricResult::from).unwrap_or_default().into(),
+            last: verdict.unwrap_or_default().into(),
             text: last.map(|last| last.text).unwrap_or_default(),
             good: tally.good,
             failed: tally.failed,

@@ -17,7 +17,7 @@ use warren_test::cluster::{Node, Runtime};
 use warren_test::http::{self, Client};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{binary, say};
-use warren_wire::v1::DeploymentStrategy;
+use warren_wire::v1::{DeploymentStrategy, RolloutPhase};
 
 use crate::process::{cpu_seconds, pid, resident_mib};
 use crate::{Figure, Unit, median, row};
@@ -43,7 +43,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     let config = Settings { steps, ..Settings::default() };
     let strategy = DeploymentStrategy::Canary;
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
-    web.reach("holding").await?;
+    web.reach(RolloutPhase::Holding).await?;
 
     let mut dashboard = node.dashboard(&[])?;
     let visitor = Visitor::enter(&dashboard.link().await?).await?;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use warren_test::cluster::{Node, Runtime};
 use warren_test::load::Load;
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::DeploymentStrategy;
+use warren_wire::v1::{DeploymentStrategy, RolloutOutcome};
 
 use crate::{Figure, Unit, median, row};
 
@@ -72,7 +72,7 @@ async fn roll_back(web: &Web, load: &Load, strategy: DeploymentStrategy) -> anyh
     web.roll_back().await?;
     let rollout = web.end().await?;
     let alone = asked.elapsed().as_secs_f64();
-    ensure!(rollout.outcome == "rolled-back", "{rollout:?}");
+    ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:?}");
     let last = load.seen(NAME)?.last_of("v2").context("a response from v2")?;
     Ok(Times { served: last.saturating_duration_since(asked).as_secs_f64(), alone })
 }

@@ -8,6 +8,7 @@ use warren_test::cluster::{Node, Runtime};
 use warren_test::load::{Load, Tally};
 use warren_test::rollout::{Change, Settings, Web};
 use warren_test::{image, wait};
+use warren_wire::v1::RolloutOutcome;
 
 use crate::swarm::Swarm;
 use crate::{Figure, Unit, median, rollback, row, say};
@@ -122,7 +123,7 @@ async fn warren(
     })
     .await?;
     let ended = web.end().await?;
-    ensure!(ended.outcome == "completed", "{ended:?}");
+    ensure!(ended.outcome() == RolloutOutcome::Completed, "{ended:?}");
     Ok((ready, start.elapsed().as_secs_f64()))
 }
 

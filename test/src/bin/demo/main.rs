@@ -13,6 +13,7 @@ use anyhow::{Context as _, bail, ensure};
 use warren_test::cluster::{Node, PORT, Runtime};
 use warren_test::rollout::Web;
 use warren_test::{dns, http, image, wait};
+use warren_wire::v1::RolloutOutcome;
 
 /// The timeout of each step. The error says what the step was waiting for.
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);
@@ -78,7 +79,7 @@ async fn show(stays: bool) -> anyhow::Result<()> {
     run(&node, &[&create[..], &fast[..]].concat()).await?;
     run(&node, &["service", "ps", "web"]).await?;
     let first = Web::of(&node, "web", image.clone()).end().await?;
-    ensure!(first.outcome == "completed", "{first:#?}");
+    ensure!(first.outcome() == RolloutOutcome::Completed, "{first:#?}");
     say("   It was ready for long enough: v1 is stable, and a later rollback returns to it.");
 
     step(3, "Its name resolves, and every address answers.");

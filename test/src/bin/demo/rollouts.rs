@@ -9,6 +9,7 @@ use warren_test::cluster::{Node, PORT, Runtime};
 use warren_test::load::{Load, PortLoad};
 use warren_test::rollout::Web;
 use warren_test::wait;
+use warren_wire::v1::RolloutOutcome;
 
 use crate::{STEP_TIME_MAX, say, step};
 
@@ -114,8 +115,8 @@ async fn follow(node: &Node, web: &Web) -> anyhow::Result<()> {
     let mut shown: Option<(String, Instant)> = None;
     wait::until("the canary is over", STEP_TIME_MAX * 2, async || {
         let at = web.rollout().await?;
-        ensure!(at.outcome.is_empty() || at.outcome == "completed", "{}", at.reason);
-        let place = format!("step {} of {}, {}", at.step, at.steps, at.phase);
+        ensure!(!at.has_ended() || at.outcome() == RolloutOutcome::Completed, "{}", at.reason);
+        let place = format!("step {} of {}, {}", at.step, at.steps, at.phase());
         let news = shown.as_ref().is_none_or(|(was, when)| *was != place || when.elapsed() > LOOK);
         if news && at.ended_unix_ms == 0 && at.step > 0 {
             bars(&web.split(node, QUESTIONS).await?, &place);

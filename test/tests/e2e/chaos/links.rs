@@ -7,6 +7,7 @@ use warren_test::cluster::REAL_TIMINGS;
 use warren_test::fleet::{Fleet, Ledger};
 use warren_test::rollout::Change;
 use warren_test::testbed::{self, Plan, Testbed};
+use warren_wire::v1::RolloutOutcome;
 
 use super::{all, of_processes, or_skip, others, runs, serving};
 
@@ -94,7 +95,7 @@ async fn slow(fleet: &Fleet) -> anyhow::Result<()> {
     }
     ledger.goes_on(0).await?;
     let ended = web.roll_out(&Change { version: "v2", ..Change::default() }).await?;
-    ensure!(ended.outcome == "completed", "{ended:#?}");
+    ensure!(ended.outcome() == RolloutOutcome::Completed, "{ended:#?}");
     for index in all(fleet) {
         let seen = fleet.seen(0, index).await?;
         ensure!(seen["status"] != "down", "{seen}");

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use warren_test::fleet::{Fleet, Ledger};
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::DeploymentStrategy;
+use warren_wire::v1::{DeploymentStrategy, RolloutOutcome};
 
 use super::{all, clients, of_containers, others};
 
@@ -51,7 +51,7 @@ async fn lose_a_machine(fleet: &mut Fleet) -> anyhow::Result<()> {
     fleet.is(left[0], lost, "down").await?;
     for web in &webs {
         let ended = web.end().await?;
-        ensure!(ended.outcome == "completed", "{}: {ended:#?}", web.name);
+        ensure!(ended.outcome() == RolloutOutcome::Completed, "{}: {ended:#?}", web.name);
         // Requests to the lost machine failed until it was dropped from DNS. There are few of them, because each client
         // blocks on its first one until the HTTP timeout. The other machines kept serving.
         let during = load.take(&web.name)?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use warren_test::fleet::{Fleet, SOON};
 use warren_test::rollout::Web;
 use warren_test::wait;
+use warren_wire::v1::TaskPhase;
 
 use super::of_containers;
 
@@ -17,9 +18,9 @@ async fn directory(fleet: &Fleet, index: usize) -> anyhow::Result<PathBuf> {
 async fn runs_on(db: &Web, node: &str) -> anyhow::Result<()> {
     wait::until(&format!("db runs on {node} only"), SOON, async || {
         let tasks = db.tasks().await?;
-        let tasks = tasks.values().map(|task| (task.node.as_str(), task.phase.as_str()));
+        let tasks = tasks.values().map(|task| (task.node.as_str(), task.phase()));
         let tasks: Vec<_> = tasks.collect();
-        ensure!(tasks == [(node, "running")], "{tasks:?}");
+        ensure!(tasks == [(node, TaskPhase::Running)], "{tasks:?}");
         Ok(())
     })
     .await

@@ -7,7 +7,7 @@ use warren_test::cluster::{Node, QUICK_DETECTION, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{thief, wait};
 use warren_wire::pki::is_signed_by;
-use warren_wire::v1::{ApprovalRule, DeploymentStrategy};
+use warren_wire::v1::{ApprovalRule, DeploymentStrategy, RolloutOutcome};
 
 use super::disaster::pids;
 use super::{SOON, joined, leader, node_named, three_managers, token};
@@ -115,7 +115,7 @@ async fn interrupted() -> anyhow::Result<()> {
     managers[other].ok(&["cluster", "rotate-ca", "--yes"]).await?;
     managers[led].resume().await?;
     let rollout = api.end().await?;
-    ensure!(rollout.outcome == "completed", "{rollout:#?}");
+    ensure!(rollout.outcome() == RolloutOutcome::Completed, "{rollout:#?}");
     wait::until("only the new version runs", SOON, async || api.runs_only(2).await).await?;
 
     for node in managers.iter().chain([&worker]) {

@@ -9,13 +9,14 @@ use tokio::process::Command;
 use warren_test::cluster::{Node, Runtime};
 use warren_test::rollout::Web;
 use warren_test::{binary, wait};
+use warren_wire::v1::RolloutPhase;
 
 use super::{SOON, joined, leader, three_managers, voters};
 
 /// An update during which a manager is killed.
 struct Case {
     /// The phase in which the manager is killed.
-    phase: &'static str,
+    phase: RolloutPhase,
     /// Whether the command talks to the leader. Otherwise it talks to a follower.
     leads: bool,
     /// Whether the manager comes back before the rollout ends. Traffic can then move sooner, because its DNS server
@@ -27,21 +28,21 @@ struct Case {
 
 const CASES: [Case; 3] = [
     Case {
-        phase: "updating",
+        phase: RolloutPhase::Updating,
         leads: true,
         returns: true,
         flags: &["--env", "VERSION=v2"],
         exit: 0,
     },
     Case {
-        phase: "rolling-back",
+        phase: RolloutPhase::RollingBack,
         leads: true,
         returns: false,
         flags: &["--env", "FAULT_CRASH_AFTER_S=0"],
         exit: 6,
     },
     Case {
-        phase: "holding",
+        phase: RolloutPhase::Holding,
         leads: false,
         returns: true,
         flags: &[
@@ -103,7 +104,7 @@ async fn each_killed(managers: &mut [Node], image: &str) -> anyhow::Result<()> {
     ensure!(output.status.success(), "{output:?}");
 
     let killed = async {
-        reach(&Web::of(&managers[0], "web", image.to_owned()), 5, "preparing").await?;
+        reach(&Web::of(&managers[0], "web", image.to_owned()), 5, RolloutPhase::Preparing).await?;
         for manager in managers.iter_mut() {
             manager.crash()?;
             manager.resume().await?;
@@ -117,10 +118,10 @@ async fn each_killed(managers: &mut [Node], image: &str) -> anyhow::Result<()> {
 }
 
 /// Waits until the rollout to this revision is in this phase.
-async fn reach(web: &Web, revision: u32, phase: &str) -> anyhow::Result<()> {
+async fn reach(web: &Web, revision: u32, phase: RolloutPhase) -> anyhow::Result<()> {
     wait::until(&format!("v{revision} is {phase}"), SOON, async || {
         let seen = web.rollout().await?;
-        ensure!(seen.to_revision == revision && seen.phase == phase, "{seen:?}");
+        ensure!(seen.to_revision == revision && seen.phase() == phase, "{seen:?}");
         Ok(())
     })
     .await

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use warren_test::rollout::{Change, Settings, steps};
 use warren_test::wait;
-use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Step};
+use warren_wire::v1::{ApprovalRule, DeploymentStrategy, RolloutOutcome, RolloutPhase, Step};
 
 use super::Stage;
 use super::people::{Person, Way};
@@ -81,8 +81,8 @@ async fn watch_a_canary(stage: &Stage) -> anyhow::Result<()> {
     ensure!(is_old == true, "the page was loaded again");
     let focused = keyboard.browser.focused().await?;
     ensure!(focused == LOGS, "the focus was on {LOGS:?}, and is on {focused:?}");
-    let outcome = web.end().await?.outcome;
-    ensure!(outcome == "completed", "{outcome}");
+    let outcome = web.end().await?.outcome();
+    ensure!(outcome == RolloutOutcome::Completed, "{outcome}");
     Ok(())
 }
 
@@ -158,7 +158,7 @@ async fn roll_back_without_scripts(stage: &Stage) -> anyhow::Result<()> {
     let Stage { no_scripts, web, .. } = stage;
     web.end().await?;
     update(stage, "v5", steps(&[(25, FOR_LONG_MS), (100, 0)])).await?;
-    web.reach("holding").await?;
+    web.reach(RolloutPhase::Holding).await?;
     no_scripts.open_rollout().await?;
     no_scripts.choose("Roll back").await?;
     no_scripts.fill(REASON, "checkout is slow").await?;

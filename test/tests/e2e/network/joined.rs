@@ -14,7 +14,7 @@ use warren_test::rollout::{Change, Web};
 use warren_test::testbed::pump::{self, Sink};
 use warren_test::testbed::{self, Engines, Machine, Namespace, Plan, Testbed};
 use warren_test::{dns, http, tree, wait};
-use warren_wire::v1::DeploymentStrategy;
+use warren_wire::v1::{DeploymentStrategy, RolloutOutcome};
 
 /// Far longer than a local packet takes.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -185,7 +185,7 @@ async fn switch_everywhere(fleet: &Fleet) -> anyhow::Result<()> {
     {
         let change = Change { version, strategy, ..Change::default() };
         let ended = web.roll_out(&change).await?;
-        ensure!(ended.outcome == "completed", "{ended:?}");
+        ensure!(ended.outcome() == RolloutOutcome::Completed, "{ended:?}");
         for (load, machine) in loads.iter().zip(fleet.bed().machines()) {
             load.served_by("web", version).await?;
             load.all_succeeded("web", &format!("by the resolver of {}", machine.name))?;

@@ -3,6 +3,7 @@
 use anyhow::ensure;
 use warren_test::cluster::{Node, Runtime};
 use warren_test::rollout::Web;
+use warren_wire::v1::RolloutOutcome;
 
 use super::on_each_runtime;
 
@@ -57,7 +58,10 @@ async fn is_rolled_back(
     node.ok(&[&update[..], &["--monitor", "5m", "--detach"]].concat()).await?;
     let web = Web::of(node, "web", image);
     let ended = web.end().await?;
-    ensure!(ended.outcome == "rolled-back" && ended.trigger == "analysis", "{ended:#?}");
+    ensure!(
+        ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "analysis",
+        "{ended:#?}"
+    );
     let (metric, most) = limit.split_once(" > ").unwrap_or_default();
     let why = &ended.reason;
     ensure!(why.contains(metric) && why.contains(&format!("above {most}")), "{why}");

@@ -7,7 +7,7 @@ use warren_test::load::Load;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{pool, wait};
-use warren_wire::v1::{DeploymentStrategy, Measuring, MetricCheck};
+use warren_wire::v1::{DeploymentStrategy, Measuring, MetricCheck, RolloutOutcome};
 
 use super::SOON;
 
@@ -57,7 +57,10 @@ async fn measured() -> anyhow::Result<()> {
             ..MetricCheck::default()
         };
         let ended = web.roll_out(&canary(version, fault, check)).await?;
-        ensure!(ended.outcome == "rolled-back" && ended.trigger == "analysis", "{ended:#?}");
+        ensure!(
+            ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "analysis",
+            "{ended:#?}"
+        );
         ensure!(ended.reason.contains(&format!("above {limit}")), "{}", ended.reason);
         web.runs_only(1).await?;
     }

@@ -7,6 +7,7 @@ use warren_test::cluster::{Node, REAL_WAITS, Runtime};
 use warren_test::load::PortLoad;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Web};
+use warren_wire::v1::RolloutOutcome;
 
 use super::{PORT, dashboards};
 
@@ -24,7 +25,10 @@ async fn errors() -> anyhow::Result<()> {
     // The smoke test would reject a version that fails all of its requests.
     let faults = vec![("ERROR_RATE", "0.5")];
     let ended = web.roll_out(&Change { version: "v2", faults, ..Change::default() }).await?;
-    ensure!(ended.outcome == "rolled-back" && ended.trigger == "error_rate", "{ended:#?}");
+    ensure!(
+        ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "error_rate",
+        "{ended:#?}"
+    );
     let seen = ended.analysis.as_ref().is_some_and(|seen| seen.new_errors > 0);
     ensure!(seen && ended.reason.contains("requests to the new version failed"), "{ended:#?}");
     ensure!(node.metric("warren_rollbacks_total", &["reason=\"error_rate\""]).await? >= 1.0);

@@ -11,7 +11,7 @@ use warren_test::monitoring;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{http, wait};
-use warren_wire::v1::{DeploymentStrategy, MetricCheck};
+use warren_wire::v1::{DeploymentStrategy, MetricCheck, RolloutOutcome, RolloutPhase};
 
 /// The timeout until all panels have data. The slowest one needs a metric that is measured after 10 s.
 const DATA_TIME_MAX: Duration = Duration::from_secs(90);
@@ -27,10 +27,10 @@ pub(super) async fn have_data(
 ) -> anyhow::Result<()> {
     let strategy = DeploymentStrategy::BlueGreen;
     let ended = web.roll_out(&Change { version: "v3", strategy, ..Change::default() }).await?;
-    ensure!(ended.outcome == "completed", "{ended:#?}");
+    ensure!(ended.outcome() == RolloutOutcome::Completed, "{ended:#?}");
     let (strategy, config) = (DeploymentStrategy::Canary, canary());
     web.update(&Change { version: "v4", strategy, config, ..Change::default() }).await?;
-    web.reach("holding").await?;
+    web.reach(RolloutPhase::Holding).await?;
     web.split(node, 10).await?;
     let queries = monitoring::panel_queries();
     wait::until("every panel has data", DATA_TIME_MAX, async || {

@@ -13,7 +13,7 @@ use warren_test::cluster::{Node, Runtime};
 use warren_test::http::{self, Client, Site};
 use warren_test::rollout::Web;
 use warren_test::{tree, wait};
-use warren_wire::v1::Rollout;
+use warren_wire::v1::{Rollout, RolloutOutcome};
 
 use super::{PORT, leads_to};
 use crate::node::SOON;
@@ -57,13 +57,13 @@ async fn judge() -> anyhow::Result<()> {
     let good = async {
         let (change, responses) = (("FAULT_SLOW_START_S", "1"), [SHORT, SHORT, SHORT, SHORT, LONG]);
         let (web, ended) = roll_out(node, "good", PORT, change, &responses).await?;
-        ensure!(ended.outcome == "completed", "{ended:#?}");
+        ensure!(ended.outcome() == RolloutOutcome::Completed, "{ended:#?}");
         web.runs_only(2).await
     };
     let bad = BAD.iter().zip(PORT + 1..).map(|((name, fault, metric), port)| async move {
         let (web, ended) = roll_out(node, name, port, *fault, &[SHORT; 6]).await?;
         let is_found = ended.trigger == "analysis" && ended.reason.contains(metric);
-        ensure!(ended.outcome == "rolled-back" && is_found, "{name}: {ended:#?}");
+        ensure!(ended.outcome() == RolloutOutcome::RolledBack && is_found, "{name}: {ended:#?}");
         web.runs_only(1).await
     });
     tokio::try_join!(good, try_join_all(bad))?;

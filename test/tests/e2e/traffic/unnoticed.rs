@@ -19,7 +19,7 @@ use warren_test::load::{Clients, LongUpload, PortLoad, Wrk};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::testbed::{self, Engines, HUB, Namespace, Plan};
 use warren_test::wait;
-use warren_wire::v1::{DeploymentStrategy, MatchRule};
+use warren_wire::v1::{DeploymentStrategy, MatchRule, RolloutOutcome};
 
 use super::certificates::{acme, acme_at, manager, renew};
 use super::clients::has;
@@ -322,7 +322,7 @@ impl Story {
             load.answered(SOME).await?;
         }
         let rollout = web.end().await?;
-        ensure!(rollout.outcome == "completed", "{rollout:#?}");
+        ensure!(rollout.outcome() == RolloutOutcome::Completed, "{rollout:#?}");
         web.runs_only(2).await?;
         let seen = load.nothing_lost("a rollout")?;
         // After downtime, the old version is gone. Otherwise, both have responded.

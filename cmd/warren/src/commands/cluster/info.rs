@@ -114,7 +114,7 @@ fn join_token_table(cluster: &v1::GetClusterResponse) -> String {
         let labels: Vec<_> =
             token.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let expires = output::moment(token.expires_unix_ms);
-        vec![token.role.clone(), expires, token.by.clone(), labels.join(", ")]
+        vec![token.role().to_string(), expires, token.by.clone(), labels.join(", ")]
     });
     output::table(&["JOIN TOKEN", "EXPIRES", "CREATED BY", "LABELS"], rows)
 }

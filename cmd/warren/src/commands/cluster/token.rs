@@ -7,7 +7,7 @@ use crate::output::{self, Format, OutputArgs};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 use warren_core::time::millis;
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeRole};
 
 /// The role of a machine that joins.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,10 +19,10 @@ pub enum JoinAs {
 }
 
 impl JoinAs {
-    const fn as_str(self) -> &'static str {
+    const fn node_role(self) -> NodeRole {
         match self {
-            Self::Worker => "worker",
-            Self::Manager => "manager",
+            Self::Worker => NodeRole::Worker,
+            Self::Manager => NodeRole::Manager,
         }
     }
 }
@@ -63,10 +63,10 @@ pub struct Token {
 impl Run for Token {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let role = self.role.as_str().to_owned();
+        let role = self.role.node_role();
 
         if self.revoke {
-            let message = v1::RevokeJoinTokensRequest { role: role.clone() };
+            let message = v1::RevokeJoinTokensRequest { role: role.into() };
             let response = client.clusters().revoke_join_tokens(change(message)?).await?;
             let tokens = match response.into_inner().revoked {
                 0 => format!("there was no join token for {role}s"),
@@ -78,7 +78,7 @@ impl Run for Token {
         }
 
         let message = v1::CreateJoinTokenRequest {
-            role: role.clone(),
+            role: role.into(),
             lifetime_ms: millis(self.lifetime),
             rotate: self.rotate,
             labels: self.label.into_iter().collect(),

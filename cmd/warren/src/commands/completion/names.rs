@@ -7,7 +7,7 @@ use clap::{Command, FromArgMatches};
 use clap_complete::{ArgValueCompleter, CompletionCandidate};
 use std::ffi::OsStr;
 use std::time::Duration;
-use warren_wire::v1;
+use warren_wire::v1::{self, DesiredState};
 
 /// The timeout for fetching names, while the user is waiting at the prompt.
 const TIME_MAX: Duration = Duration::from_secs(1);
@@ -181,7 +181,7 @@ async fn services(client: &ClientArgs, want: fn(&v1::Service) -> bool) -> Result
 async fn tasks(client: &ClientArgs, service: &str) -> Result<Vec<String>> {
     let request = v1::ListTasksRequest { service_id: service.to_owned(), ..Default::default() };
     let response = client.connect().await?.tasks().list_tasks(request).await?.into_inner();
-    let wanted = response.tasks.into_iter().filter(|task| task.desired == "run");
+    let wanted = response.tasks.into_iter().filter(|task| task.desired() == DesiredState::Run);
     Ok(wanted.map(|task| format!("{}.{}", task.service, task.slot)).collect())
 }
 

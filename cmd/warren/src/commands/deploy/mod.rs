@@ -17,7 +17,8 @@ use warren_compose::{
     Deployed, ImageConfigs, Inputs, Options, Plan, Project, Release, UnsetReplicas,
 };
 use warren_core::spec::{Analysis, FailureAction, IngressRoute, MountKind};
-use warren_wire::{convert, v1};
+use warren_wire::convert;
+use warren_wire::v1::{self, PlannedAction, ServiceStatus};
 
 /// Run a compose project as one app, or release its next version
 ///
@@ -172,7 +173,9 @@ impl Deploy {
     /// Prints the notes that are relevant to this release, and the plan's warnings.
     fn print_notes(&self, notes: &[Note], plan: &v1::PlanReleaseResponse) {
         let is_changed = |name: &str| {
-            plan.services.iter().any(|service| service.name == name && service.action != "none")
+            plan.services
+                .iter()
+                .any(|service| service.name == name && service.action() != PlannedAction::None)
         };
         for note in notes {
             // The notes about an unchanged service were shown when it last changed.
@@ -399,7 +402,7 @@ async fn check_members(client: &Client, request: &v1::ReleaseRequest, wait: &Wai
         let name = &spec.name;
         let service = client.service(name).await?.service.unwrap_or_default();
         checks.push(check_unchanged(client, name, &service, wait).await);
-        if service.status == "pending" {
+        if service.status() == ServiceStatus::Pending {
             output::say(format_args!("warning: {name} isn't ready; see `warren why {name}`"));
         }
     }

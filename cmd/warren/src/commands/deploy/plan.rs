@@ -5,7 +5,7 @@ use crate::commands::service::diff;
 use crate::error::Result;
 use warren_core::id::Slot;
 use warren_core::spec::{ALL_VARIABLES, FileRef, Mode, Order, ServiceSpec};
-use warren_wire::v1;
+use warren_wire::v1::{self, PlannedAction};
 
 const DATA_GUARD_NOTE: &str = "only rolls back by itself while its data is unchanged";
 
@@ -34,7 +34,7 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
 
     let mut page = format!("Plan for {app}, release {}\n", plan.number);
     let width = plan.services.iter().map(|service| service.name.len()).max().unwrap_or(0);
-    for service in plan.services.iter().filter(|service| service.action != "none") {
+    for service in plan.services.iter().filter(|service| service.action() != PlannedAction::None) {
         let Entry { sign, summary, details } = describe_service(service)?;
         page += &format!("  {sign} {:width$}  {summary}\n", service.name);
         for line in details {
@@ -52,14 +52,16 @@ fn describe_service(service: &v1::PlannedService) -> Result<Entry> {
     let old = read_optional_spec(service.old.as_ref())?;
     let new = read_optional_spec(service.new.as_ref())?;
 
-    Ok(match (service.action.as_str(), old, new) {
-        ("run", _, _) => Entry::new('~', "runs again"),
-        ("restart", _, _) => Entry::new('~', "starts again"),
-        ("orphan", _, _) => Entry::new('!', "is no longer in the files, but keeps running"),
-        ("create", _, Some(new)) => Entry::new('+', creation_summary(&new)),
+    Ok(match (service.action(), old, new) {
+        (PlannedAction::Run, _, _) => Entry::new('~', "runs again"),
+        (PlannedAction::Restart, _, _) => Entry::new('~', "starts again"),
+        (PlannedAction::Orphan, _, _) => {
+            Entry::new('!', "is no longer in the files, but keeps running")
+        }
+        (PlannedAction::Create, _, Some(new)) => Entry::new('+', creation_summary(&new)),
         (_, Some(old), Some(new)) => {
             let mut details = update_details(&old, &new)?;
-            if service.action == "advance-later" {
+            if service.action() == PlannedAction::AdvanceLater {
                 details.push(crate::flags::ACCEPTED.to_owned());
             }
             Entry { sign: '~', summary: update_summary(&old, &new), details }

@@ -8,7 +8,7 @@ use clap::Args;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_core::units::counted;
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeAvailability};
 
 /// How often the command polls the drained node. It is short because people watch this.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,7 +48,9 @@ impl Run for Drain {
         let client = client.connect().await?;
         confirm_downtime(&client, &self.name, self.yes).await?;
 
-        let node = super::set_availability(&client, &self.name, "drain", self.deadline).await?;
+        let node =
+            super::set_availability(&client, &self.name, NodeAvailability::Drain, self.deadline)
+                .await?;
         match super::drain_left(&node) {
             None => output::say(format_args!("{} takes no new tasks", node.hostname)),
             Some(_) => {
@@ -100,7 +102,7 @@ async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
         output::say(format_args!(
             "{host} has the volumes of {tasks}. These tasks stop, and start again after `warren node activate {host}`"
         ));
-        confirm(yes || node.availability == "drain", "Drain it anyway?")?;
+        confirm(yes || node.availability() == NodeAvailability::Drain, "Drain it anyway?")?;
     }
     Ok(())
 }

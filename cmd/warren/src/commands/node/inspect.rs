@@ -7,7 +7,7 @@ use crate::output::{self, OutputArgs};
 use clap::Args;
 use std::collections::BTreeMap;
 use warren_core::units::MilliCpu;
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeAvailability};
 
 /// Show the details of a node
 #[derive(Args, Debug)]
@@ -37,8 +37,8 @@ fn table(node: &v1::Node) -> String {
 }
 
 fn availability(node: &v1::Node) -> String {
-    match (node.availability.as_str(), super::drain_left(node)) {
-        ("active", _) => "yes".to_owned(),
+    match (node.availability(), super::drain_left(node)) {
+        (NodeAvailability::Active, _) => "yes".to_owned(),
         (_, None) => "no, it is drained".to_owned(),
         (_, Some(left)) => format!("no, it is drained: {left}"),
     }
@@ -51,13 +51,14 @@ fn pairs(node: &v1::Node) -> String {
         entries.join(", ")
     };
     let cpu = |milli| MilliCpu(milli).to_string();
-    let role = if node.leader { format!("{}, leader", node.role) } else { node.role.clone() };
+    let role =
+        if node.leader { format!("{}, leader", node.role()) } else { node.role().to_string() };
 
     output::pairs(&[
         ("id", node.id.clone()),
         ("host", node.hostname.clone()),
         ("role", role),
-        ("status", node.status.clone()),
+        ("status", node.status().to_string()),
         ("accepts tasks", availability(node)),
         ("address", node.address.clone()),
         ("subnet", node.subnet.clone()),

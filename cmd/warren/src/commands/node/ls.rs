@@ -27,13 +27,13 @@ impl Run for Ls {
 
 fn table(nodes: &[v1::Node]) -> String {
     let rows = nodes.iter().map(|node| {
-        let role = if node.leader { "leader" } else { node.role.as_str() };
+        let role = if node.leader { "leader".to_owned() } else { node.role().to_string() };
         let [cpu, memory] = output::usage(node.usage);
         vec![
             node.id.clone(),
             node.hostname.clone(),
-            role.to_owned(),
-            node.status.clone(),
+            role,
+            node.status().to_string(),
             availability_cell(node),
             node.tasks.to_string(),
             format!("{cpu}/{}", MilliCpu(node.cpu_milli)),
@@ -69,12 +69,13 @@ fn problems(nodes: &[v1::Node]) -> String {
 /// Whether the node accepts tasks, and how long a drain has left.
 fn availability_cell(node: &v1::Node) -> String {
     let left = super::drain_left(node).map(|left| format!(", {left}"));
-    format!("{}{}", node.availability, left.unwrap_or_default())
+    format!("{}{}", node.availability(), left.unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_wire::v1::NodeAvailability;
 
     #[test]
     fn first_problem_of_each_node_is_shown() {
@@ -89,16 +90,16 @@ mod tests {
 
     #[test]
     fn the_deadline_of_a_drain_is_shown() {
-        let node = |availability: &str, drain_left_ms| {
+        let node = |availability: NodeAvailability, drain_left_ms| {
             availability_cell(&v1::Node {
                 availability: availability.into(),
                 drain_left_ms,
                 ..v1::Node::default()
             })
         };
-        assert_eq!(node("active", None), "active");
-        assert_eq!(node("drain", None), "drain");
-        assert_eq!(node("drain", Some(125_000)), "drain, 2m5s left");
-        assert_eq!(node("drain", Some(0)), "drain, its deadline has passed");
+        assert_eq!(node(NodeAvailability::Active, None), "active");
+        assert_eq!(node(NodeAvailability::Drain, None), "drain");
+        assert_eq!(node(NodeAvailability::Drain, Some(125_000)), "drain, 2m5s left");
+        assert_eq!(node(NodeAvailability::Drain, Some(0)), "drain, its deadline has passed");
     }
 }

@@ -13,7 +13,7 @@ use crate::output;
 use clap::{Args, Subcommand};
 use std::time::Duration;
 use warren_core::time::millis;
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeAvailability, NodeRole};
 
 /// List, drain, label, promote and remove nodes
 #[derive(Subcommand, Debug)]
@@ -43,7 +43,7 @@ pub struct Activate {
 impl Run for Activate {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let node = set_availability(&client, &self.name, "active", None).await?;
+        let node = set_availability(&client, &self.name, NodeAvailability::Active, None).await?;
         output::say(format_args!("{} takes tasks again", node.hostname));
         Ok(())
     }
@@ -63,7 +63,7 @@ pub struct Promote {
 impl Run for Promote {
     async fn run(self, client: &ClientArgs) -> Result {
         let becomes = "a manager; `warren cluster info` shows when it votes";
-        set_role(client, self.name, "manager", becomes).await
+        set_role(client, self.name, NodeRole::Manager, becomes).await
     }
 }
 
@@ -80,7 +80,7 @@ pub struct Demote {
 
 impl Run for Demote {
     async fn run(self, client: &ClientArgs) -> Result {
-        set_role(client, self.name, "worker", "a worker").await
+        set_role(client, self.name, NodeRole::Worker, "a worker").await
     }
 }
 
@@ -119,9 +119,9 @@ impl Run for Rm {
 }
 
 /// Sets the role of a node, and prints what the node becomes.
-async fn set_role(client: &ClientArgs, node_id: String, role: &str, becomes: &str) -> Result {
+async fn set_role(client: &ClientArgs, node_id: String, role: NodeRole, becomes: &str) -> Result {
     let client = client.connect().await?;
-    let message = v1::SetNodeRoleRequest { node_id, role: role.to_owned() };
+    let message = v1::SetNodeRoleRequest { node_id, role: role.into() };
     let changed =
         client.nodes().set_node_role(change(message)?).await.map_err(of_node)?.into_inner();
     output::say(format_args!("{} becomes {becomes}", changed.node.unwrap_or_default().hostname));
@@ -148,12 +148,12 @@ pub(super) fn drain_left(node: &v1::Node) -> Option<String> {
 async fn set_availability(
     client: &Client,
     name: &str,
-    availability: &str,
+    availability: NodeAvailability,
     within: Option<Duration>,
 ) -> Result<v1::Node> {
     let message = v1::SetNodeAvailabilityRequest {
         node_id: name.to_owned(),
-        availability: availability.to_owned(),
+        availability: availability.into(),
         within_ms: within.map(millis),
     };
     let response = client.nodes().set_node_availability(change(message)?).await.map_err(of_node)?;

@@ -53,9 +53,9 @@ fn table(rollouts: &[v1::Rollout]) -> String {
         vec![
             rollout.id.clone(),
             rollout.service.clone(),
-            rollout.kind.clone(),
+            rollout.kind().to_string(),
             rollout::way(rollout),
-            rollout.strategy.clone(),
+            rollout.strategy().to_string(),
             rollout::phase_summary(rollout),
             output::moment(rollout.started_unix_ms),
             rollout::span(rollout.duration_ms),

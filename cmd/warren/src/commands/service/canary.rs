@@ -7,7 +7,7 @@ use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use crate::rollout;
 use clap::{Args, Subcommand};
-use warren_wire::v1;
+use warren_wire::v1::{self, DeploymentStrategy};
 
 /// Show and promote the canary of a service
 #[derive(Subcommand, Debug)]
@@ -39,11 +39,12 @@ impl Run for Status {
 /// The last rollout of a service, which must be a canary.
 async fn canary(client: &Client, name: &str) -> Result<v1::Rollout> {
     let rollout = rollout::one(client, name).await?;
-    if rollout.strategy == "canary" {
+    if rollout.strategy() == DeploymentStrategy::Canary {
         return Ok(rollout);
     }
 
-    let v1::Rollout { service: name, strategy, .. } = &rollout;
+    let name = &rollout.service;
+    let strategy = rollout.strategy();
     let why = format!("{name} has no canary: its last rollout, {}, is {strategy}", rollout.id);
     Err(Error::new(Exit::Failed, why)
         .hint(format!("`warren rollout status {name}` shows that rollout")))

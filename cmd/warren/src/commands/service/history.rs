@@ -85,14 +85,14 @@ fn rollout_table(rollouts: &[v1::Rollout]) -> String {
         let digest = rollout.to_digest.rsplit_once(':').map_or("", |(_, hex)| hex);
         vec![
             format!("v{}", rollout.to_revision),
-            rollout.kind.clone(),
+            rollout.kind().to_string(),
             rollout.to_image.clone(),
             digest.chars().take(DIGEST_SHOWN).collect(),
             output::moment(rollout.started_unix_ms),
             rollout.started_by.clone(),
-            rollout.strategy.clone(),
+            rollout.strategy().to_string(),
             rollout::span(rollout.duration_ms),
-            outcome(rollout),
+            rollout::outcome_or_phase(rollout),
             why(rollout),
         ]
     });
@@ -102,10 +102,6 @@ fn rollout_table(rollouts: &[v1::Rollout]) -> String {
         "WHY",
     ];
     output::table(&header, rows)
-}
-
-fn outcome(rollout: &v1::Rollout) -> String {
-    if rollout.outcome.is_empty() { rollout.phase.clone() } else { rollout.outcome.clone() }
 }
 
 /// Why the rollout was started, then why it ended.
@@ -121,6 +117,7 @@ fn why(rollout: &v1::Rollout) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_wire::v1::RolloutOutcome;
 
     // req: B24
     #[test]
@@ -128,7 +125,7 @@ mod tests {
         let cause = "faster".into();
         let canary = v1::Rollout { cause, ..rollout::tests::canary() };
         let back = v1::Rollout {
-            outcome: "rolled-back".into(),
+            outcome: RolloutOutcome::RolledBack.into(),
             reason: "it hung".into(),
             to_digest: "sha256:0123456789abcdef".into(),
             ..canary.clone()

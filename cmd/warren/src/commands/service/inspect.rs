@@ -75,6 +75,7 @@ fn table(details: &v1::GetServiceResponse) -> Result<String> {
     let service = details.service.clone().unwrap_or_default();
     let spec = read_spec(service.spec.clone())?;
 
+    let status = service.status().to_string();
     let stable = match service.stable_revision {
         0 => "none yet".to_owned(),
         number => format!("v{number}"),
@@ -90,7 +91,7 @@ fn table(details: &v1::GetServiceResponse) -> Result<String> {
     let mut text = output::pairs(&[
         ("name", spec.name.to_string()),
         ("id", service.id),
-        ("status", service.status),
+        ("status", status),
         ("tasks", tasks),
         ("ports", ports),
         ("routes", routes.join(", ")),

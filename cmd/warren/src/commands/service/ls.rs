@@ -72,7 +72,7 @@ pub fn ready(service: &v1::Service) -> String {
 
 /// The status, with the running rollout and the freeze, if any.
 fn state(service: &v1::Service) -> String {
-    let mut state = service.status.clone();
+    let mut state = service.status().to_string();
     if let Some(rollout) = &service.rollout {
         state = format!("{state} ({})", rollout::brief(rollout));
     }
@@ -125,6 +125,7 @@ fn udp(port: &v1::Port) -> &'static str {
 mod tests {
     use super::*;
     use warren_wire::convert;
+    use warren_wire::v1::ServiceStatus;
 
     #[test]
     fn unknown_ready_count_is_not_shown_as_zero() {
@@ -163,7 +164,7 @@ mod tests {
     #[test]
     fn a_rollout_in_progress_and_a_freeze_are_seen_in_the_list() {
         let service = v1::Service {
-            status: "updating".into(),
+            status: ServiceStatus::Updating.into(),
             rollout: Some(rollout::tests::canary()),
             freeze: Some(v1::Freeze::default()),
             queued: true,

@@ -5,7 +5,7 @@ use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
 use crate::rollout::span;
 use warren_view::format::images;
-use warren_wire::v1;
+use warren_wire::v1::{self, DeploymentStrategy};
 
 /// Prints what `update` would do to `service`.
 ///
@@ -39,14 +39,15 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
     };
 
     // These strategies only hold to watch requests, so they don't wait if there are none.
-    let may_skip = matches!(&*plan.strategy, "rolling" | "recreate")
-        && read_spec(plan.spec.clone())
-            .is_ok_and(|spec| spec.is_analysed() && spec.update.monitor.is_none());
+    let may_skip =
+        matches!(plan.strategy(), DeploymentStrategy::Rolling | DeploymentStrategy::Recreate)
+            && read_spec(plan.spec.clone())
+                .is_ok_and(|spec| spec.is_analysed() && spec.update.monitor.is_none());
     let unless = if may_skip { ", unless it gets few requests" } else { "" };
     let mut text = output::pairs(&[
         ("versions", if plan.from_revision == 0 { to } else { format!("{from} → {to}") }),
         ("image", images(image, plan.spec.as_ref().map_or(image, |spec| &spec.image))),
-        ("strategy", plan.strategy.clone()),
+        ("strategy", plan.strategy().to_string()),
         ("tasks", format!("{}, up to {} during the rollout", plan.replicas, plan.tasks_max)),
         ("takes", format!("at least {}{unless}", span(plan.at_least_ms))),
     ]);
@@ -91,7 +92,7 @@ mod tests {
             at_least_ms: 310_000,
             triggers: vec!["a task of v2 fails".into()],
             notes: vec!["rollouts are frozen".into()],
-            strategy: "canary".into(),
+            strategy: DeploymentStrategy::Canary.into(),
             from_revision: 1,
             to_revision: 2,
             spec: Some(v1::ServiceSpec { image: "web:42".into(), ..Default::default() }),

@@ -8,7 +8,7 @@ use clap::Args;
 use std::time::Duration;
 use warren_core::units::counted;
 use warren_view::format::{image, task_state};
-use warren_wire::v1;
+use warren_wire::v1::{self, DesiredState};
 
 /// List the tasks of a service
 #[derive(Args, Debug)]
@@ -47,11 +47,9 @@ impl Run for Ps {
 
 /// Whether a task exited because it was told to. A task that exited for another reason is still shown.
 pub fn is_past(task: &v1::Task) -> bool {
-    let was_stopped = task.desired != "run";
-    let ended =
-        matches!(task.phase.as_str(), "completed" | "failed" | "rejected" | "stopped" | "lost");
+    let was_stopped = task.desired() != DesiredState::Run;
     // `warren job runs` shows how runs ended.
-    ended && (was_stopped || task.slot == 0)
+    task.has_ended() && (was_stopped || task.slot == 0)
 }
 
 /// Formats tasks as a table.

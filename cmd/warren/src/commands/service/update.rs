@@ -12,7 +12,7 @@ use crate::task_output;
 use clap::Args;
 use std::time::Instant;
 use warren_core::spec::profile;
-use warren_wire::v1;
+use warren_wire::v1::{self, DeploymentStrategy, RolloutOutcome};
 
 /// Update a service and wait until the rollout is finished
 ///
@@ -93,7 +93,7 @@ pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
     }
 
     let mut lines = Vec::new();
-    if plan.strategy == "recreate" && plan.from_revision != 0 {
+    if plan.strategy() == DeploymentStrategy::Recreate && plan.from_revision != 0 {
         lines.push(format!(
             "warning: {name} will be down until new tasks are ready: recreate stops all old tasks first"
         ));
@@ -178,7 +178,8 @@ impl AcceptedUpdate<'_> {
 /// Whether the service already was as requested, and its last rollout only keeps tasks without traffic for a while.
 fn is_in_use(response: &v1::UpdateServiceResponse) -> bool {
     let live = response.service.as_ref().and_then(|service| service.rollout.as_ref());
-    !response.changed && live.is_some_and(|live| !live.expected_outcome.is_empty())
+    !response.changed
+        && live.is_some_and(|live| live.expected_outcome() != RolloutOutcome::Unspecified)
 }
 
 #[cfg(test)]
@@ -189,7 +190,7 @@ mod tests {
     fn update_notes_cover_freezes_and_recreate_downtime() {
         let plan = v1::PlanUpdateResponse {
             changes: true,
-            strategy: "recreate".into(),
+            strategy: DeploymentStrategy::Recreate.into(),
             from_revision: 1,
             triggers: vec!["a new task fails".into(), "there is no progress for 10m".into()],
             notes: vec!["rollouts are frozen".into()],
@@ -202,7 +203,8 @@ mod tests {
         let lines = notes(plan.clone());
         assert!(lines[0].starts_with("warning: web will be down"), "{lines:?}");
         assert_eq!(lines[1], "web: note: rollouts are frozen");
-        let rolling = v1::PlanUpdateResponse { strategy: "rolling".into(), ..plan.clone() };
+        let rolling =
+            v1::PlanUpdateResponse { strategy: DeploymentStrategy::Rolling.into(), ..plan.clone() };
         assert_eq!(notes(rolling).len(), 1);
         let same = v1::PlanUpdateResponse { changes: false, ..plan };
         assert!(notes(same).is_empty());
@@ -210,14 +212,17 @@ mod tests {
 
     #[test]
     fn a_repeated_update_follows_its_rollout_only_until_the_outcome_is_certain() {
-        let response = |changed, expected: &str| {
+        let response = |changed, expected: RolloutOutcome| {
             let rollout = v1::Rollout { expected_outcome: expected.into(), ..Default::default() };
             let service = v1::Service { rollout: Some(rollout), ..Default::default() };
             v1::UpdateServiceResponse { service: Some(service), changed, ..Default::default() }
         };
-        assert!(is_in_use(&response(false, "rolled-back")));
-        assert!(!is_in_use(&response(false, "")), "it is in progress");
-        assert!(!is_in_use(&response(true, "completed")), "this update started another");
+        assert!(is_in_use(&response(false, RolloutOutcome::RolledBack)));
+        assert!(!is_in_use(&response(false, RolloutOutcome::Unspecified)), "it is in progress");
+        assert!(
+            !is_in_use(&response(true, RolloutOutcome::Completed)),
+            "this update started another"
+        );
         assert!(!is_in_use(&v1::UpdateServiceResponse::default()));
     }
 }

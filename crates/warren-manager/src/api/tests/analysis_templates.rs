@@ -5,6 +5,7 @@ use v1::analysis_templates_client::AnalysisTemplatesClient;
 use warren_core::observed::TaskObserved;
 use warren_outbound::hook::fake::Answer;
 use warren_outbound::metric_server::fake::vector;
+use warren_wire::v1::MetricVerdict;
 
 /// The services of these tests list no ports.
 const SCRAPE: &str = "scrape=9100/metrics";
@@ -88,8 +89,17 @@ async fn a_template_is_tested_with_the_stable_version_of_a_service() {
     };
     let mut templates = AnalysisTemplatesClient::new(cluster.channel.clone());
     let tested = templates.test_analysis_template(request).await.unwrap().into_inner().metrics;
-    let results: Vec<_> = tested.iter().map(|tested| tested.result.as_str()).collect();
-    assert_eq!(results, ["fail", "error", "error", "pass", ""]);
+    let results: Vec<_> = tested.iter().map(v1::TestedMetric::result).collect();
+    assert_eq!(
+        results,
+        [
+            MetricVerdict::Fail,
+            MetricVerdict::Error,
+            MetricVerdict::Error,
+            MetricVerdict::Pass,
+            MetricVerdict::Unspecified
+        ]
+    );
     assert_eq!(tested[0].text, "7.00, above 5");
     assert!(tested[1].text.contains("no metric jobs_wating"), "{}", tested[1].text);
     assert!(tested[2].text.contains("this service has no TCP port"), "{}", tested[2].text);

@@ -8,6 +8,7 @@ use v1::exec_response::Message as Out;
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::observed::NodeObserved;
 use warren_core::spec::AddressMode;
+use warren_wire::v1::{NodeAvailability, NodeStatus};
 
 fn logs(service: &str, follow: bool) -> v1::LogsRequest {
     v1::LogsRequest { service_id: service.to_owned(), follow, ..Default::default() }
@@ -181,12 +182,15 @@ async fn a_silent_node_is_shown_as_suspect_before_it_is_down() {
     let silence = Duration::from_secs(12);
     let reached = vec!["w2".to_owned(), "w4".to_owned()];
     let suspect = Suspect { node, silence, asked: reached.clone(), reached };
-    for (suspects, status) in [(vec![], "up"), (vec![suspect], "suspect")] {
+    for (suspects, status) in [(vec![], NodeStatus::Up), (vec![suspect], NodeStatus::Suspect)] {
         cluster.publish_with(Observed::default(), Report::default(), suspects);
         let shown = nodes.get_node(get()).await.unwrap().into_inner().node.unwrap();
-        assert_eq!(shown.status, status);
+        assert_eq!(shown.status(), status);
         let told = shown.problems.concat();
-        assert_eq!(told.contains("silent for 12s, but w2 and w4 reach it"), status != "up");
+        assert_eq!(
+            told.contains("silent for 12s, but w2 and w4 reach it"),
+            status != NodeStatus::Up
+        );
         let all = v1::ExplainServiceRequest::default();
         let waits = cluster.services().explain_service(all).await.unwrap().into_inner().waits;
         let waits: Vec<_> = waits.into_iter().map(|wait| (wait.subject, wait.reason)).collect();
@@ -194,7 +198,7 @@ async fn a_silent_node_is_shown_as_suspect_before_it_is_down() {
     }
     cluster.propose(Command::SetNodeUp { node, up: false }).await;
     let shown = nodes.get_node(get()).await.unwrap().into_inner().node.unwrap();
-    assert_eq!(shown.status, "down");
+    assert_eq!(shown.status(), NodeStatus::Down);
     cluster.stop().await;
 }
 
@@ -219,7 +223,7 @@ async fn unresponsive_manager_is_not_shown_as_up() {
     timeout(SOON, is_noticed).await.unwrap();
     let asked = v1::GetNodeRequest { node_id: "two".into() };
     let shown = cluster.nodes().get_node(asked).await.unwrap().into_inner().node.unwrap();
-    assert_eq!(shown.status, "suspect", "its node is up");
+    assert_eq!(shown.status(), NodeStatus::Suspect, "its node is up");
     let told = shown.problems.concat();
     assert!(told.starts_with("has not responded to the leader for "), "{told}");
     assert!(told.ends_with("this manager runs alone"), "with the reason: {told}");
@@ -255,14 +259,15 @@ async fn nodes_are_drained_labelled_and_named() {
     let cluster = Cluster::start().await;
     cluster.node("one").await;
     let mut nodes = cluster.nodes();
-    let set = |availability: &str| v1::SetNodeAvailabilityRequest {
+    let set = |availability: NodeAvailability| v1::SetNodeAvailabilityRequest {
         node_id: "one".into(),
         availability: availability.into(),
         within_ms: None,
     };
-    let drained = nodes.set_node_availability(set("drain")).await.unwrap().into_inner();
-    assert_eq!(drained.node.unwrap().availability, "drain");
-    let error = refusal(nodes.set_node_availability(set("gone")).await);
+    let drained =
+        nodes.set_node_availability(set(NodeAvailability::Drain)).await.unwrap().into_inner();
+    assert_eq!(drained.node.unwrap().availability(), NodeAvailability::Drain);
+    let error = refusal(nodes.set_node_availability(set(NodeAvailability::Unspecified)).await);
     assert_eq!(error.field.as_deref(), Some("availability"));
 
     let label = |key: &str, remove: &[&str]| v1::LabelNodeRequest {

@@ -5,6 +5,7 @@ use v1::DeploymentStrategy::{BlueGreen, Canary};
 use warren_core::objects::service::Actor;
 use warren_core::rollout::Phase;
 use warren_core::units::Weight;
+use warren_wire::v1::{RolloutKind, RolloutOutcome, RolloutPhase};
 
 fn update(service: &str, image: &str) -> v1::UpdateServiceRequest {
     let (service_id, image) = (service.to_owned(), image.to_owned());
@@ -75,7 +76,7 @@ async fn a_rollout_is_shown_while_it_runs_and_afterwards() {
     let cluster = Cluster::start().await;
     let service = Box::pin(cluster.holding(v1::UpdateConfig::default())).await;
     let live = cluster.rollout("web").await;
-    assert_eq!((live.strategy.as_str(), live.phase.as_str()), ("canary", "holding"));
+    assert_eq!((live.strategy(), live.phase()), (Canary, RolloutPhase::Holding));
     assert_eq!((live.from_revision, live.to_revision), (1, 2));
     assert_eq!((live.step, live.steps, live.weight_per_mille), (1, 4, Some(100)));
     assert_eq!((live.from_image.as_str(), live.to_image.as_str()), ("web:v1", "web:v2"));
@@ -93,12 +94,18 @@ async fn a_rollout_is_shown_while_it_runs_and_afterwards() {
     let request = v1::RollbackServiceRequest { reason: "errors".into(), ..back("web") };
     let response = cluster.rollouts().rollback_service(request).await.unwrap().into_inner();
     let turned = response.rollout.unwrap();
-    assert_eq!((turned.phase.as_str(), turned.trigger.as_str()), ("rolling-back", "manual"));
+    assert_eq!((turned.phase(), turned.trigger.as_str()), (RolloutPhase::RollingBack, "manual"));
     cluster.moved(&service, Transition::Finish).await;
     let list = v1::ListRolloutsRequest { service_id: "web".into() };
     let list = cluster.rollouts().list_rollouts(list).await.unwrap().into_inner().rollouts;
-    let ends: Vec<_> = list.iter().map(|one| (one.kind.as_str(), one.outcome.as_str())).collect();
-    assert_eq!(ends, [("update", "rolled-back"), ("deploy", "completed")]);
+    let ends: Vec<_> = list.iter().map(|one| (one.kind(), one.outcome())).collect();
+    assert_eq!(
+        ends,
+        [
+            (RolloutKind::Update, RolloutOutcome::RolledBack),
+            (RolloutKind::Deploy, RolloutOutcome::Completed)
+        ]
+    );
     assert_eq!((list[0].reason.as_str(), list[0].to_revision), ("errors", 2));
     assert!(list[0].ended_unix_ms >= list[0].started_unix_ms && list[0].ended_unix_ms > 0);
     assert_eq!(cluster.rollout("web").await.id, list[0].id, "the last one");
@@ -112,12 +119,12 @@ async fn watch_streams_each_rollout_and_its_steps() {
     let watch = v1::WatchRolloutRequest { service_id: "web".into(), rollout_id: String::new() };
     let mut pictures = cluster.rollouts().watch_rollout(watch).await.unwrap().into_inner();
     let mut seen = async || next(&mut pictures).await.unwrap().unwrap().rollout.unwrap();
-    assert_eq!(seen().await.outcome, "completed");
+    assert_eq!(seen().await.outcome(), RolloutOutcome::Completed);
     cluster.update(canary("web", "web:v2", v1::UpdateConfig::default())).await;
-    assert_eq!(seen().await.phase, "preparing");
+    assert_eq!(seen().await.phase(), RolloutPhase::Preparing);
     cluster.moved(&service, Transition::Step(0)).await;
     let scaling = seen().await;
-    assert_eq!((scaling.phase.as_str(), scaling.step), ("scaling", 1));
+    assert_eq!((scaling.phase(), scaling.step), (RolloutPhase::Scaling, 1));
     cluster.stop().await;
 }
 
@@ -188,7 +195,7 @@ async fn canary_is_paused_resumed_promoted_and_retried() {
     let to = |percent| v1::PromoteRolloutRequest { to_percent: Some(percent), ..promote("web") };
     let seen = v1::PromoteRolloutRequest { step: Some(1), ..to(50) };
     let there = rollouts.promote_rollout(seen).await.unwrap().into_inner().rollout.unwrap();
-    assert_eq!((there.step, there.phase.as_str()), (2, "scaling"));
+    assert_eq!((there.step, there.phase()), (2, RolloutPhase::Scaling));
     assert_eq!((there.plan.len(), there.plan[0].hold_ms), (3, 60_000));
     let error = refusal(rollouts.promote_rollout(to(20)).await);
     assert!(error.message.contains("it is on its way to 50%"), "{error}");
@@ -260,14 +267,14 @@ async fn freeze_queues_new_rollouts_until_lifted_or_overridden() {
 
     let held = cluster.update(canary("web", "web:v2", v1::UpdateConfig::default())).await;
     let held = held.service.unwrap();
-    assert_eq!(held.rollout.unwrap().phase, "queued");
+    assert_eq!(held.rollout.unwrap().phase(), RolloutPhase::Queued);
     assert_eq!(held.freeze.unwrap().reason, "holidays");
     let urgent = v1::UpdateServiceRequest {
         override_freeze: "security".into(),
         ..canary("api", "api:v2", v1::UpdateConfig::default())
     };
     let urgent = cluster.update(urgent).await.service.unwrap();
-    assert_eq!(urgent.rollout.unwrap().phase, "preparing");
+    assert_eq!(urgent.rollout.unwrap().phase(), RolloutPhase::Preparing);
     let error = refusal(rollouts.promote_rollout(promote("web")).await);
     assert_eq!(error.code, Code::FailedPrecondition);
     assert!(error.message.contains("has frozen all rollouts: holidays\n"), "{error}");
@@ -311,7 +318,7 @@ async fn an_update_during_a_rollout_replaces_waits_or_is_refused() {
     assert_eq!(reverted.revision, 1);
     let last = cluster.rollout("web").await;
     // The rollout doesn't end until v2's leftovers are gone.
-    assert_eq!((last.trigger.as_str(), last.phase.as_str()), ("reverted", "rolling-back"));
+    assert_eq!((last.trigger.as_str(), last.phase()), ("reverted", RolloutPhase::RollingBack));
     let same = cluster.update(update("web", "web:v1")).await;
     assert!(!same.changed, "equal to the stable revision");
     cluster.update(on("queue", "web:v5")).await;
@@ -340,7 +347,7 @@ async fn a_repeated_update_names_its_rollout_which_can_be_followed_to_the_end() 
     let asked = v1::WatchRolloutRequest { service_id, rollout_id };
     let mut watched = cluster.rollouts().watch_rollout(asked).await.unwrap().into_inner();
     let seen = next(&mut watched).await.unwrap().unwrap().rollout.unwrap();
-    assert_eq!((seen.id, seen.outcome.as_str()), (first, "superseded"));
+    assert_eq!((seen.outcome(), seen.id), (RolloutOutcome::Superseded, first));
     cluster.stop().await;
 }
 
@@ -414,7 +421,7 @@ async fn plan_previews_an_update_without_side_effects() {
     };
     let seen = plan(canary("web", "web:v2", v1::UpdateConfig::default())).await.unwrap();
     assert!(seen.changes);
-    assert_eq!((seen.strategy.as_str(), seen.from_revision, seen.to_revision), ("canary", 1, 0));
+    assert_eq!((seen.strategy(), seen.from_revision, seen.to_revision), (Canary, 1, 0));
     assert_eq!((seen.tasks_max, seen.replicas), (2, 1));
     assert!(seen.steps[0].text.starts_with("step 1 of 4: 1 task of v2, 10% of the traffic"));
     assert_eq!(seen.at_least_ms, seen.steps.iter().map(|step| step.at_least_ms).sum::<u64>());

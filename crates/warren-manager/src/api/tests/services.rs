@@ -13,7 +13,7 @@ async fn service_is_created_read_updated_and_deleted() {
     let mut services = cluster.services();
     let made = services.create_service(create("web", "web:v1")).await.unwrap().into_inner();
     let made = made.service.unwrap();
-    assert_eq!((made.generation, made.revision, made.status.as_str()), (1, 1, "pending"));
+    assert_eq!((made.generation, made.revision, made.status()), (1, 1, v1::ServiceStatus::Pending));
     assert_eq!(made.spec.as_ref().unwrap().pinned, "sha256:1");
     assert_eq!(made.changed_by, if is_root() { "root" } else { made.changed_by.as_str() });
     assert!(made.created_unix_ms > 0);
@@ -55,7 +55,7 @@ async fn service_is_created_read_updated_and_deleted() {
     services.delete_service(delete).await.unwrap();
     let get = v1::GetServiceRequest { service_id: "web".into() };
     let shown = services.get_service(get).await.unwrap().into_inner().service.unwrap();
-    assert_eq!(shown.status, "deleting");
+    assert_eq!(shown.status(), v1::ServiceStatus::Deleting);
     let again = refusal(services.create_service(create("web", "web:v1")).await);
     assert_eq!(again.code, Code::Aborted);
     cluster.stop().await;

@@ -23,7 +23,7 @@ async fn a_watch_shows_each_change_of_its_service_and_ends_with_it() {
     cluster.service("other").await;
     let task = cluster.task(&service, 1, node).await;
     let mut picture = next(&mut pictures).await.unwrap().unwrap();
-    while picture.tasks.first().is_none_or(|task| task.phase != "running") {
+    while picture.tasks.first().is_none_or(|task| task.phase() != v1::TaskPhase::Running) {
         picture = next(&mut pictures).await.unwrap().unwrap();
     }
     assert!(!picture.tasks[0].ready());
@@ -52,9 +52,9 @@ async fn a_watch_shows_each_change_of_its_service_and_ends_with_it() {
     );
     let picture = next(&mut pictures).await.unwrap().unwrap();
     let task = &picture.tasks[0];
-    let shown = (task.ready, task.health.as_str(), task.restarts);
-    assert_eq!(shown, (Some(true), "healthy", Some(2)));
-    assert_eq!(picture.service.unwrap().status, "running");
+    let shown = (task.ready, task.health(), task.restarts);
+    assert_eq!(shown, (Some(true), v1::TaskHealth::Healthy, Some(2)));
+    assert_eq!(picture.service.unwrap().status(), v1::ServiceStatus::Running);
 
     let by = warren_core::objects::service::Actor::named("test".to_owned());
     cluster.propose(Command::DeleteService { service: id, by }).await;

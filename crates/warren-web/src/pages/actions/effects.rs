@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 use warren_view::format::{counted, duration, share};
-use warren_wire::v1;
+use warren_wire::v1::{self, DeploymentStrategy, RolloutPhase};
 
 /// Whether the rollout splits traffic by weight, as opposed to replacing tasks one after another.
 pub(super) fn splits_traffic(rollout: &v1::Rollout) -> bool {
-    ["canary", "blue-green"].contains(&rollout.strategy.as_str())
+    matches!(rollout.strategy(), DeploymentStrategy::Canary | DeploymentStrategy::BlueGreen)
 }
 
 pub(super) fn of_approval(rollout: &v1::Rollout) -> Vec<String> {
@@ -44,7 +44,7 @@ pub(super) fn of_pause(rollout: &v1::Rollout) -> Vec<String> {
 pub(super) fn of_promotion(rollout: &v1::Rollout) -> Vec<String> {
     let old = rollout.from_revision;
     let new = rollout.to_revision;
-    if rollout.phase == "standby" {
+    if rollout.phase() == RolloutPhase::Standby {
         let later = format!("A rollback to v{old} then has to start them again.");
         return vec![format!("The {} of v{old} stop now.", tasks(rollout, old)), later];
     }
@@ -77,7 +77,7 @@ pub(super) fn of_promotion(rollout: &v1::Rollout) -> Vec<String> {
 
 pub(super) fn of_retry(rollout: &v1::Rollout) -> Vec<String> {
     let new = rollout.to_revision;
-    if !rollout.outcome.is_empty() {
+    if rollout.has_ended() {
         return vec![format!("Another rollout to v{new} begins with the first step.")];
     }
     vec![
@@ -89,13 +89,16 @@ pub(super) fn of_retry(rollout: &v1::Rollout) -> Vec<String> {
 pub(super) fn of_rollback(rollout: &v1::Rollout, to: u32) -> Vec<String> {
     let old = rollout.from_revision;
     let new = rollout.to_revision;
-    let is_over = !rollout.outcome.is_empty();
-    let is_accepted =
-        is_over || ["standby", "finalizing", "probation"].contains(&rollout.phase.as_str());
+    let is_over = rollout.has_ended();
+    let is_accepted = is_over
+        || matches!(
+            rollout.phase(),
+            RolloutPhase::Standby | RolloutPhase::Finalizing | RolloutPhase::Probation
+        );
 
     let mut effects = if to != old || is_accepted {
         vec![format!("A rollout to v{to} begins. It has no steps if v{to} was accepted recently.")]
-    } else if ["queued", "preparing"].contains(&rollout.phase.as_str()) {
+    } else if matches!(rollout.phase(), RolloutPhase::Queued | RolloutPhase::Preparing) {
         vec![format!("The rollout to v{new} ends before it has changed anything.")]
     } else if splits_traffic(rollout) {
         let weight = share(rollout.weight_per_mille());
@@ -150,10 +153,10 @@ mod tests {
         has(&effects, "The remaining 3m48s of this step are skipped.");
         has(&effects, "v2 has 25% of the traffic now, and 2 tasks.");
         has(&effects, "Steps that need an approval still wait for it.");
-        let last = v1::Rollout { step: 4, phase: "monitoring".into(), ..canary() };
+        let last = v1::Rollout { step: 4, phase: RolloutPhase::Monitoring.into(), ..canary() };
         has(&of_promotion(&last), "v2 is accepted as the stable version.");
         has(&of_promotion(&last), "Then the 4 tasks of v1 stop.");
-        let standby = v1::Rollout { phase: "standby".into(), ..last };
+        let standby = v1::Rollout { phase: RolloutPhase::Standby.into(), ..last };
         has(&of_promotion(&standby), "The 4 tasks of v1 stop now.");
     }
 
@@ -172,15 +175,21 @@ mod tests {
     fn a_rollback_depends_on_how_far_the_rollout_is() {
         has(&of_rollback(&canary(), 1), "v1 gets all traffic, as fast as its tasks can take it.");
         has(&of_rollback(&canary(), 1), "v2 has 25% of the traffic now.");
-        let of = |phase: &str, strategy: &str| v1::Rollout {
+        let of = |phase: RolloutPhase, strategy: DeploymentStrategy| v1::Rollout {
             phase: phase.into(),
             strategy: strategy.into(),
             ..canary()
         };
-        has(&of_rollback(&of("queued", "canary"), 1), "ends before it has changed anything.");
-        let updating = of_rollback(&of("updating", "rolling"), 1);
+        has(
+            &of_rollback(&of(RolloutPhase::Queued, DeploymentStrategy::Canary), 1),
+            "ends before it has changed anything.",
+        );
+        let updating = of_rollback(&of(RolloutPhase::Updating, DeploymentStrategy::Rolling), 1);
         has(&updating, "Tasks of v1 replace those of v2, which has 2 tasks.");
-        has(&of_rollback(&of("standby", "blue-green"), 1), "A rollout to v1 begins.");
+        has(
+            &of_rollback(&of(RolloutPhase::Standby, DeploymentStrategy::BlueGreen), 1),
+            "A rollout to v1 begins.",
+        );
         let queued = v1::QueuedUpdate { by: "bob".into(), ..Default::default() };
         let other = of_rollback(&v1::Rollout { queued: Some(queued), ..canary() }, 3);
         has(&other, "A rollout to v3 begins.");

@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
 use warren_view::format::share;
-use warren_wire::v1;
+use warren_wire::v1::{self, RolloutOutcome, RolloutPhase};
 
 /// The field with the rollout that the form was rendered for. Absent if the action doesn't depend on it.
 const ROLLOUT: &str = "rollout";
@@ -30,8 +30,15 @@ const END: &str = "end";
 const TO: &str = "to";
 
 /// The phases in which a rollout can be promoted.
-const PROMOTABLE: [&str; 7] =
-    ["scaling", "promoting", "shifting", "holding", "gating", "monitoring", "standby"];
+const PROMOTABLE: [RolloutPhase; 7] = [
+    RolloutPhase::Scaling,
+    RolloutPhase::Promoting,
+    RolloutPhase::Shifting,
+    RolloutPhase::Holding,
+    RolloutPhase::Gating,
+    RolloutPhase::Monitoring,
+    RolloutPhase::Standby,
+];
 
 /// An action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,11 +89,15 @@ impl Action {
 
     /// Whether the rollout allows it now.
     fn is_available(self, rollout: &v1::Rollout) -> bool {
-        let phase = rollout.phase.as_str();
-        let is_live = rollout.outcome.is_empty();
-        let is_rolling_back = phase.starts_with("roll");
-        let is_open =
-            is_live && !is_rolling_back && !["standby", "finalizing", "probation"].contains(&phase);
+        let phase = rollout.phase();
+        let is_live = !rollout.has_ended();
+        let is_rolling_back =
+            matches!(phase, RolloutPhase::RollingBack | RolloutPhase::RollbackStalled);
+        let is_accepted = matches!(
+            phase,
+            RolloutPhase::Standby | RolloutPhase::Finalizing | RolloutPhase::Probation
+        );
+        let is_open = is_live && !is_rolling_back && !is_accepted;
         let is_paused = !rollout.pauses.is_empty();
         let needs_approval = !rollout.approval_wanted.is_empty();
 
@@ -95,18 +106,19 @@ impl Action {
             Self::Resume => is_open && is_paused,
             Self::Promote => {
                 // At a gate, only the approval is missing.
-                let waits_for_people = is_paused || (phase == "gating" && needs_approval);
+                let waits_for_people =
+                    is_paused || (phase == RolloutPhase::Gating && needs_approval);
                 is_live && !waits_for_people && PROMOTABLE.contains(&phase)
             }
             Self::Pause => is_open && !is_paused,
             Self::Retry if is_live => is_open && (is_paused || !rollout.failures.is_empty()),
-            Self::Retry => rollout.outcome != "completed",
+            Self::Retry => rollout.outcome() != RolloutOutcome::Completed,
             Self::RollBack if rollout.from_revision == 0 => false,
             // Some rollbacks shift traffic back gradually, and the user may want the rest at once.
             Self::RollBack if is_live && is_rolling_back => {
                 effects::splits_traffic(rollout) && rollout.weight_per_mille() > 0
             }
-            Self::RollBack => is_live || rollout.outcome == "completed",
+            Self::RollBack => is_live || rollout.outcome() == RolloutOutcome::Completed,
         }
     }
 
@@ -196,7 +208,7 @@ impl Action {
             return html! { input type="hidden" name=(TO) value=(to); };
         }
         html! {
-            @if rollout.outcome.is_empty() {
+            @if !rollout.has_ended() {
                 input type="hidden" name=(ROLLOUT) value=(rollout.id);
             }
             input type="hidden" name=(STEP) value=(rollout.step);
@@ -331,37 +343,40 @@ mod tests {
 
     #[test]
     fn only_applicable_actions_are_offered() {
-        let phases: [(&str, &[&str]); 13] = [
-            ("queued", &["pause", "rollback"]),
-            ("preparing", &["pause", "rollback"]),
-            ("updating", &["pause", "rollback"]),
-            ("scaling", &["promote", "pause", "rollback"]),
-            ("promoting", &["promote", "pause", "rollback"]),
-            ("shifting", &["promote", "pause", "rollback"]),
-            ("holding", &["promote", "pause", "rollback"]),
-            ("gating", &["promote", "pause", "rollback"]),
-            ("monitoring", &["promote", "pause", "rollback"]),
-            ("standby", &["promote", "rollback"]),
-            ("finalizing", &["rollback"]),
-            ("rolling-back", &["rollback"]),
-            ("rollback-stalled", &["rollback"]),
+        let phases: [(RolloutPhase, &[&str]); 13] = [
+            (RolloutPhase::Queued, &["pause", "rollback"]),
+            (RolloutPhase::Preparing, &["pause", "rollback"]),
+            (RolloutPhase::Updating, &["pause", "rollback"]),
+            (RolloutPhase::Scaling, &["promote", "pause", "rollback"]),
+            (RolloutPhase::Promoting, &["promote", "pause", "rollback"]),
+            (RolloutPhase::Shifting, &["promote", "pause", "rollback"]),
+            (RolloutPhase::Holding, &["promote", "pause", "rollback"]),
+            (RolloutPhase::Gating, &["promote", "pause", "rollback"]),
+            (RolloutPhase::Monitoring, &["promote", "pause", "rollback"]),
+            (RolloutPhase::Standby, &["promote", "rollback"]),
+            (RolloutPhase::Finalizing, &["rollback"]),
+            (RolloutPhase::RollingBack, &["rollback"]),
+            (RolloutPhase::RollbackStalled, &["rollback"]),
         ];
-        let of = |phase: &str| v1::Rollout { phase: phase.into(), ..canary() };
+        let of = |phase: RolloutPhase| v1::Rollout { phase: phase.into(), ..canary() };
         for (phase, expected) in phases {
             assert_eq!(offered(&of(phase)), expected, "{phase}");
         }
-        let back = v1::Rollout { weight_per_mille: Some(0), ..of("rolling-back") };
+        let back = v1::Rollout { weight_per_mille: Some(0), ..of(RolloutPhase::RollingBack) };
         assert!(offered(&back).is_empty(), "all traffic is back");
         let paused = v1::Rollout { pauses: vec!["by ann: lunch".into()], ..canary() };
         assert_eq!(offered(&paused), ["resume", "retry", "rollback"]);
         let wanted = "step 2 needs 1 approval by approver, and has 0";
-        let waiting = v1::Rollout { approval_wanted: wanted.into(), ..of("gating") };
+        let waiting = v1::Rollout { approval_wanted: wanted.into(), ..of(RolloutPhase::Gating) };
         assert_eq!(offered(&waiting), ["approve", "pause", "rollback"]);
         let first = v1::Rollout { from_revision: 0, ..canary() };
         assert_eq!(offered(&first), ["promote", "pause"], "there is no version before it");
-        let ended = |outcome: &str| v1::Rollout { outcome: outcome.into(), ..of("finalizing") };
-        assert_eq!(offered(&ended("completed")), ["rollback"]);
-        assert_eq!(offered(&ended("rolled-back")), ["retry"]);
+        let ended = |outcome: RolloutOutcome| v1::Rollout {
+            outcome: outcome.into(),
+            ..of(RolloutPhase::Finalizing)
+        };
+        assert_eq!(offered(&ended(RolloutOutcome::Completed)), ["rollback"]);
+        assert_eq!(offered(&ended(RolloutOutcome::RolledBack)), ["retry"]);
     }
 
     #[test]
@@ -454,7 +469,8 @@ mod tests {
                 seen.lock().unwrap().push(request.to_vec());
                 return Ok(vec![Vec::new()]);
             }
-            let rollout = Some(v1::Rollout { outcome: "completed".into(), ..canary() });
+            let rollout =
+                Some(v1::Rollout { outcome: RolloutOutcome::Completed.into(), ..canary() });
             Ok(vec![v1::GetRolloutResponse { rollout }.encode_to_vec()])
         });
         let ann = Visitor { api, ..visitor(&["rollback"], Duration::from_secs(60)) };

@@ -14,7 +14,7 @@ pub(super) fn table(data: &Data) -> Markup {
     html! {
         h2 { "Old and new version" }
         // These are current values, so they say nothing about a rollout that is over.
-        @if data.rollout.outcome.is_empty() { table {
+        @if !data.rollout.has_ended() { table {
             thead {
                 tr {
                     th {}

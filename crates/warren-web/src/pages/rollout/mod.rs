@@ -7,7 +7,6 @@ mod last_lines;
 mod tasks;
 pub(super) mod verdicts;
 
-use super::node::is_live;
 use super::{actions, version_diff};
 use crate::api::read;
 use crate::chart;
@@ -77,7 +76,7 @@ impl Page for RolloutPage {
         let samples = history.into_inner().samples;
         let mut tasks = tasks.into_inner().tasks;
         // Leave out the tasks that had exited before this rollout began.
-        tasks.retain(|task| is_live(task) || task.phase_age_ms <= chart::age_ms(&rollout));
+        tasks.retain(|task| !task.has_ended() || task.phase_age_ms <= chart::age_ms(&rollout));
 
         let last = self.last.read(api, &tasks::dead(&tasks, &rollout)).await;
         let changes = version_diff::of_rollout(visit, &rollout).await.unwrap_or_default();
@@ -133,7 +132,7 @@ fn headline(visit: &Visit, data: &Data) -> Markup {
                     }
                 }
             }
-            @if rollout.outcome.is_empty() {
+            @if !rollout.has_ended() {
                 div {
                     dt { "To do" }
                     dd {
@@ -187,7 +186,7 @@ pub(super) fn bar(rollout: &v1::Rollout) -> Markup {
 /// The steps of the plan, with the current one marked.
 fn steps(rollout: &v1::Rollout) -> Markup {
     let current_step = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    let has_ended = !rollout.outcome.is_empty();
+    let has_ended = rollout.has_ended();
     let class_of = |number: usize| {
         if number < current_step {
             Some("done")
@@ -254,6 +253,7 @@ mod tests {
     use crate::fixture::canary;
     use crate::fixture::samples;
     use crate::visit::tests::visit;
+    use warren_wire::v1::{ActionNeeded, RolloutOutcome};
 
     fn text(data: &Data) -> String {
         let parts = parts(&visit("rollouts/web", &["deploy"]), data);
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_rollout_that_is_over_says_nothing_about_the_present() {
-        let rollout = v1::Rollout { outcome: "completed".into(), ..canary() };
+        let rollout = v1::Rollout { outcome: RolloutOutcome::Completed.into(), ..canary() };
         let text = text(&Data { rollout, ..Data::default() });
         assert!(!text.contains("No action needed."), "{text}");
         assert!(text.contains(r#"<a href="services/web" data-row>See the service</a>"#), "{text}");
@@ -293,7 +293,7 @@ mod tests {
         let rule = v1::ApprovalRule { roles: vec!["approver".into()], min: Some(1) };
         let mut rollout = v1::Rollout {
             nodes_behind: vec!["n3".into()],
-            action_needed: "approve".into(),
+            action_needed: ActionNeeded::Approve.into(),
             approval_wanted: "step 2 needs 1 approval by approver, and has 0".into(),
             ..canary()
         };

@@ -4,7 +4,7 @@ use super::last_lines::LinesByTask;
 use maud::{Markup, html};
 use warren_view::format::task_state;
 use warren_view::slots::{Slot, is_faulty, is_unhealthy, rest};
-use warren_wire::v1;
+use warren_wire::v1::{self, TaskPhase};
 
 /// Maximum slots shown. Those with problems matter most, so they come first.
 const SLOTS_SHOWN: usize = 50;
@@ -17,13 +17,14 @@ const DEAD_SHOWN: usize = 5;
 pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a v1::Task> {
     let is_rollback = !rollout.trigger.is_empty();
     let was_rolled_back = |task: &v1::Task| {
-        let has_run = task.phase == "stopped" && task.exit_code.is_some();
+        let has_run = task.phase() == TaskPhase::Stopped && task.exit_code.is_some();
         is_rollback && has_run && task.revision == rollout.to_revision
     };
 
     let shown = Slot::all(tasks).into_iter().take(SLOTS_SHOWN).flat_map(|slot| slot.tasks);
-    let dead =
-        shown.filter(|task| task.phase == "failed" || is_unhealthy(task) || was_rolled_back(task));
+    let dead = shown.filter(|task| {
+        task.phase() == TaskPhase::Failed || is_unhealthy(task) || was_rolled_back(task)
+    });
     dead.take(DEAD_SHOWN).collect()
 }
 
@@ -124,8 +125,9 @@ mod tests {
     use super::*;
     use crate::fixture::canary;
     use crate::pages::rollout::last_lines::LastLines;
+    use warren_wire::v1::DesiredState;
 
-    fn task(id: &str, slot: u32, revision: u32, phase: &str) -> v1::Task {
+    fn task(id: &str, slot: u32, revision: u32, phase: TaskPhase) -> v1::Task {
         v1::Task {
             id: id.into(),
             service: "web".into(),
@@ -134,9 +136,9 @@ mod tests {
             node: "worker-1".into(),
             node_id: "n1".into(),
             phase: phase.into(),
-            desired: "run".into(),
-            ready: Some(phase == "running"),
-            exit_code: (phase == "stopped").then_some(70),
+            desired: DesiredState::Run.into(),
+            ready: Some(phase == TaskPhase::Running),
+            exit_code: (phase == TaskPhase::Stopped).then_some(70),
             ..Default::default()
         }
     }
@@ -149,11 +151,12 @@ mod tests {
     #[test]
     fn the_old_and_the_new_task_of_a_slot_stand_side_by_side() {
         let draining = v1::Task {
-            desired: "drain".into(),
+            desired: DesiredState::Drain.into(),
             detail: "replaced".into(),
-            ..task("t1", 1, 1, "running")
+            ..task("t1", 1, 1, TaskPhase::Running)
         };
-        let tasks = [task("t3", 1, 2, "running"), draining, task("t2", 2, 1, "running")];
+        let tasks =
+            [task("t3", 1, 2, TaskPhase::Running), draining, task("t2", 2, 1, TaskPhase::Running)];
         let text = table(&tasks, &canary(), &LinesByTask::new()).into_string();
         for part in [
             "<th>v1</th><th>v2 (new)</th>",
@@ -174,9 +177,10 @@ mod tests {
 
     #[test]
     fn a_dead_task_comes_first_and_has_its_last_lines() {
-        let failed = v1::Task { detail: "exit code 1".into(), ..task("t9", 2, 2, "failed") };
-        let solved = [task("t8", 3, 2, "running"), task("t7", 3, 2, "failed")];
-        let mut tasks = vec![task("t1", 1, 1, "running"), failed];
+        let failed =
+            v1::Task { detail: "exit code 1".into(), ..task("t9", 2, 2, TaskPhase::Failed) };
+        let solved = [task("t8", 3, 2, TaskPhase::Running), task("t7", 3, 2, TaskPhase::Failed)];
+        let mut tasks = vec![task("t1", 1, 1, TaskPhase::Running), failed];
         tasks.extend(solved);
         assert_eq!(dead_ids(&tasks, &canary()), ["t9", "t7"]);
         let lines = vec!["<b>disk full</b>".to_owned(), "bye".to_owned()];
@@ -195,8 +199,11 @@ mod tests {
 
     #[test]
     fn a_version_that_was_rolled_back_has_its_last_lines_too() {
-        let tasks =
-            [task("t3", 1, 2, "stopped"), task("t2", 1, 1, "running"), task("t1", 1, 1, "stopped")];
+        let tasks = [
+            task("t3", 1, 2, TaskPhase::Stopped),
+            task("t2", 1, 1, TaskPhase::Running),
+            task("t1", 1, 1, TaskPhase::Stopped),
+        ];
         assert!(dead_ids(&tasks, &canary()).is_empty(), "tasks that were replaced have no fault");
         let back = v1::Rollout { trigger: "health_check".into(), ..canary() };
         assert_eq!(dead_ids(&tasks, &back), ["t3"]);
@@ -204,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_large_service_shows_its_problems_and_counts_the_rest() {
-        let phase = |slot: u32| if slot > 990 { "failed" } else { "running" };
+        let phase = |slot: u32| if slot > 990 { TaskPhase::Failed } else { TaskPhase::Running };
         let tasks: Vec<v1::Task> =
             (1..=1_000).map(|slot| task(&format!("t{slot}"), slot, 2, phase(slot))).collect();
         let text = table(&tasks, &canary(), &LinesByTask::new()).into_string();

@@ -33,14 +33,15 @@ pub(in crate::pages) fn table(rollout: &v1::Rollout) -> Markup {
 mod tests {
     use super::*;
     use crate::fixture::canary;
+    use warren_wire::v1::MetricResult;
 
     #[test]
     fn a_verdict_has_its_result_and_the_numbers_behind_it() {
         let mut rollout = canary();
         rollout.metrics.push(v1::MetricStatus {
             name: "error_rate".into(),
-            result: "passed".into(),
-            last: "pass".into(),
+            result: MetricResult::Passed.into(),
+            last: v1::MetricVerdict::Pass.into(),
             text: "0.10% in 1000 requests".into(),
             good: 3,
             failed: 0,

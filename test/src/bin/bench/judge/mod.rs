@@ -19,7 +19,7 @@ use tokio::time::{interval, sleep};
 use warren_test::cluster::{Node, PORT, Runtime};
 use warren_test::http::{self, Client};
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::DeploymentStrategy;
+use warren_wire::v1::{DeploymentStrategy, RolloutOutcome};
 
 use crate::{Figure, Unit, median, row, scale};
 
@@ -94,7 +94,10 @@ async fn roll_back(web: &Web, version: &'static str, responses: &Answers) -> any
         ..Change::default()
     };
     let ended = web.roll_out(&change).await?;
-    ensure!(ended.outcome == "rolled-back" && ended.trigger == "error_rate", "{ended:#?}");
+    ensure!(
+        ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "error_rate",
+        "{ended:#?}"
+    );
     let responses = responses.lock().unwrap_or_else(PoisonError::into_inner);
     let (first, last, _) = responses.get(version).context("the canary got no requests")?;
     Ok(last.duration_since(*first).as_secs_f64())

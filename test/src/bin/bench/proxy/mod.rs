@@ -22,7 +22,7 @@ use warren_test::http::{self, Client};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::tls::Certificate;
 use warren_test::{sweep, wait};
-use warren_wire::v1::{DeploymentStrategy, Task};
+use warren_wire::v1::{DeploymentStrategy, RolloutPhase, Task};
 
 use crate::process::{children, cpu_seconds, resident_mib};
 use crate::{Figure, Unit, median, row, say, switch};
@@ -270,7 +270,7 @@ async fn hold_canary(web: &Web) -> anyhow::Result<Vec<(String, usize)>> {
     };
     let strategy = DeploymentStrategy::Canary;
     web.update(&Change { version: "canary", strategy, config, ..Change::default() }).await?;
-    web.reach("holding").await?;
+    web.reach(RolloutPhase::Holding).await?;
     let tasks = web.tasks().await?;
     let is_old = |task: &Task| task.revision == 1;
     let old = tasks.values().filter(|task| is_old(task)).count();

@@ -14,8 +14,8 @@ use warren_test::rollout::{Settings, Web, steps};
 use warren_test::wait;
 use warren_wire::convert::request_counts::render;
 use warren_wire::v1::{
-    DeploymentStrategy, ListTasksRequest, Measuring, MetricCheck, PublishedPort, ServiceSpec,
-    UpdateServiceRequest,
+    DeploymentStrategy, ListTasksRequest, Measuring, MetricCheck, PublishedPort, RolloutPhase,
+    ServiceSpec, TaskPhase, UpdateServiceRequest,
 };
 
 use super::fleet::{Fleet, Requests};
@@ -88,7 +88,7 @@ async fn run(when: &str, metrics: Option<Settings>) -> anyhow::Result<()> {
     let started = futures::stream::iter(started).buffer_unordered(CREATES_AT_ONCE);
     started.try_collect::<Vec<()>>().await?;
     for service in &services {
-        web(service).reach("holding").await?;
+        web(service).reach(RolloutPhase::Holding).await?;
     }
     send_requests(&api, &fleet).await?;
     if metrics.is_some() {
@@ -161,7 +161,7 @@ async fn start_canary(api: &Api, service: &str, metrics: Option<Settings>) -> an
 async fn send_requests(api: &Api, fleet: &Fleet) -> anyhow::Result<()> {
     let listed = api.tasks.clone().list_tasks(ListTasksRequest::default()).await?.into_inner();
     let mut requests = Requests::new();
-    for task in listed.tasks.into_iter().filter(|task| task.phase == "running") {
+    for task in listed.tasks.into_iter().filter(|task| task.phase() == TaskPhase::Running) {
         let count = if task.revision == 1 { TO_STABLE } else { TO_NEW };
         let mut counts = Counts::default();
         counts.add(RequestOutcome::Ok, count.into());

@@ -8,7 +8,10 @@ use tokio::net::TcpListener;
 use warren_test::cluster::{PORT, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{http, wait};
-use warren_wire::v1::{DeploymentStrategy, Hook, Measuring, MetricCheck, Moment, Rollout};
+use warren_wire::v1::{
+    DeploymentStrategy, DesiredState, Hook, Measuring, MetricCheck, Moment, Rollout,
+    RolloutOutcome, RolloutPhase,
+};
 
 use super::Stage;
 use crate::node::{SOON, on_each_runtime};
@@ -61,7 +64,7 @@ async fn rolls_back(
     let faults = vec![fault];
     let change = Change { version: "v2", faults, strategy, config, ..Change::default() };
     let rollout = web.roll_out(&change).await?;
-    ensure!(rollout.outcome == "rolled-back", "{rollout:#?}");
+    ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:#?}");
     ensure!(rollout.trigger == "health_check", "{rollout:#?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
@@ -88,7 +91,10 @@ async fn is_refused(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     ensure!(asker.read(&mut [0; 4096]).await? > 0, "it asks");
     asker.write_all(b"HTTP/1.1 409 Conflict\r\nContent-Length: 8\r\n\r\ntoo soon").await?;
     let rollout = web.end().await?;
-    ensure!(rollout.outcome == "rolled-back" && rollout.trigger == "hook", "{rollout:#?}");
+    ensure!(
+        rollout.outcome() == RolloutOutcome::RolledBack && rollout.trigger == "hook",
+        "{rollout:#?}"
+    );
     ensure!(rollout.reason.ends_with("returned 409 Conflict"), "{rollout:#?}");
     ensure!(rollout.hook_responses == ["127.0.0.1: too soon"], "{rollout:#?}");
     let took = back_ms(&rollout)?;
@@ -122,12 +128,15 @@ async fn falls_behind(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     };
     let (strategy, faults) = (DeploymentStrategy::Canary, vec![("QUEUE_STALL", "1")]);
     web.update(&Change { version: "v2", faults, strategy, config, ..Change::default() }).await?;
-    web.reach("holding").await?;
+    web.reach(RolloutPhase::Holding).await?;
     for address in web.addresses(2).await? {
         http::post(SocketAddr::new(address, PORT), "/items", "").await?;
     }
     let rollout = web.end().await?;
-    ensure!(rollout.outcome == "rolled-back" && rollout.trigger == "analysis", "{rollout:#?}");
+    ensure!(
+        rollout.outcome() == RolloutOutcome::RolledBack && rollout.trigger == "analysis",
+        "{rollout:#?}"
+    );
     let why = &rollout.reason;
     ensure!(why.contains("backlog was ") && why.contains("above 0"), "{rollout:#?}");
     let took = back_ms(&rollout)?;
@@ -145,7 +154,7 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     let config = Settings { monitor_ms: Some(600_000), ..Settings::default() };
     let strategy = DeploymentStrategy::BlueGreen;
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
-    web.reach("monitoring").await?;
+    web.reach(RolloutPhase::Monitoring).await?;
     stage.load.served_by(&web.name, "v2").await?;
     let green = web.addresses(2).await?;
     let task = SocketAddr::new(*green.first().context("a task of green")?, PORT);
@@ -153,7 +162,7 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     let _ = http::post(task, "/admin/faults", "crash_after_s=0").await;
 
     let rollout = web.end().await?;
-    ensure!(rollout.outcome == "rolled-back", "{rollout:#?}");
+    ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:#?}");
     ensure!(rollout.trigger == "health_check", "{rollout:#?}");
     // Traffic returns in the same moment as the decision, before any task stops.
     let actions = rollout.timeline.iter().map(|moment| moment.action.as_str());
@@ -185,7 +194,7 @@ async fn rollback_starts_all_old_tasks_at_once(runtime: Runtime) -> anyhow::Resu
             .tasks()
             .await?
             .values()
-            .filter(|task| task.revision == 1 && task.desired == "run")
+            .filter(|task| task.revision == 1 && task.desired() == DesiredState::Run)
             .count();
         ensure!(old > 0, "none has been placed");
         Ok(old)

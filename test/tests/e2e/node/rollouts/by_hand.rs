@@ -4,7 +4,7 @@ use anyhow::ensure;
 use futures::future::try_join_all;
 use warren_test::cluster::Runtime;
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::{ApprovalRule, DeploymentStrategy};
+use warren_wire::v1::{ApprovalRule, DeploymentStrategy, RolloutOutcome, RolloutPhase};
 
 use super::Stage;
 use crate::cluster::joined;
@@ -21,62 +21,78 @@ const LONG_MS: u64 = 60_000;
 
 /// An update, the phase in which it is rolled back, and the outcome.
 struct Case {
-    phase: &'static str,
+    /// `None`: after the rollout has completed.
+    phase: Option<RolloutPhase>,
     strategy: DeploymentStrategy,
     config: Settings,
-    outcome: &'static str,
+    outcome: RolloutOutcome,
+}
+
+impl Case {
+    /// The name of its service.
+    fn name(&self) -> String {
+        self.phase.map_or_else(|| "completed".to_owned(), |phase| phase.to_string())
+    }
 }
 
 fn cases() -> Vec<Case> {
     use DeploymentStrategy::{BlueGreen, Canary, Rolling};
+    use RolloutOutcome::{Cancelled, Completed, RolledBack};
     let one = || Some(ApprovalRule { roles: vec![], min: Some(1) });
     let slowly = || Settings { min_ready_ms: Some(LONG_MS), ..Settings::default() };
     let stepping =
         |weights: &[(u32, u64)]| Settings { steps: steps(weights), ..Settings::default() };
     let mut asking = stepping(&[(50, 0), (100, 0)]);
     asking.steps[0].approve = one();
-    let case = |phase, strategy, config, outcome| Case { phase, strategy, config, outcome };
+    let case =
+        |phase, strategy, config, outcome| Case { phase: Some(phase), strategy, config, outcome };
     vec![
-        case("queued", Rolling, Settings::default(), "cancelled"),
-        case("preparing", Canary, Settings { approve: one(), ..Default::default() }, "cancelled"),
+        case(RolloutPhase::Queued, Rolling, Settings::default(), Cancelled),
+        case(
+            RolloutPhase::Preparing,
+            Canary,
+            Settings { approve: one(), ..Default::default() },
+            Cancelled,
+        ),
         // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to update.
         case(
-            "updating",
+            RolloutPhase::Updating,
             Rolling,
             Settings { analysis: Some("off".into()), ..slowly() },
-            "rolled-back",
+            RolledBack,
         ),
-        case("scaling", BlueGreen, slowly(), "rolled-back"),
-        case("holding", Canary, stepping(&[(50, LONG_MS), (100, 0)]), "rolled-back"),
-        case("gating", Canary, asking, "rolled-back"),
+        case(RolloutPhase::Scaling, BlueGreen, slowly(), RolledBack),
+        case(RolloutPhase::Holding, Canary, stepping(&[(50, LONG_MS), (100, 0)]), RolledBack),
+        case(RolloutPhase::Gating, Canary, asking, RolledBack),
         case(
-            "promoting",
+            RolloutPhase::Promoting,
             Canary,
             Settings { min_ready_ms: Some(3000), ..stepping(&[(50, 0), (100, 0)]) },
-            "rolled-back",
+            RolledBack,
         ),
-        case("monitoring", Canary, stepping(&[(50, 0), (100, LONG_MS)]), "rolled-back"),
+        case(RolloutPhase::Monitoring, Canary, stepping(&[(50, 0), (100, LONG_MS)]), RolledBack),
         case(
-            "standby",
+            RolloutPhase::Standby,
             BlueGreen,
             Settings { standby_ms: Some(LONG_MS), ..Default::default() },
-            "completed",
+            Completed,
         ),
         case(
-            "finalizing",
+            RolloutPhase::Finalizing,
             Canary,
             // The old tasks are kept this long, even during the rollback.
             Settings { scale_down_delay_ms: Some(8000), ..stepping(&[(100, 0)]) },
-            "completed",
+            Completed,
         ),
-        case("completed", Rolling, Settings::default(), "completed"),
+        Case { phase: None, strategy: Rolling, config: Settings::default(), outcome: Completed },
     ]
 }
 
 // req: A8, A20, A28, B9, B33, C31
 async fn a_rollout_can_be_rolled_back_in_each_phase(runtime: Runtime) -> anyhow::Result<()> {
     let cases = cases();
-    let names: Vec<&str> = cases.iter().map(|case| case.phase).collect();
+    let names: Vec<String> = cases.iter().map(Case::name).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let stage = Stage::set(runtime, 2, &names).await?;
     stage.node.ok(&["freeze", "on", "queued", "--reason", "quarter end"]).await?;
     let pairs = stage.webs.iter().zip(&cases);
@@ -87,21 +103,27 @@ async fn a_rollout_can_be_rolled_back_in_each_phase(runtime: Runtime) -> anyhow:
 async fn rolled_back(stage: &Stage, web: &Web, case: &Case) -> anyhow::Result<()> {
     let (strategy, config) = (case.strategy, case.config.clone());
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
-    let begun =
-        if case.phase == "completed" { web.end().await? } else { web.reach(case.phase).await? };
-    let exposed = !["queued", "preparing", "scaling"].contains(&case.phase);
+    let begun = match case.phase {
+        Some(phase) => web.reach(phase).await?,
+        None => web.end().await?,
+    };
+    let exposed = !matches!(
+        case.phase,
+        Some(RolloutPhase::Queued | RolloutPhase::Preparing | RolloutPhase::Scaling)
+    );
     if exposed {
         stage.load.served_by(&web.name, "v2").await?;
     }
     web.roll_back().await?;
     let ended = web.end().await?;
-    ensure!(ended.outcome == case.outcome, "{ended:#?}");
+    ensure!(ended.outcome() == case.outcome, "{ended:#?}");
     // If the new revision was already stable, the rollback is a rollout of its own.
-    let accepted = ["standby", "finalizing", "completed"].contains(&case.phase);
+    let accepted =
+        matches!(case.phase, Some(RolloutPhase::Standby | RolloutPhase::Finalizing) | None);
     ensure!((ended.id != begun.id) == accepted, "{} ended {begun:#?}", ended.id);
     web.runs_only(1).await?;
     stage.load.served_by(&web.name, "v1").await?;
-    let seen = stage.load.all_succeeded(&web.name, &format!("rolled back while {}", case.phase))?;
+    let seen = stage.load.all_succeeded(&web.name, &format!("rolled back while {}", web.name))?;
     ensure!(!exposed || seen.of("v2") > 0, "no request reached v2: {seen}");
     stage.load.served_by(&web.name, "v1").await?;
     let after = stage.load.take(&web.name)?;
@@ -122,12 +144,12 @@ async fn a_rollout_can_be_rolled_back_while_traffic_moves(runtime: Runtime) -> a
     let config = Settings { steps: steps(&[(50, 0), (100, 0)]), ..Settings::default() };
     let strategy = DeploymentStrategy::Canary;
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
-    web.reach("shifting").await?;
+    web.reach(RolloutPhase::Shifting).await?;
     web.roll_back().await?;
     silent.hang(false)?;
 
     let ended = web.end().await?;
-    ensure!(ended.outcome == "rolled-back", "too late: {}", ended.outcome);
+    ensure!(ended.outcome() == RolloutOutcome::RolledBack, "too late: {}", ended.outcome());
     let turn = ended.timeline.iter().position(|moment| moment.action == "aborted");
     let before = turn.and_then(|turn| ended.timeline[..turn].last());
     ensure!(before.is_some_and(|moment| moment.action == "shifting"), "{:#?}", ended.timeline);

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use warren_test::cluster::{REAL_WAITS, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Step};
+use warren_wire::v1::{ApprovalRule, DeploymentStrategy, RolloutOutcome, Step};
 
 use super::Stage;
 use crate::node::on_each_runtime;
@@ -28,7 +28,7 @@ async fn no_strategy_but_recreate_loses_a_request(runtime: Runtime) -> anyhow::R
 
 async fn complete(stage: &Stage, web: &Web, with: &str) -> anyhow::Result<()> {
     let rollout = web.end().await?;
-    ensure!(rollout.outcome == "completed", "{rollout:#?}");
+    ensure!(rollout.outcome() == RolloutOutcome::Completed, "{rollout:#?}");
     stage.load.served_by(&web.name, "v2").await?;
     web.runs_only(2).await?;
     let seen = stage.load.all_succeeded(&web.name, with)?;
@@ -94,7 +94,7 @@ async fn switch(stage: &Stage, web: &Web) -> anyhow::Result<()> {
 async fn begin_anew(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     let strategy = DeploymentStrategy::Recreate;
     let rollout = web.roll_out(&Change { version: "v2", strategy, ..Change::default() }).await?;
-    ensure!(rollout.outcome == "completed", "{rollout:#?}");
+    ensure!(rollout.outcome() == RolloutOutcome::Completed, "{rollout:#?}");
     stage.load.served_by(&web.name, "v2").await?;
     web.runs_only(2).await?;
     let seen = stage.load.take(&web.name)?;

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use warren_test::cluster::{REAL_WAITS, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::wait;
-use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Rollout};
+use warren_wire::v1::{ApprovalRule, DeploymentStrategy, Rollout, RolloutOutcome, RolloutPhase};
 
 use super::Stage;
 use crate::node::{SOON, on_each_runtime};
@@ -16,17 +16,17 @@ use crate::node::{SOON, on_each_runtime};
 on_each_runtime!(nightly: rollout_resumes_after_a_manager_kill_in_any_phase);
 
 /// The phases in which the manager must be killed. Shifting takes milliseconds on one node and is hit only by chance.
-const PHASES: [&str; 10] = [
-    "updating",
-    "scaling",
-    "holding",
-    "gating",
-    "promoting",
-    "monitoring",
-    "standby",
-    "finalizing",
-    "probation",
-    "rolling-back",
+const PHASES: [RolloutPhase; 10] = [
+    RolloutPhase::Updating,
+    RolloutPhase::Scaling,
+    RolloutPhase::Holding,
+    RolloutPhase::Gating,
+    RolloutPhase::Promoting,
+    RolloutPhase::Monitoring,
+    RolloutPhase::Standby,
+    RolloutPhase::Finalizing,
+    RolloutPhase::Probation,
+    RolloutPhase::RollingBack,
 ];
 /// The timeout for all rollouts. A rollout that starts over after each kill does not end in time.
 const TIME_MAX: Duration = Duration::from_secs(240);
@@ -45,15 +45,18 @@ async fn rollout_resumes_after_a_manager_kill_in_any_phase(runtime: Runtime) -> 
         roll_out(&mut stage, version, &mut killed).await?;
         warren_test::say(&format!("killed while {killed:?}"));
         for web in &stage.webs {
-            let (outcome, revision) =
-                if web.name == "bad" { ("rolled-back", 1) } else { ("completed", revision) };
+            let (outcome, revision) = if web.name == "bad" {
+                (RolloutOutcome::RolledBack, 1)
+            } else {
+                (RolloutOutcome::Completed, revision)
+            };
             let ended = web.end().await?;
-            ensure!(ended.outcome == outcome, "{ended:#?}");
+            ensure!(ended.outcome() == outcome, "{ended:#?}");
             // The agent may still be reconnecting after the last kill.
             wait::until("one revision runs", SOON, async || web.runs_only(revision).await).await?;
             stage.load.all_succeeded(&web.name, "with a manager killed in each phase")?;
         }
-        if PHASES.iter().all(|phase| killed.contains(*phase)) {
+        if PHASES.iter().all(|phase| killed.contains(phase)) {
             return Ok(());
         }
     }
@@ -64,14 +67,14 @@ async fn rollout_resumes_after_a_manager_kill_in_any_phase(runtime: Runtime) -> 
 async fn roll_out(
     stage: &mut Stage,
     version: &'static str,
-    killed: &mut BTreeSet<String>,
+    killed: &mut BTreeSet<RolloutPhase>,
 ) -> anyhow::Result<()> {
     let update = async |web: &Web| web.update(&change(&web.name, version)).await;
     try_join_all(stage.webs.iter().map(update)).await?;
     let start = Instant::now();
     loop {
         let rollouts = look(&stage.webs).await?;
-        let here: BTreeSet<String> = running(&rollouts).map(|r| r.phase.clone()).collect();
+        let here: BTreeSet<RolloutPhase> = running(&rollouts).map(Rollout::phase).collect();
         if here.is_empty() {
             return Ok(());
         }
@@ -126,12 +129,12 @@ fn running(rollouts: &[Rollout]) -> impl Iterator<Item = &Rollout> {
 async fn approve(
     stage: &Stage,
     rollouts: &[Rollout],
-    killed: &BTreeSet<String>,
+    killed: &BTreeSet<RolloutPhase>,
 ) -> anyhow::Result<()> {
     for (web, rollout) in stage.webs.iter().zip(rollouts) {
         if !rollout.approval_wanted.is_empty()
-            && rollout.phase == "gating"
-            && killed.contains("gating")
+            && rollout.phase() == RolloutPhase::Gating
+            && killed.contains(&RolloutPhase::Gating)
         {
             web.approve().await?;
         }
@@ -148,7 +151,7 @@ async fn kill(stage: &mut Stage, before: &[Rollout]) -> anyhow::Result<()> {
         let after =
             wait::until("a manager leads again", SOON, async || web.rollout().await).await?;
         ensure!(after.id == before.id, "{} became {}", before.id, after.id);
-        let same = after.phase == before.phase && after.step == before.step;
+        let same = after.phase() == before.phase() && after.step == before.step;
         ensure!(
             !same || after.held_ms + CLOCK_STEP_MS >= before.held_ms,
             "{}ms of the hold were forgotten: {before:?}, {after:?}",

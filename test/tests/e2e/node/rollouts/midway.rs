@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use warren_test::cluster::Runtime;
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::DeploymentStrategy;
+use warren_wire::v1::{DeploymentStrategy, Rollout, RolloutOutcome, RolloutPhase};
 
 use super::Stage;
 use crate::node::on_each_runtime;
@@ -31,14 +31,14 @@ fn canary(version: &'static str, hold_ms: u64) -> Change {
 
 async fn overtaken(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     web.update(&canary("v2", 60_000)).await?;
-    let first = web.reach("holding").await?;
+    let first = web.reach(RolloutPhase::Holding).await?;
     let rolling = Change { version: "v3", ..Change::default() };
     web.update(&rolling).await?;
     let ended = web.end().await?;
-    ensure!(ended.outcome == "completed" && ended.from_revision == 1, "{ended:#?}");
+    ensure!(ended.outcome() == RolloutOutcome::Completed && ended.from_revision == 1, "{ended:#?}");
     let rollouts = web.rollouts().await?;
-    let outcome = rollouts.iter().find(|past| past.id == first.id).map(|past| &past.outcome);
-    ensure!(outcome.is_some_and(|outcome| outcome == "superseded"), "{rollouts:#?}");
+    let outcome = rollouts.iter().find(|past| past.id == first.id).map(Rollout::outcome);
+    ensure!(outcome == Some(RolloutOutcome::Superseded), "{rollouts:#?}");
     web.runs_only(3).await?;
     stage.load.all_succeeded(&web.name, "v3 overtakes a canary of v2")?;
     Ok(())
@@ -46,10 +46,10 @@ async fn overtaken(stage: &Stage, web: &Web) -> anyhow::Result<()> {
 
 async fn reverted(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     web.update(&canary("v2", 60_000)).await?;
-    let first = web.reach("holding").await?;
+    let first = web.reach(RolloutPhase::Holding).await?;
     web.update(&Change { version: "v1", ..Change::default() }).await?;
     let ended = web.end().await?;
-    ensure!(ended.id == first.id && ended.outcome == "rolled-back", "{ended:#?}");
+    ensure!(ended.id == first.id && ended.outcome() == RolloutOutcome::RolledBack, "{ended:#?}");
     ensure!(ended.trigger == "reverted", "{ended:#?}");
     web.runs_only(1).await?;
     stage.load.all_succeeded(&web.name, "v1 asked for again in a canary of v2")?;
@@ -63,8 +63,12 @@ async fn scaled(
     strategy: DeploymentStrategy,
 ) -> anyhow::Result<()> {
     let mut change = Change { strategy, ..canary("v2", 1000) };
-    let phase = if strategy == DeploymentStrategy::Canary { "holding" } else { "updating" };
-    if phase == "updating" {
+    let phase = if strategy == DeploymentStrategy::Canary {
+        RolloutPhase::Holding
+    } else {
+        RolloutPhase::Updating
+    };
+    if phase == RolloutPhase::Updating {
         // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to update.
         change.config.analysis = Some("off".into());
         change.config.min_ready_ms = Some(2000);
@@ -73,7 +77,7 @@ async fn scaled(
     web.reach(phase).await?;
     web.scale(replicas).await?;
     let ended = web.end().await?;
-    ensure!(ended.outcome == "completed", "{ended:#?}");
+    ensure!(ended.outcome() == RolloutOutcome::Completed, "{ended:#?}");
     web.runs_only(2).await?;
     ensure!(web.service().await?.desired == replicas);
     stage.load.all_succeeded(&web.name, &format!("scaled to {replicas} while {phase}"))?;

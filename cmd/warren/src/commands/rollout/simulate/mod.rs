@@ -17,7 +17,7 @@ use warren_core::id::RevisionNumber;
 use warren_core::rollout::Outcome as End;
 use warren_core::spec::{AnalysisTemplate, Mode, ServiceSpec};
 use warren_sim::{Fault, Finish, NODES_MAX, Simulation, TASKS_MAX, Trace};
-use warren_wire::v1;
+use warren_wire::v1::{self, NodeStatus};
 
 /// Simulate a rollout, optionally with injected faults, without changing anything
 ///
@@ -171,7 +171,7 @@ impl Simulate {
 
         let message = v1::ListNodesRequest {};
         let nodes = client.nodes().list_nodes(request(message)).await?.into_inner().nodes;
-        let nodes = nodes.iter().filter(|node| node.status == "up").count();
+        let nodes = nodes.iter().filter(|node| node.status() == NodeStatus::Up).count();
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, NODES_MAX);
 
         let mut notes = Vec::new();
