@@ -211,6 +211,10 @@ fn debian_package_is_complete_and_installs() -> anyhow::Result<()> {
     ] {
         ensure!(root.join(path).exists(), "{path} is not in the package");
     }
+    let mut diff = Command::new("diff");
+    diff.arg(warren_test::tree::root().join("proto/warren/v1"))
+        .arg(root.join("usr/share/warren/proto/warren/v1"));
+    ensure!(diff.status()?.success(), "the package has other protos");
     let unit = std::fs::read_to_string(root.join("lib/systemd/system/warren.service"))?;
     ensure!(unit.contains("ExecStart=/usr/bin/warren up\n"), "{unit}");
     std::fs::create_dir_all(root.join("usr/local/bin"))?;
