@@ -102,9 +102,10 @@ impl AuditAction {
                     .with(quoted("reason", reason.as_deref().unwrap_or_default()))
             }
             Command::MoveRollout { service: id, to, .. } => {
-                let live = state.service(*id).and_then(|service| service.rollout.as_deref());
-                Self::new(&Actor::warren(), "rollout", service(*id))
-                    .with(describe_transition(to, live)?)
+                let rollout = state.service(*id).and_then(|service| service.rollout.as_deref());
+                // Transitions without a description are bookkeeping, and aren't audited.
+                let detail = describe_transition(to, rollout)?;
+                Self::new(&Actor::warren(), "rollout", service(*id)).with(detail)
             }
             Command::StartQueued { service: id, .. } => {
                 Self::new(&Actor::warren(), "rollout", service(*id)).with("start-queued")
@@ -114,7 +115,7 @@ impl AuditAction {
             Command::PushImage(image) => AuditAction::new(&image.by, "image push", &image.name)
                 .with(format!("id={}", image.config.digest)),
             Command::RemoveImage { name, by } => AuditAction::new(by, "image rm", name),
-            command => return of_members(command, state),
+            command => return of_administration(command, state),
         })
     }
 }
@@ -139,12 +140,12 @@ fn of_runs(change: &RunChange, service: String) -> Option<AuditAction> {
     })
 }
 
-/// The actions on nodes, tokens and the cluster.
+/// Continues the match of `AuditAction::of` with nodes, tokens, sources and cluster-wide settings.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the last function of the chain names every command"
 )]
-fn of_members(command: &Command, state: &State) -> Option<AuditAction> {
+fn of_administration(command: &Command, state: &State) -> Option<AuditAction> {
     let node = |id| state.host(id);
     Some(match command {
         Command::InitCluster { id, .. } => AuditAction::new(&Actor::warren(), "cluster create", id),
@@ -194,9 +195,9 @@ fn of_members(command: &Command, state: &State) -> Option<AuditAction> {
             );
             AuditAction::new(by, "cluster update", "the cluster").with(detail)
         }
-        Command::RaiseLevel { to, forced_by } => {
-            AuditAction::new(forced_by.as_ref()?, "cluster raise-level", "the cluster")
-                .with(format!("level={to}"))
+        Command::RaiseLevel { forced_by: None, .. } => return None,
+        Command::RaiseLevel { to, forced_by: Some(by) } => {
+            AuditAction::new(by, "cluster raise-level", "the cluster").with(format!("level={to}"))
         }
         Command::ChangeAnalysisTemplate { name, template, by } => {
             let verb = if template.is_some() { "apply" } else { "rm" };
@@ -328,26 +329,26 @@ fn describe_rollout_action(steer: &RolloutAction) -> (&'static str, String) {
     }
 }
 
-/// Describes a transition of the rollout `live`. `None` for mere updates of counters.
-fn describe_transition(to: &Transition, live: Option<&Rollout>) -> Option<String> {
-    let new = live.map(|live| live.to.to_string()).unwrap_or_default();
+/// Describes a transition of `rollout`. `None` for mere updates of counters.
+fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Option<String> {
+    let version = rollout.map(|rollout| rollout.to.to_string()).unwrap_or_default();
     let why = |reason| quoted("reason", reason);
 
-    Some(match to {
+    Some(match transition {
         Transition::Enter(phase) => format!("enter phase={phase}"),
         Transition::Step(step) => format!("enter step={}", step + 1),
         Transition::Shift { weight, .. } => {
-            format!("shift version={new} weight={}", percent(*weight))
+            format!("shift version={version} weight={}", percent(*weight))
         }
         Transition::Retreat { weight, .. } => {
-            format!("retreat version={new} weight={}", percent(*weight))
+            format!("retreat version={version} weight={}", percent(*weight))
         }
         Transition::Unsplit { .. } => "unsplit".to_owned(),
         Transition::FailSlot { slot, why: reason } => format!("fail slot={slot}{}", why(reason)),
         Transition::Pause { reason, .. } => format!("pause{}", why(reason)),
         Transition::PreStart(step) => format!("pre-start step={}", step + 1),
         Transition::CallHooks(point) => format!("call-hooks on={point}"),
-        Transition::Accept => format!("accept version={new}"),
+        Transition::Accept => format!("accept version={version}"),
         Transition::Abort { reason, back: Back::Gradual, .. } => {
             format!("roll-back-gradually{}", why(reason))
         }
@@ -355,12 +356,15 @@ fn describe_transition(to: &Transition, live: Option<&Rollout>) -> Option<String
             format!("roll-back{}", why(reason))
         }
         // The reason for a rollback is in the entry that started it.
-        Transition::Finish => format!("end outcome={}", live?.outcome()?.0),
-        Transition::Revoke { reason, .. } => format!("revoke version={new}{}", why(reason)),
+        Transition::Finish => {
+            let (outcome, _reason) = rollout?.outcome()?;
+            format!("end outcome={outcome}")
+        }
+        Transition::Revoke { reason, .. } => format!("revoke version={version}{}", why(reason)),
         Transition::FinishInDoubt { why: reason } => {
             format!("end outcome=completed{}", why(reason))
         }
-        Transition::Suspect { reason } => format!("suspect version={new}{}", why(reason)),
+        Transition::Suspect { reason } => format!("suspect version={version}{}", why(reason)),
         Transition::Clock { .. }
         | Transition::Available(_)
         | Transition::Learn(_)

@@ -74,30 +74,37 @@ pub enum Conclusion {
 #[must_use]
 pub fn conclude(known: &[KnownManager], ca: &[u8; 32], reports: &[ManagerReport]) -> Conclusion {
     let has_voters = known.iter().any(|manager| manager.votes);
-    let trusted = known.iter().filter(|manager| manager.votes || !has_voters);
-    let trusted: BTreeSet<&str> = trusted.map(|manager| manager.key.as_str()).collect();
+    let trusted_keys: BTreeSet<&str> = known
+        .iter()
+        .filter(|manager| manager.votes || !has_voters)
+        .map(|manager| manager.key.as_str())
+        .collect();
 
-    let counted = reports.iter().filter(|report| trusted.contains(report.from.as_str()));
-    let counted: BTreeMap<&str, &ManagerReport> =
-        counted.map(|report| (report.from.as_str(), report)).collect();
+    let trusted_reports: BTreeMap<&str, &ManagerReport> = reports
+        .iter()
+        .filter(|report| trusted_keys.contains(report.from.as_str()))
+        .map(|report| (report.from.as_str(), report))
+        .collect();
 
-    let named_by = counted.values().filter(|report| report.ca != *ca).count();
-    if named_by > 0 && trusted.len() < OUTVOTED_FROM {
-        return Conclusion::Unconfirmed { named_by, needed: None };
+    let new_ca_votes = trusted_reports.values().filter(|report| report.ca != *ca).count();
+    if new_ca_votes > 0 && trusted_keys.len() < OUTVOTED_FROM {
+        return Conclusion::Unconfirmed { named_by: new_ca_votes, needed: None };
     }
 
-    let needed = trusted.len() / 2 + 1;
+    let needed = trusted_keys.len() / 2 + 1;
     let has_majority = |report: &ManagerReport| {
-        let matching = counted.values().filter(|other| {
+        let matching = trusted_reports.values().filter(|other| {
             other.ca == report.ca && managers_by_key(other) == managers_by_key(report)
         });
         matching.count() >= needed
     };
-    match counted.values().find(|report| has_majority(report)) {
+    match trusted_reports.values().find(|report| has_majority(report)) {
         Some(ManagerReport { managers, ca, .. }) => {
             Conclusion::Changed { managers: managers.clone(), ca: *ca }
         }
-        None if named_by > 0 => Conclusion::Unconfirmed { named_by, needed: Some(needed) },
+        None if new_ca_votes > 0 => {
+            Conclusion::Unconfirmed { named_by: new_ca_votes, needed: Some(needed) }
+        }
         None => Conclusion::Unchanged,
     }
 }

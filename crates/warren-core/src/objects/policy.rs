@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum number of rules, and of the keys or attestations in one.
 const RULES_MAX: usize = 64;
+const PATTERN_BYTES_MAX: usize = 256;
 /// cosign's names for predicate types.
 const PREDICATES: [(&str, &str); 7] = [
     ("vuln", VULNERABILITY_REPORT),
@@ -221,7 +222,7 @@ impl PolicyRule {
         if index >= RULES_MAX
             || self.keys.len() >= RULES_MAX
             || self.attestations.len() >= RULES_MAX
-            || self.pattern.len() > 256
+            || self.pattern.len() > PATTERN_BYTES_MAX
         {
             return refuse("", "is too large: write at most 64 rules, keys and attestations");
         }

@@ -210,7 +210,7 @@ impl Service {
     /// Whether its current revision is the stable one, and no old task is about to stop.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let is_over = self.active_rollout().is_none_or(|live| live.phase == Phase::Standby);
+        let is_over = self.active_rollout().is_none_or(|rollout| rollout.phase == Phase::Standby);
         self.stable == Some(self.current) && is_over && !self.deleting
     }
 
@@ -221,11 +221,11 @@ impl Service {
             return Some("the previous service of this name is being deleted");
         }
 
-        let live = self.rollout.as_ref()?;
-        let may_replace = spec.update.on_update == OnUpdate::Replace || live.phase.is_accepted();
+        let rollout = self.rollout.as_ref()?;
+        let may_replace = spec.update.on_update == OnUpdate::Replace || rollout.phase.is_accepted();
         let is_blocking =
-            live.phase.is_back() || (!may_replace && spec.template != self.spec.template);
-        (is_blocking && !live.is_stuck()).then_some("its previous rollout hasn't ended")
+            rollout.phase.is_back() || (!may_replace && spec.template != self.spec.template);
+        (is_blocking && !rollout.is_stuck()).then_some("its previous rollout hasn't ended")
     }
 
     /// The first `pre_start` step of a revision that hasn't succeeded, with its index.
@@ -285,15 +285,16 @@ impl Service {
     /// The current rollout, while the requests to its new revision are analysed.
     #[must_use]
     pub fn analysed(&self) -> Option<&Arc<Rollout>> {
-        let live = self.rollout.as_ref()?;
+        let rollout = self.rollout.as_ref()?;
         if !self.spec.is_proxied() {
             return None;
         }
 
-        let phase = live.phase;
+        let phase = rollout.phase;
         let is_in_progress = phase > Phase::Queued && !phase.is_accepted() && !phase.is_back();
-        let is_judged = live.kind != Kind::Deploy && live.settings.analysis.mode != Analysis::Off;
-        (is_in_progress && is_judged).then_some(live)
+        let is_judged =
+            rollout.kind != Kind::Deploy && rollout.settings.analysis.mode != Analysis::Off;
+        (is_in_progress && is_judged).then_some(rollout)
     }
 
     /// Whether the smoke test's report about `revision` was stored during `rollout`.
@@ -304,22 +305,25 @@ impl Service {
 
     /// The current rollout, while its smoke test needs to know how the old revision responds.
     pub(crate) fn lacks_baseline(&self) -> Option<&Arc<Rollout>> {
-        let live = self.rollout.as_ref()?;
-        let is_early = matches!(live.phase, Phase::Preparing | Phase::Updating) && live.step == 0;
-        (is_early && live.kind != Kind::Rollback && !self.has_report(live.from?, live.id))
-            .then_some(live)
+        let rollout = self.rollout.as_ref()?;
+        let is_early =
+            matches!(rollout.phase, Phase::Preparing | Phase::Updating) && rollout.step == 0;
+        (is_early && rollout.kind != Kind::Rollback && !self.has_report(rollout.from?, rollout.id))
+            .then_some(rollout)
     }
 
     /// The current rollout, while it controls the tasks. One on probation only watches them, and holds nothing up.
     #[must_use]
     pub fn active_rollout(&self) -> Option<&Arc<Rollout>> {
-        self.rollout.as_ref().filter(|live| live.phase != Phase::Probation)
+        self.rollout.as_ref().filter(|rollout| rollout.phase != Phase::Probation)
     }
 
     /// The current rollout, from the acceptance of its revision to the end of its probation.
     #[must_use]
     pub fn on_probation(&self) -> Option<&Arc<Rollout>> {
-        self.rollout.as_ref().filter(|live| live.phase.is_accepted() && live.has_probation())
+        self.rollout
+            .as_ref()
+            .filter(|rollout| rollout.phase.is_accepted() && rollout.has_probation())
     }
 
     /// The current rollout, or else the last one.
@@ -345,21 +349,21 @@ impl Service {
     /// rollback, which may have to become an immediate one.
     #[must_use]
     pub fn measured(&self) -> Option<&Arc<Rollout>> {
-        let live = self.rollout.as_ref().filter(|live| live.from.is_some())?;
-        let phase = live.phase;
-        let analysis = &live.settings.analysis;
+        let rollout = self.rollout.as_ref().filter(|rollout| rollout.from.is_some())?;
+        let phase = rollout.phase;
+        let analysis = &rollout.settings.analysis;
 
-        let is_gradual = live.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual);
+        let is_gradual = rollout.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual);
         let is_in_progress = phase > Phase::Preparing && !phase.is_accepted();
         let runs_new_revision = is_in_progress && (!phase.is_back() || is_gradual);
         let is_enabled = analysis.mode != Analysis::Off && !analysis.metrics.is_empty();
-        (runs_new_revision && is_enabled).then_some(live)
+        (runs_new_revision && is_enabled).then_some(rollout)
     }
 
     /// What nodes have to read from the tasks of the service, for its rollout and for autoscaling.
     #[must_use]
     pub fn task_query(&self) -> Option<TaskQuery> {
-        let rules = self.measured().map(|live| live.rules()).unwrap_or_default();
+        let rules = self.measured().map(|rollout| rollout.rules()).unwrap_or_default();
         TaskQuery::with_autoscaling(&self.spec, &rules)
     }
 

@@ -16,7 +16,7 @@ impl State {
     pub(super) fn store_report(
         &mut self,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         number: RevisionNumber,
         report: Arc<Report>,
     ) -> Result<(), Rejection> {
@@ -25,7 +25,7 @@ impl State {
             return Err(Rejection::Stale(format!("{id} has no {number}")));
         };
         revision.smoke = Some(Arc::clone(&report));
-        if number != live.to {
+        if number != rollout.to {
             return Ok(());
         }
 
@@ -34,7 +34,7 @@ impl State {
                 &smoke::served_ports(&service.spec, &revision.template) - &sockets.open;
         }
         let summary =
-            smoke::summary(&service.spec, &revision.template, &report, live.from.is_none());
+            smoke::summary(&service.spec, &revision.template, &report, rollout.from.is_none());
         self.edit_rollout(id, |rollout| rollout.smoke_summary = Some(summary));
         Ok(())
     }
@@ -45,11 +45,13 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         evidence: Evidence,
     ) {
-        let known = live.evidence.as_ref().map(Evidence::outlier_tasks).unwrap_or_default();
-        for text in evidence.outlier_tasks().into_iter().filter(|text| !known.contains(text)) {
+        let old_outliers =
+            rollout.evidence.as_ref().map(Evidence::outlier_tasks).unwrap_or_default();
+        for text in evidence.outlier_tasks().into_iter().filter(|text| !old_outliers.contains(text))
+        {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
         let evidence = Evidence { at: now.at, ..evidence };
@@ -57,19 +59,19 @@ impl State {
     }
 
     /// Tells users what an accepted revision was seen to do, how its requests compared, and what was flagged.
-    pub(super) fn note_verdict(&mut self, now: Now, id: ServiceId, live: &Rollout) {
+    pub(super) fn note_verdict(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
         // Staying up is all that such a task has shown.
-        let is_running = self.tasks_of(id).any(|task| task.revision == live.to && task.serves());
+        let is_running = self.tasks_of(id).any(|task| task.revision == rollout.to && task.serves());
         if is_running
-            && !live.min_ready().is_zero()
-            && live.smoke_summary.as_deref() == Some(smoke::NO_PORT)
+            && !rollout.min_ready().is_zero()
+            && rollout.smoke_summary.as_deref() == Some(smoke::NO_PORT)
         {
-            let summary = format!("running for {}; {}", span(live.min_ready()), smoke::NO_PORT);
+            let summary = format!("running for {}; {}", span(rollout.min_ready()), smoke::NO_PORT);
             self.edit_rollout(id, |rollout| rollout.smoke_summary = Some(summary));
         }
 
         if self.service(id).is_some_and(|service| service.analysed().is_some()) {
-            let evidence = live.evidence.clone().unwrap_or_default();
+            let evidence = rollout.evidence.clone().unwrap_or_default();
             let flags = evidence.flags.iter().map(|flag| format!("flagged: {flag}"));
             for text in std::iter::once(evidence.summary()).chain(flags) {
                 self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
@@ -82,25 +84,25 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        rollout: RolloutId,
+        rollout_id: RolloutId,
         text: String,
     ) -> Result<Applied, Rejection> {
         let is_watched = |service: &&Arc<Service>| {
-            service.released(now.at).is_some_and(|released| released.id == rollout)
+            service.released(now.at).is_some_and(|released| released.id == rollout_id)
         };
-        let stale = || Rejection::Stale(format!("{rollout} is no longer watched"));
-        let before = Arc::clone(self.service(id).filter(is_watched).ok_or_else(stale)?);
+        let stale = || Rejection::Stale(format!("{rollout_id} is no longer watched"));
+        let old_service = Arc::clone(self.service(id).filter(is_watched).ok_or_else(stale)?);
 
         let service = self.service_mut(id)?;
-        let watched =
+        let rollout =
             service.rollout.as_mut().or_else(|| service.past.last_mut()).ok_or_else(stale)?;
         let what = RolloutEvent::Alerted { text: text.clone() };
         let entry = TimelineEntry { at: now.at, wall: now.wall, by: Actor::warren(), what };
-        Arc::make_mut(watched).alert = Some(text);
-        Arc::make_mut(watched).note(entry.clone());
+        Arc::make_mut(rollout).alert = Some(text);
+        Arc::make_mut(rollout).note(entry.clone());
 
-        let watched = Arc::clone(watched);
-        self.announce(now, &before, &watched, entry);
+        let rollout = Arc::clone(rollout);
+        self.announce(now, &old_service, &rollout, entry);
         Ok(Applied::Done)
     }
 
@@ -109,12 +111,12 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         reason: String,
     ) {
-        let text = format!("the requests suggest a fault in {}: {reason}", live.to);
+        let text = format!("the requests suggest a fault in {}: {reason}", rollout.to);
         self.edit_rollout(id, |rollout| rollout.suspicion = Some(reason));
-        if !live.is_paused_by_failure() {
+        if !rollout.is_paused_by_failure() {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }
     }
@@ -124,36 +126,37 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
-        measured: Measurements,
+        rollout: &Rollout,
+        measurements: Measurements,
     ) {
-        let step = (live.attempt, live.step);
-        let stored = live.tallies().cloned();
-        let mut tallies = stored.unwrap_or_else(|| Tallies { step, metrics: Vec::new() });
-        let is_holding = matches!(live.phase, Phase::Holding | Phase::Gating | Phase::Monitoring);
-        let rules = live.rules();
+        let step = (rollout.attempt, rollout.step);
+        let old_tallies = rollout.tallies().cloned();
+        let mut tallies = old_tallies.unwrap_or_else(|| Tallies { step, metrics: Vec::new() });
+        let is_holding =
+            matches!(rollout.phase, Phase::Holding | Phase::Gating | Phase::Monitoring);
+        let rules = rollout.rules();
         tallies.metrics.resize_with(rules.len(), Tally::default);
 
         let mut messages = Vec::new();
-        for (position, measurement) in measured.found {
+        for (position, measurement) in measurements.found {
             let position = position as usize;
             let Some(rule) = rules.get(position) else { continue };
             let Some(tally) = tallies.metrics.get_mut(position) else { continue };
 
-            // A slow leader may have measured twice before the first result was stored.
-            if tally.last.is_some() && measured.at < tally.at.after(METRIC_SPAN_MIN) {
+            // Skip duplicates: a slow leader may have measured twice before the first result was stored.
+            if tally.last.is_some() && measurements.at < tally.at.after(METRIC_SPAN_MIN) {
                 continue;
             }
 
-            let is_first = match measurement.verdict {
+            let is_first_of_verdict = match measurement.verdict {
                 Verdict::Warn => tally.warned == 0,
                 Verdict::Fail => tally.failed == 0,
                 Verdict::Pass | Verdict::NoData | Verdict::Error => false,
             };
-            if is_first {
+            if is_first_of_verdict {
                 messages.push(format!("{} is {}", rule.check.name, measurement.text));
             }
-            tally.add(measurement, measured.at, is_holding);
+            tally.add(measurement, measurements.at, is_holding);
         }
 
         self.edit_rollout(id, |rollout| rollout.tallies = Some(tallies));
@@ -163,10 +166,10 @@ impl State {
     }
 
     /// Tells users at the end of a step which metrics had no data or failed, because neither counts as a pass.
-    pub(super) fn note_missing_metrics(&mut self, now: Now, id: ServiceId, live: &Rollout) {
+    pub(super) fn note_missing_metrics(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
         let service = self.service(id).filter(|service| service.measured().is_some());
         let Some(service) = service else { return };
-        let missing = MetricFacts::of(live, &service.spec, live.tallies()).missing(live);
+        let missing = MetricFacts::of(rollout, &service.spec, rollout.tallies()).missing(rollout);
         for text in missing {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
         }

@@ -81,7 +81,7 @@ impl State {
         };
         Rejection::limit("analysis templates", templates.len(), ANALYSIS_TEMPLATES_MAX)?;
 
-        // A rollout must not lose its thresholds because someone who doesn't know the service edits a template.
+        // Refuse a change that breaks a service's settings, or its next rollout would lose its thresholds.
         for spec in self.users_of_template(&name) {
             if let Err(error) = expand(&templates, &spec.update) {
                 return Err(Rejection::AnalysisTemplateInUse {
@@ -106,14 +106,14 @@ fn expand(templates: &Templates, update: &UpdateSettings) -> Result<UpdateSettin
     }
 
     let mut expanded = MetricSettings { templates: Vec::new(), ..metrics.clone() };
-    for (i, used) in metrics.templates.iter().enumerate() {
+    for (i, reference) in metrics.templates.iter().enumerate() {
         let field = format!("templates[{i}]");
-        let template = templates.get(&used.name).ok_or_else(|| {
-            let problem = format!("there is no analysis template {}", used.name);
+        let template = templates.get(&reference.name).ok_or_else(|| {
+            let problem = format!("there is no analysis template {}", reference.name);
             FieldError::new(field.clone(), problem)
         })?;
 
-        let checks = template.checks_for(used).map_err(|error| error.within(&field))?;
+        let checks = template.checks_for(reference).map_err(|error| error.within(&field))?;
         for check in checks {
             if expanded.named(&check.name).is_none() {
                 expanded.checks.push(check);

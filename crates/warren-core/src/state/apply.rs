@@ -111,6 +111,8 @@ impl State {
         }
     }
 
+    /// Continues the match of `apply_command`, and is exhaustive so that no command is forgotten.
+    ///
     /// Witnessed actions change nothing here. They are only in the audit log. `apply_and_audit` unpacks requests.
     fn apply_the_rest(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
         match command {

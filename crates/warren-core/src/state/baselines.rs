@@ -52,8 +52,8 @@ impl State {
         let Some(updated) = self.service(id).filter(|service| !self.is_releasing(service)) else {
             return;
         };
-        let is_compared = updated.rollout.as_ref().is_some_and(|live| {
-            live.kind == Kind::Update && live.settings.analysis.mode != Analysis::Off
+        let is_compared = updated.rollout.as_ref().is_some_and(|rollout| {
+            rollout.kind == Kind::Update && rollout.settings.analysis.mode != Analysis::Off
         });
         if !is_compared {
             return;

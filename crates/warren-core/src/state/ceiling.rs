@@ -42,7 +42,7 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         step: u32,
         weight: Weight,
     ) -> Result<(), Rejection> {
@@ -55,9 +55,9 @@ impl State {
             rollout.skip = Skip::Step;
         });
 
-        let current = self.service(id).and_then(|service| service.split.weight_of(live.to));
+        let current = self.service(id).and_then(|service| service.split.weight_of(rollout.to));
         if current.is_some_and(|current| current > weight) {
-            return self.shift(now, id, live, weight, Phase::Shifting);
+            return self.shift(now, id, rollout, weight, Phase::Shifting);
         }
         self.enter_phase(now, id, Phase::Scaling);
         Ok(())

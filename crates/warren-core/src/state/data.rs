@@ -17,17 +17,18 @@ impl State {
     /// Whether a new image has started that may be converting data, and none of its tasks has passed yet.
     #[must_use]
     pub fn may_be_migrating(&self, service: &Service) -> bool {
-        let Some(live) = &service.rollout else { return false };
-        let is_starting = matches!(live.phase, Phase::Updating | Phase::Scaling | Phase::Promoting)
-            && live.smoke_summary.is_none();
+        let Some(rollout) = &service.rollout else { return false };
+        let is_starting =
+            matches!(rollout.phase, Phase::Updating | Phase::Scaling | Phase::Promoting)
+                && rollout.smoke_summary.is_none();
         let is_running = || {
             self.tasks_of(service.id).any(|task| {
-                task.revision == live.to
+                task.revision == rollout.to
                     && task.serves()
-                    && !live.failed_slots.contains_key(&task.slot)
+                    && !rollout.failed_slots.contains_key(&task.slot)
             })
         };
-        live.data.exists() && is_starting && is_running()
+        rollout.data.exists() && is_starting && is_running()
     }
 
     /// The data at stake in a rollout to `revision`, if any. Call this before the rollout that it replaces has ended.
@@ -39,9 +40,12 @@ impl State {
     ) -> Option<DataRisk> {
         let service = self.service(id)?;
         let new = &service.revisions.get(&revision)?.template;
-        let old = service.stable_template().filter(|old| !old.has_image_of(new))?;
+        let old = service.stable_template()?;
+        if old.has_image_of(new) {
+            return None;
+        }
 
-        // A rollback can also lead forward, to a version that has failed before.
+        // Exempt only rollbacks to an older revision. One can also lead forward, to a version that has failed before.
         if kind == Kind::Rollback && Some(revision) < service.stable {
             return None;
         }
@@ -142,10 +146,10 @@ impl State {
 
     /// Lets a rollback start the old image on whatever the mounts contain, if a person has asked for it.
     pub(super) fn release_mounts(&mut self, now: Now, id: ServiceId, by: &Actor) {
-        let Some(live) = self.service(id).and_then(|service| service.rollout.clone()) else {
+        let Some(rollout) = self.service(id).and_then(|service| service.rollout.clone()) else {
             return;
         };
-        if !by.is_person() || !live.phase.is_back() || live.data.mounts == Mounts::Unguarded {
+        if !by.is_person() || !rollout.phase.is_back() || rollout.data.mounts == Mounts::Unguarded {
             return;
         }
 
@@ -193,16 +197,18 @@ impl Service {
     /// Whether nodes have to watch the mounts of this revision's tasks. It includes those of superseded rollouts.
     #[must_use]
     pub fn watches_mounts(&self, revision: RevisionNumber) -> bool {
-        self.rollout.as_ref().is_some_and(|live| {
-            live.data.mounts == Mounts::Watched && !live.is_final() && live.from != Some(revision)
+        self.rollout.as_ref().is_some_and(|rollout| {
+            rollout.data.mounts == Mounts::Watched
+                && !rollout.is_final()
+                && rollout.from != Some(revision)
         })
     }
 
     /// Whether an image that hasn't been accepted has changed the mounts.
     pub(crate) fn has_changed_mounts(&self) -> bool {
-        self.rollout
-            .as_ref()
-            .is_some_and(|live| live.data.mounts == Mounts::Changed && !live.phase.is_accepted())
+        self.rollout.as_ref().is_some_and(|rollout| {
+            rollout.data.mounts == Mounts::Changed && !rollout.phase.is_accepted()
+        })
     }
 
     /// Whether undoing a step of a release could give changed data to an older image. Mounts aren't watched after a
@@ -221,9 +227,9 @@ impl Service {
 
     /// Whether the service is on probation after an update from `old`, and hasn't changed any guarded mounts.
     pub(super) fn may_revoke_to(&self, old: &Template) -> bool {
-        let Some(live) = self.on_probation() else { return false };
-        let from = live.from.and_then(|from| self.revisions.get(&from));
-        live.data.mounts != Mounts::Changed && from.is_some_and(|from| from.template == *old)
+        let Some(rollout) = self.on_probation() else { return false };
+        let from = rollout.from.and_then(|from| self.revisions.get(&from));
+        rollout.data.mounts != Mounts::Changed && from.is_some_and(|from| from.template == *old)
     }
 
     /// Refuses an update back to the stable image while the mounts are changed. `app` is set in a release.

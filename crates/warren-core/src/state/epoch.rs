@@ -33,22 +33,25 @@ impl State {
         let cluster = cluster.filter(|cluster| cluster.epoch == expect).ok_or_else(|| {
             Rejection::Stale(format!("epoch {expect} is not the one that the cluster is in"))
         })?;
-        let next = crate::Cluster { epoch: expect + 1, ..cluster.as_ref().clone() };
+        let new_cluster = crate::Cluster { epoch: expect + 1, ..cluster.as_ref().clone() };
 
         let node = self.node_mut(manager)?;
         node.role = Role::Manager;
         if let Some(key) = key {
-            let old = std::mem::replace(&mut node.key, key.clone());
-            self.by_key.remove(&old);
+            let old_key = std::mem::replace(&mut node.key, key.clone());
+            self.by_key.remove(&old_key);
             self.by_key.insert(key, manager);
         }
 
-        self.stored.cluster = Some(Arc::new(next));
+        self.stored.cluster = Some(Arc::new(new_cluster));
         self.record(now, EventKind::EpochBegan { epoch: expect + 1, manager });
 
-        let others = self.nodes().filter(|node| node.role == Role::Manager && node.id != manager);
-        let others: Vec<NodeId> = others.map(|node| node.id).collect();
-        for id in others {
+        let other_managers: Vec<NodeId> = self
+            .nodes()
+            .filter(|node| node.role == Role::Manager && node.id != manager)
+            .map(|node| node.id)
+            .collect();
+        for id in other_managers {
             self.drop_node(now, id);
         }
 
@@ -63,17 +66,19 @@ impl State {
             // Tasks that were placed after the backup have the next addresses. So new tasks start in the other half of
             // the subnet.
             let capacity = node.address_capacity().max(1);
-            node.cursor = 2 + (node.cursor.saturating_sub(2) + capacity / 2) % capacity;
+            let first_offset = 2; // After the network's address and the node's own.
+            let position = node.cursor.saturating_sub(first_offset);
+            node.cursor = first_offset + (position + capacity / 2) % capacity;
         }
         Ok(Applied::Done)
     }
 
     /// Removes a node, whatever its role and state. Tasks that it may still be running are marked as lost.
     pub(super) fn drop_node(&mut self, now: Now, id: NodeId) {
-        let live = self.tasks_on(id).filter(|task| task.is_live());
-        let live: Vec<_> = live.map(|task| task.id).collect();
+        let live_tasks = self.tasks_on(id).filter(|task| task.is_live());
+        let live_tasks: Vec<_> = live_tasks.map(|task| task.id).collect();
         let message = format!("node {} was removed", self.host(id));
-        for task in live {
+        for task in live_tasks {
             let end =
                 crate::objects::task::TaskEnd { message: message.clone(), ..Default::default() };
             let phase = crate::objects::task::TaskPhase::Lost;

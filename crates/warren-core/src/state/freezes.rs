@@ -7,16 +7,16 @@ use crate::objects::event::EventKind;
 use crate::objects::service::{Actor, Freeze};
 
 impl State {
-    /// Starts a freeze, or ends the freeze that the author saw.
+    /// Starts a freeze or, without a `reason`, ends the one that the author saw. Without an `id`, it is cluster-wide.
     pub(super) fn set_freeze(
         &mut self,
         now: Now,
         id: Option<ServiceId>,
         reason: Option<String>,
         by: Actor,
-        seen: Option<&Freeze>,
+        expected_freeze: Option<&Freeze>,
     ) -> Result<Applied, Rejection> {
-        let (name, current) = match id {
+        let (name, old_freeze) = match id {
             None => (None, self.stored.freeze.clone()),
             Some(id) => {
                 let service = self.writable(id, None)?;
@@ -24,12 +24,12 @@ impl State {
             }
         };
 
-        if current.is_none() && reason.is_none() {
+        if old_freeze.is_none() && reason.is_none() {
             return Err(Rejection::NotFrozen { service: name });
         }
-        if current.as_ref() != seen {
+        if old_freeze.as_ref() != expected_freeze {
             if reason.is_some()
-                && let Some(Freeze { by, reason, .. }) = current
+                && let Some(Freeze { by, reason, .. }) = old_freeze
             {
                 return Err(Rejection::FrozenAlready { service: name, by, reason });
             }
@@ -47,7 +47,7 @@ impl State {
             Some(id) => self.service_mut(id)?.frozen = freeze,
         }
         self.record(now, EventKind::Freeze { service: name, reason, by });
-        Ok(Applied::Freeze { replaced: current })
+        Ok(Applied::Freeze { replaced: old_freeze })
     }
 
     /// The freeze of all rollouts, if any.

@@ -50,7 +50,7 @@ impl State {
             LoginChange::Resealed(password) => {
                 self.check_sealed(&password)?;
 
-                // An administrator may have set a new password in the meantime.
+                // Don't overwrite a password that an administrator has set in the meantime.
                 if self.logins_sealed_before().any(|(old, _)| *old == prefix) {
                     self.stored.logins[&prefix].password = password;
                 }

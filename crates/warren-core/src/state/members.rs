@@ -100,12 +100,15 @@ impl State {
             ));
         }
 
-        // As above, expired tokens are only deleted to make room.
+        // Delete expired tokens only to free room or the name: if the leader's clock is ahead, valid ones look expired.
         let is_full = self.stored.access_tokens.len() >= ACCESS_TOKENS_MAX;
-        let expired = self.access_tokens().filter(|existing| existing.expires <= now.wall);
-        let expired = expired.filter(|existing| is_full || existing.name == token.name);
-        let expired: Vec<RoleName> = expired.map(|existing| existing.name.clone()).collect();
-        for name in expired {
+        let expired_names: Vec<RoleName> = self
+            .access_tokens()
+            .filter(|existing| existing.expires <= now.wall)
+            .filter(|existing| is_full || existing.name == token.name)
+            .map(|existing| existing.name.clone())
+            .collect();
+        for name in expired_names {
             self.stored.access_tokens.remove(&name);
         }
 
@@ -139,19 +142,19 @@ impl State {
     pub(super) fn join_node(
         &mut self,
         now: Now,
-        token: &[u8; 32],
+        token_hash: &[u8; 32],
         key: String,
         facts: NodeFacts,
         subnet: Option<Ipv4Net>,
         labels: BTreeMap<LabelKey, String>,
     ) -> Result<Applied, Rejection> {
         let refuse = |why: &str| Rejection::NotAdmitted(why.to_owned());
-        let join_token = self.join_tokens().find(|known| known.hash == *token);
+        let join_token = self.join_tokens().find(|existing| existing.hash == *token_hash);
         let token_labels = join_token.map(|token| token.labels.clone()).unwrap_or_default();
-        let role = self.role_of_token(token, now.wall)?;
+        let role = self.role_of_token(token_hash, now.wall)?;
 
         let is_new = self.node_with_key(&key).is_none();
-        if self.node_with_key(&key).is_some_and(|known| known.role != role) {
+        if self.node_with_key(&key).is_some_and(|existing| existing.role != role) {
             return Err(refuse(
                 "this machine is already a node of the cluster, in another role: `warren node promote` and \
                  `warren node demote` change that",
@@ -186,17 +189,18 @@ impl State {
             return Ok(Applied::Node { id });
         }
 
-        // Only managers report a port. A demoted manager deletes its log when it becomes a worker, and the other
-        // managers must not rely on that log any more.
-        if role == Role::Manager && node.facts.port != 0 {
+        // Don't promote a node until its demotion is complete: it deletes its log then, so the other managers must not
+        // rely on that log. Only managers report a port.
+        let runs_as_manager = node.facts.port != 0;
+        if role == Role::Manager && runs_as_manager {
             let hostname = &node.facts.hostname;
             return Err(Rejection::NotNow(format!(
                 "{hostname} was a manager and has not become a worker yet: start it if it is down, and try again"
             )));
         }
 
-        let managers = self.nodes().filter(|node| node.role == Role::Manager).count();
-        if role == Role::Worker && managers <= 1 {
+        let manager_count = self.nodes().filter(|node| node.role == Role::Manager).count();
+        if role == Role::Worker && manager_count <= 1 {
             let hostname = &node.facts.hostname;
             return Err(Rejection::NotNow(format!(
                 "{hostname} is the only manager: promote another node first"
@@ -224,9 +228,9 @@ impl State {
             )));
         }
 
-        let live = self.tasks_on(id).filter(|task| task.is_live()).count();
-        if !force && (node.up || live > 0) {
-            let why = match live {
+        let task_count = self.tasks_on(id).filter(|task| task.is_live()).count();
+        if !force && (node.up || task_count > 0) {
+            let why = match task_count {
                 0 => "it is up".to_owned(),
                 1 => "it runs a task".to_owned(),
                 count => format!("it runs {count} tasks"),

@@ -113,7 +113,7 @@ impl State {
             None => self.free_subnet()?,
         };
 
-        // The first node creates the cluster, so no other node has a lower feature level.
+        // Start the cluster at its first node's feature level: there is no older node to wait for.
         if self.stored.nodes.is_empty()
             && let Some(cluster) = self.stored.cluster.as_mut()
         {
@@ -147,27 +147,27 @@ impl State {
 
     /// Checks the subnet that a new node asks for. Other nodes send it all packets for these addresses. So it only gets
     /// an unused subnet of the pool, or loopback addresses.
-    fn check_subnet(&self, asked: Ipv4Net, has_containers: bool) -> Result<Ipv4Net, Rejection> {
-        let (pool, length) = if has_containers {
+    fn check_subnet(&self, subnet: Ipv4Net, has_containers: bool) -> Result<Ipv4Net, Rejection> {
+        let (pool, prefix_len) = if has_containers {
             let pool = self.pool()?;
             (pool, NODE_PREFIX_LEN.max(pool.prefix_len()))
         } else {
             (LOOPBACK_POOL, LOOPBACK_PREFIX_LEN)
         };
-        if asked.prefix_len() != length || !pool.contains(&asked) {
+        if subnet.prefix_len() != prefix_len || !pool.contains(&subnet) {
             let why = format!(
-                "{asked} is not a /{length} in {pool}, where nodes like this one have theirs"
+                "{subnet} is not a /{prefix_len} in {pool}, where nodes like this one have theirs"
             );
             return Err(Rejection::NoSubnet(why));
         }
 
-        let asked = asked.trunc();
+        let subnet = subnet.trunc();
         let overlaps =
-            |node: &&Arc<Node>| node.subnet.contains(&asked) || asked.contains(&node.subnet);
+            |node: &&Arc<Node>| node.subnet.contains(&subnet) || subnet.contains(&node.subnet);
         match self.nodes().find(overlaps) {
-            None => Ok(asked),
+            None => Ok(subnet),
             Some(node) => {
-                let why = format!("{asked} overlaps {} of {}", node.subnet, node.id);
+                let why = format!("{subnet} overlaps {} of {}", node.subnet, node.id);
                 Err(Rejection::NoSubnet(why))
             }
         }

@@ -22,19 +22,19 @@ impl State {
         &mut self,
         now: Now,
         service: &Service,
-        live: &Rollout,
+        rollout: &Rollout,
         entry: TimelineEntry,
     ) {
-        self.enqueue_hook_calls(service, live, HookPoint::Event, &entry);
+        self.enqueue_hook_calls(service, rollout, HookPoint::Event, &entry);
 
         let TimelineEntry { by, what, .. } = entry;
         let kind = EventKind::Rollout {
-            id: live.id,
+            id: rollout.id,
             service: service.id,
             name: service.spec.name.clone(),
-            from: live.from,
-            to: live.to,
-            strategy: live.strategy,
+            from: rollout.from,
+            to: rollout.to,
+            strategy: rollout.strategy,
             by,
             what,
         };
@@ -45,38 +45,38 @@ impl State {
     pub(super) fn enqueue_hook_calls(
         &mut self,
         service: &Service,
-        live: &Rollout,
+        rollout: &Rollout,
         on: HookPoint,
         moment: &TimelineEntry,
     ) -> BTreeSet<HookCallId> {
         let mut hooks: Vec<Hook> =
-            live.settings.hooks.iter().filter(|hook| hook.on == on).cloned().collect();
+            rollout.settings.hooks.iter().filter(|hook| hook.on == on).cloned().collect();
         if on == HookPoint::PerStep
-            && let Some(url) = live.current_step().and_then(|step| step.run.clone())
+            && let Some(url) = rollout.current_step().and_then(|step| step.run.clone())
         {
             hooks.push(Hook::new(on, url));
         }
 
-        let Some(revision) = service.revisions.get(&live.to).cloned() else {
+        let Some(revision) = service.revisions.get(&rollout.to).cloned() else {
             return BTreeSet::new();
         };
         let mut ids = BTreeSet::new();
         for hook in hooks {
             let id = HookCallId(self.next_id());
-            let has_step = !live.steps.is_empty();
+            let has_step = !rollout.steps.is_empty();
             let hook_call = HookCall {
                 id,
                 hook,
                 service: service.id,
                 name: service.spec.name.clone(),
-                rollout: live.id,
-                attempt: live.attempt,
-                strategy: live.strategy,
-                phase: live.phase,
-                step: if has_step { live.step + 1 } else { 0 },
-                weight: live.weight,
-                from: live.from,
-                to: live.to,
+                rollout: rollout.id,
+                attempt: rollout.attempt,
+                strategy: rollout.strategy,
+                phase: rollout.phase,
+                step: if has_step { rollout.step + 1 } else { 0 },
+                weight: rollout.weight,
+                from: rollout.from,
+                to: rollout.to,
                 image: revision.template.image.clone(),
                 pinned: revision.template.pinned.clone(),
                 moment: moment.clone(),

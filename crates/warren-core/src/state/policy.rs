@@ -121,12 +121,12 @@ impl State {
             PolicyChange::Record(result) => {
                 // Make room by dropping the old results of images that no revision has.
                 let revisions = self.services().flat_map(|service| service.revisions.values());
-                let used: BTreeSet<_> = revisions
+                let used_images: BTreeSet<_> = revisions
                     .flat_map(|revision| Subject::all(&revision.template))
                     .map(Subject::key)
                     .collect();
                 let is_kept = |old: &Verified| {
-                    used.contains(&old.image)
+                    used_images.contains(&old.image)
                         || now.wall.0.saturating_sub(old.at.0) < UNUSED_KEPT_MS
                 };
                 admission.results =

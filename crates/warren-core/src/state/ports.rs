@@ -55,7 +55,7 @@ impl State {
                 return Err(Rejection::NoFile { kind: FileKind::Secret, name: name.clone() });
             }
 
-            let is_same = |held: &IngressRoute| held.is_at(&route.host, &route.path);
+            let is_same = |other_route: &IngressRoute| other_route.is_at(&route.host, &route.path);
             if let Some(other) =
                 self.other_services(spec).find(|other| routes_of(other).any(is_same))
             {
@@ -64,15 +64,17 @@ impl State {
             }
 
             for other in self.other_services(spec) {
-                if let Some(held) = routes_of(other).find(|held| held.conflicts_with(route)) {
+                if let Some(other_route) =
+                    routes_of(other).find(|other_route| other_route.conflicts_with(route))
+                {
                     return Err(Rejection::NotNow(format!(
                         "{} has tls={}, but service {} serves {} with tls={}; all routes of a hostname share one \
                          setting, so give one of them tls=inherit",
                         route.place(),
                         route.tls,
                         other.spec.name,
-                        held.place(),
-                        held.tls
+                        other_route.place(),
+                        other_route.tls
                     )));
                 }
             }
@@ -98,22 +100,23 @@ impl State {
                 continue;
             }
 
-            let is_shared = |held: &&IngressRoute| {
+            // Whichever of the two is the dashboard, test whether its host covers the other service's.
+            let is_shared = |other_route: &&IngressRoute| {
                 spec.routes.iter().any(|route| {
                     if is_dashboard {
-                        route.host.covers(&held.host)
+                        route.host.covers(&other_route.host)
                     } else {
-                        held.host.covers(&route.host)
+                        other_route.host.covers(&route.host)
                     }
                 })
             };
-            if let Some(held) = routes_of(other).find(is_shared) {
+            if let Some(other_route) = routes_of(other).find(is_shared) {
                 return Err(Rejection::NotNow(format!(
                     "service {} has a route at {}, and the dashboard shares its hostnames with \
                      no other service, because people type their access tokens there: use another \
                      hostname for one of the two",
                     other.spec.name,
-                    held.place()
+                    other_route.place()
                 )));
             }
         }
@@ -167,15 +170,16 @@ pub(super) fn check_new_targets(service: &Service, new: &ServiceSpec) -> Result<
         service.revisions.get(&service.current).and_then(|revision| revision.smoke.as_ref());
     let Some(sockets) = report.and_then(|report| report.sockets.as_ref()) else { return Ok(()) };
 
-    let before = tcp_targets(&service.spec);
-    let after = tcp_targets(new);
+    let old_ports = tcp_targets(&service.spec);
+    let new_ports = tcp_targets(new);
     let is_open = |port: &&u16| sockets.open.contains(port);
 
     // Files often publish a port that's never opened, so adding one is fine as long as it replaces none that works.
-    if after.iter().filter(is_open).count() >= before.iter().filter(is_open).count() {
+    if new_ports.iter().filter(is_open).count() >= old_ports.iter().filter(is_open).count() {
         return Ok(());
     }
-    let Some(closed) = after.iter().find(|port| !is_open(port) && !before.contains(port)) else {
+    let Some(closed) = new_ports.iter().find(|port| !is_open(port) && !old_ports.contains(port))
+    else {
         return Ok(());
     };
 
@@ -198,14 +202,17 @@ fn tcp_targets(spec: &ServiceSpec) -> Vec<u16> {
         .collect()
 }
 
-/// Rejects a chain of redirects that starts at one of `own` and never ends, given `all` routes of the cluster.
-fn check_redirects(own: &[IngressRoute], all: &[&IngressRoute]) -> Result<(), Rejection> {
+/// Rejects a chain of redirects that starts at one of `own_routes` and never ends, given `all_routes` of the cluster.
+fn check_redirects(
+    own_routes: &[IngressRoute],
+    all_routes: &[&IngressRoute],
+) -> Result<(), Rejection> {
     /// Browsers give up after 20 redirects.
     const HOPS_MAX: usize = 20;
 
-    for first in own {
+    for first in own_routes {
         let hops = std::iter::successors(Some(first), |route| {
-            find_route(all, route.rules.redirect.as_ref()?, &first.path)
+            find_route(all_routes, route.rules.redirect.as_ref()?, &first.path)
         });
         let chain: Vec<_> = hops.take(HOPS_MAX + 1).collect();
 

@@ -27,10 +27,10 @@ impl State {
                 .is_some_and(|member| member.on_probation().is_some())
         };
         let is_responsible_for = |front: &Service| {
-            // One that was updated itself stays its own responsibility, even after a user has decided to keep it.
-            let since = front.baseline.as_ref().map(|baseline| baseline.since);
-            let accepted = front.latest_rollout().and_then(|rollout| rollout.accepted);
-            if front.on_probation().is_some() || accepted > since {
+            // A front that was updated itself stays its own responsibility, even after a user has decided to keep it.
+            let baseline_at = front.baseline.as_ref().map(|baseline| baseline.since);
+            let accepted_at = front.latest_rollout().and_then(|rollout| rollout.accepted);
+            if front.on_probation().is_some() || accepted_at > baseline_at {
                 return front.id == service.id;
             }
 
@@ -50,33 +50,33 @@ impl State {
         trigger: Trigger,
         reason: &str,
     ) -> Result<(), Rejection> {
-        let live = self.revoke_acceptance(now, id)?;
+        let rollout = self.revoke_acceptance(now, id)?;
         let reason = format!("on probation, {reason}");
-        if !self.reopen_release(id, &live) {
+        if !self.reopen_release(id, &rollout) {
             self.hold_service(id, &reason);
         }
 
-        // The command that started the rollout has probably returned, so nobody is watching.
-        self.raise_alert(now, id, format!("{} failed: {reason}", live.to));
+        // Raise an alert, because the command that started the rollout has probably returned and nobody is watching.
+        self.raise_alert(now, id, format!("{} failed: {reason}", rollout.to));
 
         let by = Actor::warren();
-        if live.data.mounts == Mounts::Changed || self.has_image_of_changed_data(id, &live) {
+        if rollout.data.mounts == Mounts::Changed || self.has_image_of_changed_data(id, &rollout) {
             self.pause(now, id, Pause::ChangedData, reason, by);
-        } else if live.settings.failure_action == FailureAction::Pause {
+        } else if rollout.settings.failure_action == FailureAction::Pause {
             self.pause(now, id, Pause::FailureAction, reason, by);
         } else {
-            self.abort(now, id, &live, trigger, reason, Back::Immediate, by)?;
+            self.abort(now, id, &rollout, trigger, reason, Back::Immediate, by)?;
         }
         Ok(())
     }
 
     /// Whether another service has changed its data with the same new image. A worker has to match its web server.
-    fn has_image_of_changed_data(&self, id: ServiceId, live: &Rollout) -> bool {
+    fn has_image_of_changed_data(&self, id: ServiceId, rollout: &Rollout) -> bool {
         let Some(service) = self.service(id) else { return false };
-        let has_changed = |rollout: &Arc<Rollout>| {
-            rollout.data.mounts == Mounts::Changed && rollout.to_image == live.to_image
+        let has_changed = |other: &Arc<Rollout>| {
+            other.data.mounts == Mounts::Changed && other.to_image == rollout.to_image
         };
-        live.from_image != live.to_image
+        rollout.from_image != rollout.to_image
             && self
                 .app_services(service)
                 .iter()
@@ -91,11 +91,11 @@ impl State {
     ) -> Result<Arc<Rollout>, Rejection> {
         let stale = || Rejection::Stale(format!("{id} isn't on probation"));
         let service = self.service_mut(id)?;
-        let live = service.on_probation().cloned().ok_or_else(stale)?;
+        let rollout = service.on_probation().cloned().ok_or_else(stale)?;
 
-        service.stable = live.from;
+        service.stable = rollout.from;
         service.accepted.pop();
-        if let Some(revision) = service.revisions.get_mut(&live.to) {
+        if let Some(revision) = service.revisions.get_mut(&rollout.to) {
             Arc::make_mut(revision).last_good = None;
         }
         touch(service, now, &Actor::warren());
@@ -108,19 +108,19 @@ impl State {
             rollout.eligible_since = None;
             rollout.accepted = None;
             rollout.revoked = Some(now.at);
-            // It predates the failure, so its figures would contradict the reason.
+            // Drop the evidence: it predates the failure, so its figures would contradict the reason.
             rollout.evidence = None;
         });
         self.service_mut(id)?.rollout.clone().ok_or_else(stale)
     }
 
-    /// Makes the release that started `live` wait for it again, and returns whether there is one. A release stays
+    /// Makes the release that started `rollout` wait for it again, and returns whether there is one. A release stays
     /// closed if somebody has changed one of its services since, because its rollback would undo that.
-    fn reopen_release(&mut self, id: ServiceId, live: &Rollout) -> bool {
+    fn reopen_release(&mut self, id: ServiceId, rollout: &Rollout) -> bool {
         let Some(service) = self.service(id) else { return false };
         let Some(app) = service.app.clone() else { return false };
         let Some(release) = self.last_release_of(service) else { return false };
-        let Some(index) = release.steps.iter().position(|step| step.rollout == Some(live.id))
+        let Some(index) = release.steps.iter().position(|step| step.rollout == Some(rollout.id))
         else {
             return false;
         };
@@ -146,13 +146,13 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         why: &str,
     ) -> Result<(), Rejection> {
         let name = &self.service_mut(id)?.spec.name;
         let text = format!(
             "{} stays, because a rollback may not help, but {why}; to go back, run `warren service rollback {name}`",
-            live.to
+            rollout.to
         );
         self.raise_alert(now, id, text.clone());
         self.end_rollout(now, id, Outcome::Completed, text, &Actor::warren());
@@ -181,7 +181,7 @@ impl State {
 
     fn probations_in(&self, app: &AppName) -> Vec<ServiceId> {
         let is_on_probation = |service: &&Arc<Service>| {
-            service.rollout.as_ref().is_some_and(|live| live.phase == Phase::Probation)
+            service.rollout.as_ref().is_some_and(|rollout| rollout.phase == Phase::Probation)
         };
         self.services_of(app).filter(is_on_probation).map(|service| service.id).collect()
     }

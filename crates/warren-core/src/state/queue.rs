@@ -1,6 +1,6 @@
 //! Queued updates, which wait for the current rollout to end.
 
-use super::service_edit::{applied, busy, rolled_out, touch};
+use super::service_edit::{Effect, busy, result_with_rollout, service_result, touch};
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{Generation, RolloutId, ServiceId};
@@ -23,27 +23,27 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         update: Update,
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
         let stable = service.stable.and_then(|stable| service.revisions.get(&stable));
         let reverts = stable.is_some_and(|stable| stable.template == update.spec.template);
         if reverts {
-            return self.revert(now, id, live, update);
+            return self.revert(now, id, rollout, update);
         }
-        if live.is_stuck() {
+        if rollout.is_stuck() {
             return self.roll_out(now, id, update, None);
         }
 
         match update.spec.update.on_update {
             OnUpdate::Reject => Err(busy(
                 service,
-                live,
+                rollout,
                 "wait for its end, or roll it back with `warren service rollback`",
             )),
-            OnUpdate::Replace if !live.phase.is_back() => self.roll_out(now, id, update, None),
-            OnUpdate::Replace | OnUpdate::Queue => self.queue(now, id, live, update),
+            OnUpdate::Replace if !rollout.phase.is_back() => self.roll_out(now, id, update, None),
+            OnUpdate::Replace | OnUpdate::Queue => self.queue(now, id, rollout, update),
         }
     }
 
@@ -52,19 +52,19 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         update: Update,
     ) -> Result<Applied, Rejection> {
         let Update { spec, by, .. } = update;
         self.drop_queued(now, id, &by, "the stable version was requested again");
-        if !live.phase.is_back() {
+        if !rollout.phase.is_back() {
             let reason = format!("{by} requested the stable version again");
-            self.abort(now, id, live, Trigger::Reverted, reason, Back::Immediate, by.clone())?;
+            self.abort(now, id, rollout, Trigger::Reverted, reason, Back::Immediate, by.clone())?;
             self.edit_rollout(id, |rollout| rollout.seq += 1);
         }
         let service = self.set_spec(now, id, spec)?;
         touch(service, now, &by);
-        Ok(rolled_out(service, true))
+        Ok(result_with_rollout(service, Effect::Changed))
     }
 
     /// Stores the update until the current rollout ends. Its own rollout gets an ID now, so that whoever waits for it
@@ -73,7 +73,7 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         update: Update,
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
@@ -84,20 +84,20 @@ impl State {
             return Ok(Applied::Queued {
                 id,
                 generation: service.generation,
-                behind: live.id,
+                behind: rollout.id,
                 rollout: queued.id,
             });
         }
 
         self.drop_queued(now, id, &update.by, "another update replaced it");
-        let rollout = RolloutId(self.next_id());
+        let queued_id = RolloutId(self.next_id());
         let service = self.service_mut(id)?;
         let Update { spec, by, cause, freeze_override } = update;
         touch(service, now, &by);
 
         let base = Box::new(service.spec.clone());
         let queued = QueuedUpdate {
-            id: rollout,
+            id: queued_id,
             spec,
             base,
             by: by.clone(),
@@ -109,7 +109,7 @@ impl State {
 
         let generation = service.generation;
         self.record_service(now, id, by, ServiceChange::Queued);
-        Ok(Applied::Queued { id, generation, behind: live.id, rollout })
+        Ok(Applied::Queued { id, generation, behind: rollout.id, rollout: queued_id })
     }
 
     /// Starts the queued update after the rollout before it has ended. No other service could take its ports meanwhile.
@@ -120,17 +120,18 @@ impl State {
         expect: Generation,
     ) -> Result<Applied, Rejection> {
         let service = self.service_for_plan(id, expect)?;
-        if let Some(live) = &service.rollout
-            && !live.phase.is_accepted()
-            && !live.is_stuck()
+        if let Some(rollout) = &service.rollout
+            && !rollout.phase.is_accepted()
+            && !rollout.is_stuck()
         {
             return Err(Rejection::Stale("the rollout in progress has not ended".to_owned()));
         }
 
-        // The image policy or the data may have changed while it waited.
+        // Check the update again, because the image policy or the data may have changed while it waited.
         let service = service.clone();
         let check = |queued: &QueuedUpdate| {
-            service.check_downgrade(&queued.spec, None)?;
+            let releasing_app = None;
+            service.check_downgrade(&queued.spec, releasing_app)?;
             self.check_image_policy(Some(&service), &queued.spec.template)
         };
         if let Some(Err(why)) = service.queued.as_deref().map(check) {
@@ -142,7 +143,7 @@ impl State {
         let Some(queued) = service.queued.take() else {
             return Err(Rejection::Stale("no update is queued".to_owned()));
         };
-        let reserved = Some(queued.id);
+        let reserved_id = Some(queued.id);
         let update = Update {
             spec: merged_spec(&queued, service),
             by: queued.by,
@@ -153,9 +154,9 @@ impl State {
         if update.spec.template == service.spec.template {
             let service = self.set_spec(now, id, update.spec)?;
             touch(service, now, &update.by);
-            return Ok(applied(service, true));
+            return Ok(service_result(service, Effect::Changed));
         }
-        self.roll_out(now, id, update, reserved)
+        self.roll_out(now, id, update, reserved_id)
     }
 
     /// Drops the queued update, and records this in the events and in the timeline of the current rollout. Returns the

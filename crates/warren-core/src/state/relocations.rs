@@ -21,10 +21,10 @@ impl State {
         if service.deleting {
             return Err(Rejection::Deleting(service.spec.name.clone()));
         }
-        if let Some(live) = service.active_rollout().cloned() {
+        if let Some(rollout) = service.active_rollout().cloned() {
             return Err(busy(
                 service,
-                &live,
+                &rollout,
                 "its rollout moves its tasks: try again when it has finished",
             ));
         }

@@ -33,14 +33,16 @@ impl State {
             )));
         }
 
-        let live = service.rollout.clone().filter(|live| !live.phase.is_accepted());
+        let rollout = service.rollout.clone().filter(|rollout| !rollout.phase.is_accepted());
         if back == Back::Gradual {
-            check_gradual(live.as_deref(), to)?;
+            check_gradual(rollout.as_deref(), to)?;
         }
 
-        let mut applied = match live {
+        let mut applied = match rollout {
             None => self.rollback_accepted(now, id, to, careful, by.clone(), reason)?,
-            Some(live) => self.rollback_live(now, id, &live, to, back, by.clone(), reason)?,
+            Some(rollout) => {
+                self.rollback_unaccepted(now, id, &rollout, to, back, by.clone(), reason)?
+            }
         };
 
         self.release_mounts(now, id, &by);
@@ -52,33 +54,35 @@ impl State {
     }
 
     #[expect(clippy::too_many_arguments, reason = "they are the fields of one command")]
-    fn rollback_live(
+    fn rollback_unaccepted(
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         to: Option<RevisionNumber>,
         back: Back,
         by: Actor,
         reason: String,
     ) -> Result<Applied, Rejection> {
-        let Some(from) = live.from else {
-            return Err(Rejection::NothingBefore(format!("{} is the first version", live.to)));
+        let Some(from) = rollout.from else {
+            return Err(Rejection::NothingBefore(format!("{} is the first version", rollout.to)));
         };
 
         // A rollback after acceptance is a rollout of its own. Another request for a rollback only makes it faster. Two
         // things reverse it: the user names the revision that it leaves, or it has failed, even if its settings say to
         // continue after failures.
-        let failed = live.phase.is_back()
-            || live.is_paused_by_failure()
-            || self.service(id).is_some_and(|service| self.has_failed(now, service, live));
-        if live.kind == Kind::Rollback && to.is_none() && !failed {
+        let has_failed = rollout.phase.is_back()
+            || rollout.is_paused_by_failure()
+            || self.service(id).is_some_and(|service| self.has_failed(now, service, rollout));
+        if rollout.kind == Kind::Rollback && to.is_none() && !has_failed {
             return self.speed_up(id, back);
         }
 
-        match to.filter(|to| *to != from) {
-            Some(to) if to == live.to => {
-                Err(not_now(live, "it is already rolling out that version"))
+        // Naming the revision that the rollout started from is the same as naming none.
+        let other_target = to.filter(|to| *to != from);
+        match other_target {
+            Some(to) if to == rollout.to => {
+                Err(not_now(rollout, "it is already rolling out that version"))
             }
             // A third revision needs a rollout of its own.
             Some(to) => {
@@ -88,7 +92,7 @@ impl State {
                 self.begin_rollout(now, id, begin);
                 self.rollout_applied(id)
             }
-            None if live.phase.is_back() => {
+            None if rollout.phase.is_back() => {
                 if back == Back::Immediate {
                     self.edit_rollout(id, |rollout| {
                         rollout.seq += 1;
@@ -101,7 +105,7 @@ impl State {
             }
             None => {
                 let reason = if reason.is_empty() { format!("{by} asked for it") } else { reason };
-                self.abort(now, id, live, Trigger::Manual, reason, back, by)?;
+                self.abort(now, id, rollout, Trigger::Manual, reason, back, by)?;
                 self.edit_rollout(id, |rollout| rollout.seq += 1);
                 self.rollout_applied(id)
             }
@@ -109,9 +113,9 @@ impl State {
     }
 
     /// Whether the rollout has failed, according to its settings.
-    fn has_failed(&self, now: Now, service: &Service, live: &Rollout) -> bool {
+    fn has_failed(&self, now: Now, service: &Service, rollout: &Rollout) -> bool {
         let replicas = wanted_tasks(self, &service.spec);
-        has_failed(live, replicas, self.freeze_of(service.id).is_some(), now.at)
+        has_failed(rollout, replicas, self.freeze_of(service.id).is_some(), now.at)
     }
 
     fn speed_up(&mut self, id: ServiceId, back: Back) -> Result<Applied, Rejection> {
@@ -135,8 +139,8 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
         let Some(stable) = service.stable else {
-            let first = format!("{} is the first version", service.current);
-            return Err(Rejection::NothingBefore(first));
+            let why = format!("{} is the first version", service.current);
+            return Err(Rejection::NothingBefore(why));
         };
 
         let previous = service.accepted.iter().rev().nth(1).copied();
@@ -192,27 +196,27 @@ fn without_steps(service: &Service, to: RevisionNumber, by: Actor, cause: String
 
 /// Checks whether traffic can return gradually. This needs a rollout with a traffic split, and works only towards the
 /// revision from which it started.
-fn check_gradual(live: Option<&Rollout>, to: Option<RevisionNumber>) -> Result<(), Rejection> {
+fn check_gradual(rollout: Option<&Rollout>, to: Option<RevisionNumber>) -> Result<(), Rejection> {
     let hint = "leave --gradual out";
-    let Some(live) = live else {
+    let Some(rollout) = rollout else {
         return Err(Rejection::NotNow(format!(
             "no rollout is in progress, so there is no traffic to move back gradually: {hint} to switch at once, or \
              use the steps of the strategy with --careful"
         )));
     };
 
-    if live.phase.is_back() {
-        return Err(not_now(live, &format!("{hint} to move all traffic back at once")));
+    if rollout.phase.is_back() {
+        return Err(not_now(rollout, &format!("{hint} to move all traffic back at once")));
     }
-    if !live.is_beside() {
+    if !rollout.is_beside() {
         let why = format!("it has no traffic weights to move back gradually: {hint}");
-        return Err(not_now(live, &why));
+        return Err(not_now(rollout, &why));
     }
-    if live.kind == Kind::Rollback || to.is_some_and(|to| Some(to) != live.from) {
+    if rollout.kind == Kind::Rollback || to.is_some_and(|to| Some(to) != rollout.from) {
         let why = format!(
             "only an update can be rolled back gradually, and only to the version before it: {hint}"
         );
-        return Err(not_now(live, &why));
+        return Err(not_now(rollout, &why));
     }
     Ok(())
 }

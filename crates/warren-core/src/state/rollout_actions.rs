@@ -19,41 +19,41 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let service = self.writable(id, None)?;
-        let Some(live) = service.rollout.clone() else {
+        let Some(rollout) = service.rollout.clone() else {
             return self.steer_ended(now, id, &action, by);
         };
 
         match action {
             RolloutAction::Pause { .. } | RolloutAction::Retry { .. }
-                if live.phase == Phase::Probation =>
+                if rollout.phase == Phase::Probation =>
             {
                 return Err(not_now(
-                    &live,
+                    &rollout,
                     "the update is complete; to keep it whatever happens, promote it",
                 ));
             }
             RolloutAction::Pause { reason } => {
-                if live.phase.is_back() {
-                    return Err(not_now(&live, "a rollback cannot be paused"));
+                if rollout.phase.is_back() {
+                    return Err(not_now(&rollout, "a rollback cannot be paused"));
                 }
                 self.pause(now, id, Pause::User, reason, by.clone());
             }
             RolloutAction::Resume { reason } => {
-                self.resume(now, id, &live, &by, reason)?;
+                self.resume(now, id, &rollout, &by, reason)?;
             }
             RolloutAction::Promote { how, reason } => {
-                self.promote(now, id, &live, how, &by, reason)?;
+                self.promote(now, id, &rollout, how, &by, reason)?;
             }
             RolloutAction::Retry { reason } => {
-                if live.phase.is_back() {
+                if rollout.phase.is_back() {
                     let why = "when it has ended, `warren service update` starts another attempt";
-                    return Err(not_now(&live, why));
+                    return Err(not_now(&rollout, why));
                 }
                 self.retry(now, id, &by, reason);
             }
             RolloutAction::Approve { roles, step, comment } => {
-                expect_step(&live, step)?;
-                self.approve(now, id, &live, &roles, comment, &by)?;
+                expect_step(&rollout, step)?;
+                self.approve(now, id, &rollout, &roles, comment, &by)?;
             }
         }
 
@@ -73,8 +73,9 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
         let last = service.past.last().cloned();
-        let failed = last.as_ref().filter(|last| service.stable != Some(last.to));
-        let (RolloutAction::Retry { reason }, Some(failed)) = (action, failed) else {
+        let failed_rollout = last.as_ref().filter(|last| service.stable != Some(last.to));
+        let (RolloutAction::Retry { reason }, Some(failed_rollout)) = (action, failed_rollout)
+        else {
             return Err(Rejection::NoRollout {
                 name: service.spec.name.clone(),
                 last: last.as_deref().map(describe_end).unwrap_or_default(),
@@ -82,25 +83,25 @@ impl State {
             });
         };
 
-        if !service.revisions.contains_key(&failed.to) {
-            return Err(not_kept(service, failed.to));
+        if !service.revisions.contains_key(&failed_rollout.to) {
+            return Err(not_kept(service, failed_rollout.to));
         }
         if let Some(queued) = &service.queued {
             let why = format!("an update by {} starts now, rollout {}", queued.by, queued.id);
             return Err(Rejection::NotNow(why));
         }
-        self.check_ports_of(id, failed.to)?;
+        self.check_ports_of(id, failed_rollout.to)?;
 
         let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
         let service = self.service_mut(id)?;
-        service.failures.retain(|(revision, _), _| *revision != failed.to);
+        service.failures.retain(|(revision, _), _| *revision != failed_rollout.to);
         let begin = Begin {
             reserved: None,
-            kind: failed.kind,
-            to: failed.to,
+            kind: failed_rollout.kind,
+            to: failed_rollout.to,
             settings: service.spec.update.clone(),
             by: by.clone(),
-            cause: format!("another attempt after {}{suffix}", failed.id),
+            cause: format!("another attempt after {}{suffix}", failed_rollout.id),
             freeze_override: None,
         };
         touch(service, now, &by);
@@ -123,13 +124,13 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         by: &Actor,
         reason: String,
     ) -> Result<(), Rejection> {
-        if live.pauses.is_empty() {
+        if rollout.pauses.is_empty() {
             let why = "it is not paused: see what it waits for with `warren rollout status`";
-            return Err(not_now(live, why));
+            return Err(not_now(rollout, why));
         }
 
         self.edit_rollout(id, |rollout| {
@@ -160,12 +161,12 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         how: Promotion,
         by: &Actor,
         reason: String,
     ) -> Result<(), Rejection> {
-        if live.freeze_override.is_none()
+        if rollout.freeze_override.is_none()
             && let Some(freeze) = self.freeze_of(id)
         {
             let frozen_service = self.service(id).filter(|service| service.frozen.is_some());
@@ -176,17 +177,17 @@ impl State {
                 reason: freeze.reason.clone(),
             });
         }
-        check_promotable(live)?;
+        check_promotable(rollout)?;
 
         let advance = self.service(id).map(|service| service.spec.advance).unwrap_or_default();
         let exceeds = |ceiling| match how {
-            Promotion::Next => live.is_at_ceiling(advance),
+            Promotion::Next => rollout.is_at_ceiling(advance),
             Promotion::To(weight) => weight > ceiling,
             Promotion::Full => true,
         };
-        if live.ceiling(advance).is_some_and(exceeds) {
+        if rollout.ceiling(advance).is_some_and(exceeds) {
             return Err(not_now(
-                live,
+                rollout,
                 &format!("it may not pass `advance: {advance}`: raise that instead"),
             ));
         }
@@ -194,7 +195,7 @@ impl State {
         match how {
             Promotion::Next => self.edit_rollout(id, |rollout| rollout.skip = Skip::Step),
             Promotion::Full => self.edit_rollout(id, |rollout| rollout.skip = Skip::Full),
-            Promotion::To(weight) => self.promote_to(now, id, live, weight)?,
+            Promotion::To(weight) => self.promote_to(now, id, rollout, weight)?,
         }
         let what = RolloutEvent::Promoted { how, reason };
         self.record_rollout(now, id, by.clone(), what);
@@ -206,41 +207,44 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         weight: Weight,
     ) -> Result<(), Rejection> {
-        if !live.is_beside() || live.strategy == Strategy::Rolling {
+        if !rollout.is_beside() || rollout.strategy == Strategy::Rolling {
             let why = "a rolling update has no traffic weights: each task gets an equal share";
-            return Err(not_now(live, why));
+            return Err(not_now(rollout, why));
         }
 
-        if weight <= live.weight {
-            let current = self.service(id).and_then(|service| service.split.weight_of(live.to));
-            let has_shifted = current.is_some_and(|current| current >= live.weight);
-            let weight = live.weight;
+        if weight <= rollout.weight {
+            let split_weight =
+                self.service(id).and_then(|service| service.split.weight_of(rollout.to));
+            let has_shifted =
+                split_weight.is_some_and(|split_weight| split_weight >= rollout.weight);
+            let target = rollout.weight;
             let status = if has_shifted {
-                format!("it has {weight} already")
+                format!("it has {target} already")
             } else {
-                format!("it is on its way to {weight}, once enough tasks are ready")
+                format!("it is on its way to {target}, once enough tasks are ready")
             };
             let why = format!(
                 "{status}: choose a larger weight, or roll back with `warren service rollback`"
             );
-            return Err(not_now(live, &why));
+            return Err(not_now(rollout, &why));
         }
 
-        if let Some((step, cap)) = missing_approval(live, weight) {
+        if let Some((step, cap)) = missing_approval(rollout, weight) {
             let why = format!(
                 "step {step} must be approved before the new version gets more than {cap}: `warren rollout approve`"
             );
-            return Err(not_now(live, &why));
+            return Err(not_now(rollout, &why));
         }
 
-        let reached = live
+        let reached_step = rollout
             .steps
             .iter()
             .rposition(|step| step.weight.is_some_and(|step_weight| step_weight <= weight));
-        let step = reached.and_then(|index| u32::try_from(index).ok()).unwrap_or(0).max(live.step);
+        let step =
+            reached_step.and_then(|index| u32::try_from(index).ok()).unwrap_or(0).max(rollout.step);
         let is_full = weight == Weight::FULL;
         self.edit_rollout(id, |rollout| {
             rollout.step = step;
@@ -286,13 +290,13 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         roles: &[RoleName],
         comment: String,
         by: &Actor,
     ) -> Result<(), Rejection> {
-        let Some((step, rule)) = live.approval_wanted() else {
-            return Err(not_now(live, "nothing in it waits for an approval"));
+        let Some((step, rule)) = rollout.approval_wanted() else {
+            return Err(not_now(rollout, "nothing in it waits for an approval"));
         };
 
         let role = rule.roles.iter().find(|role| roles.contains(role)).cloned();
@@ -300,9 +304,9 @@ impl State {
             let names: Vec<_> = rule.roles.iter().map(ToString::to_string).collect();
             return Err(Rejection::NotYours { by: by.clone(), roles: names.join(" or ") });
         }
-        if live.approvals.iter().any(|approval| approval.step == step && approval.by == *by) {
+        if rollout.approvals.iter().any(|approval| approval.step == step && approval.by == *by) {
             return Err(not_now(
-                live,
+                rollout,
                 &format!("{by} has already approved it: it needs approvals from others"),
             ));
         }
@@ -324,20 +328,20 @@ impl State {
     }
 }
 
-fn check_promotable(live: &Rollout) -> Result<(), Rejection> {
-    match live.phase {
+fn check_promotable(rollout: &Rollout) -> Result<(), Rejection> {
+    match rollout.phase {
         Phase::Queued | Phase::Preparing => Err(not_now(
-            live,
+            rollout,
             "it has not started: see what it waits for with `warren rollout status`",
         )),
         Phase::Updating => Err(not_now(
-            live,
+            rollout,
             "a rolling update has no steps to skip; see what it waits for with `warren rollout status`",
         )),
         Phase::RollingBack | Phase::RollbackStalled => {
-            Err(not_now(live, "a rollback cannot be promoted"))
+            Err(not_now(rollout, "a rollback cannot be promoted"))
         }
-        Phase::Finalizing => Err(not_now(live, "it is done: only old tasks are left to stop")),
+        Phase::Finalizing => Err(not_now(rollout, "it is done: only old tasks are left to stop")),
         Phase::Scaling
         | Phase::Promoting
         | Phase::Shifting
@@ -350,13 +354,13 @@ fn check_promotable(live: &Rollout) -> Result<(), Rejection> {
 }
 
 /// The first step that must be approved before the new revision gets `weight`, and its weight until then.
-fn missing_approval(live: &Rollout, weight: Weight) -> Option<(u32, Weight)> {
-    if let Some((step, _)) = live.approval_wanted() {
-        return Some((step, live.weight));
+fn missing_approval(rollout: &Rollout, weight: Weight) -> Option<(u32, Weight)> {
+    if let Some((step, _)) = rollout.approval_wanted() {
+        return Some((step, rollout.weight));
     }
 
-    let mut cap = live.weight;
-    for (step, number) in live.steps.iter().zip(1..).skip(live.step as usize + 1) {
+    let mut cap = rollout.weight;
+    for (step, number) in rollout.steps.iter().zip(1..).skip(rollout.step as usize + 1) {
         cap = step.weight.unwrap_or(cap).max(cap);
         if cap >= weight {
             return None;
@@ -370,8 +374,8 @@ fn missing_approval(live: &Rollout, weight: Weight) -> Option<(u32, Weight)> {
 
 /// Refuses the approval of a step other than the waiting one. If no step is waiting, the approval itself is refused
 /// later.
-fn expect_step(live: &Rollout, expected: Option<u32>) -> Result<(), Rejection> {
-    let (Some(expected), Some((step, _))) = (expected, live.approval_wanted()) else {
+fn expect_step(rollout: &Rollout, expected: Option<u32>) -> Result<(), Rejection> {
+    let (Some(expected), Some((step, _))) = (expected, rollout.approval_wanted()) else {
         return Ok(());
     };
     if expected == step {
@@ -383,12 +387,12 @@ fn expect_step(live: &Rollout, expected: Option<u32>) -> Result<(), Rejection> {
     let meant = describe(expected);
     let why =
         format!("{waiting} waits for approval now, not {meant}: check it before you approve it");
-    Err(not_now(live, &why))
+    Err(not_now(rollout, &why))
 }
 
-pub(super) fn not_now(live: &Rollout, why: &str) -> Rejection {
-    let preposition = if live.phase == Phase::Probation { "on " } else { "" };
-    Rejection::NotNow(format!("rollout {} is {preposition}{}: {why}", live.id, live.phase))
+pub(super) fn not_now(rollout: &Rollout, why: &str) -> Rejection {
+    let preposition = if rollout.phase == Phase::Probation { "on " } else { "" };
+    Rejection::NotNow(format!("rollout {} is {preposition}{}: {why}", rollout.id, rollout.phase))
 }
 
 fn describe_end(last: &Rollout) -> String {

@@ -25,7 +25,7 @@ impl State {
         let rollout_id = begin.reserved.unwrap_or_else(|| RolloutId(self.next_id()));
 
         let data = self.data_risk(id, begin.kind, begin.to).unwrap_or_default();
-        // The old revision can't run, so there's nothing to split the traffic with or to compare with.
+        // Don't split traffic or compare once the data has changed, because the old revision can't run on it.
         let is_fix = data.mounts == Mounts::Changed;
         if is_fix && begin.settings.strategy != Strategy::Recreate {
             begin.settings.strategy = Strategy::Rolling;
@@ -37,7 +37,7 @@ impl State {
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
         let is_settled = self.wants_only_stable(id);
         let timings = self.timings();
-        // For a stopped service, a comparison would start the old version again.
+        // Don't compare after a stop either: that would start the old version again.
         let skips_comparison = is_fix || self.is_resuming(id);
         self.expand_templates(&mut begin.settings);
 
@@ -102,12 +102,12 @@ impl State {
 
     /// Ends the current rollout because another one starts.
     fn end_current(&mut self, now: Now, id: ServiceId, begin: &Begin) {
-        let Some(live) = self.service(id).and_then(|service| service.rollout.clone()) else {
+        let Some(rollout) = self.service(id).and_then(|service| service.rollout.clone()) else {
             return;
         };
-        let (outcome, reason) = if live.phase.is_accepted() && live.has_probation() {
+        let (outcome, reason) = if rollout.phase.is_accepted() && rollout.has_probation() {
             (Outcome::Completed, format!("{PROBATION_CUT_SHORT} by {}", begin.to))
-        } else if live.phase.is_accepted() {
+        } else if rollout.phase.is_accepted() {
             (Outcome::Completed, String::new())
         } else {
             let article = if begin.kind == Kind::Update { "an" } else { "a" };
@@ -147,31 +147,34 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        rollout: RolloutId,
+        rollout_id: RolloutId,
         seq: u64,
         to: Transition,
     ) -> Result<Applied, Rejection> {
         // An alert may be about a rollout that has ended, so it has a guard of its own.
         if let Transition::Alert { text } = to {
-            return self.alert_once(now, id, rollout, text);
+            return self.alert_once(now, id, rollout_id, text);
         }
 
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
-        let live = service.rollout.as_ref().filter(|live| live.id == rollout && live.seq == seq);
-        let Some(live) = live.cloned() else {
-            return Err(Rejection::Stale(format!("{rollout} has moved on")));
+        let rollout = service
+            .rollout
+            .as_ref()
+            .filter(|rollout| rollout.id == rollout_id && rollout.seq == seq);
+        let Some(rollout) = rollout.cloned() else {
+            return Err(Rejection::Stale(format!("{rollout_id} has moved on")));
         };
         if service.deleting {
             return Err(Rejection::Stale(format!("{id} is being deleted")));
         }
 
-        // The plan may be older than the freeze.
-        let frozen = live.freeze_override.is_none() && self.freeze_of(id).is_some();
+        // Check for a freeze here too, because the plan may be older than it.
+        let frozen = rollout.freeze_override.is_none() && self.freeze_of(id).is_some();
         if frozen && to.passes_gate() {
-            return Err(Rejection::Stale(format!("{rollout} is held by a freeze")));
+            return Err(Rejection::Stale(format!("{rollout_id} is held by a freeze")));
         }
 
-        self.perform_transition(now, id, &live, to)?;
+        self.perform_transition(now, id, &rollout, to)?;
         self.edit_rollout(id, |rollout| rollout.seq += 1);
         Ok(Applied::Done)
     }
@@ -180,15 +183,15 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         to: Transition,
     ) -> Result<(), Rejection> {
         let by = Actor::warren();
         match to {
             Transition::Enter(phase) => self.enter_phase(now, id, phase),
-            Transition::Step(step) => self.begin_step(now, id, live, step)?,
-            Transition::Shift { weight, next } => self.shift(now, id, live, weight, next)?,
-            Transition::Retreat { step, weight } => self.retreat(now, id, live, step, weight)?,
+            Transition::Step(step) => self.begin_step(now, id, rollout, step)?,
+            Transition::Shift { weight, next } => self.shift(now, id, rollout, weight, next)?,
+            Transition::Retreat { step, weight } => self.retreat(now, id, rollout, step, weight)?,
             Transition::Unsplit { next } => {
                 self.set_split(now, id, Vec::new())?;
                 self.edit_rollout(id, Rollout::end_trial);
@@ -204,7 +207,7 @@ impl State {
                 rollout.progress_at = now.at;
             }),
             Transition::FailSlot { slot, why } => {
-                if live.failed_slots.contains_key(&slot) {
+                if rollout.failed_slots.contains_key(&slot) {
                     return Err(Rejection::Stale(format!("slot {slot} has failed already")));
                 }
                 self.edit_rollout(id, |rollout| {
@@ -215,30 +218,30 @@ impl State {
             Transition::Pause { pause, reason } => self.pause(now, id, pause, reason, by),
             Transition::MigrationEnded => self.end_migration(now, id),
             Transition::MountsChanged => self.note_changed_mounts(id),
-            Transition::PreStart(step) => self.run_pre_start_step(now, id, live, step)?,
-            Transition::CallHooks(on) => self.call_hooks(now, id, live, on),
-            Transition::Accept => self.accept(now, id, live),
+            Transition::PreStart(step) => self.run_pre_start_step(now, id, rollout, step)?,
+            Transition::CallHooks(on) => self.call_hooks(now, id, rollout, on),
+            Transition::Accept => self.accept(now, id, rollout),
             Transition::Revoke { trigger, reason } => {
                 self.fail_probation(now, id, trigger, &reason)?
             }
-            Transition::FinishInDoubt { why } => self.finish_in_doubt(now, id, live, &why)?,
+            Transition::FinishInDoubt { why } => self.finish_in_doubt(now, id, rollout, &why)?,
             Transition::OldTasksCrash => {
                 self.edit_rollout(id, |rollout| rollout.old_tasks_crash = true)
             }
             Transition::Abort { trigger, reason, back } => {
-                self.abort(now, id, live, trigger, reason, back, by)?;
+                self.abort(now, id, rollout, trigger, reason, back, by)?;
             }
             Transition::Hasten { reason } => self.hasten_rollback(now, id, &reason),
             Transition::Alert { text } => {
-                self.alert_once(now, id, live.id, text)?;
+                self.alert_once(now, id, rollout.id, text)?;
             }
-            Transition::Measure(measured) => self.store_measurements(now, id, live, *measured),
+            Transition::Measure(measured) => self.store_measurements(now, id, rollout, *measured),
             Transition::SmokeTested { revision, report } => {
-                self.store_report(id, live, revision, report)?
+                self.store_report(id, rollout, revision, report)?
             }
-            Transition::Finish => self.finish(now, id, live)?,
-            Transition::Suspect { reason } => self.record_suspicion(now, id, live, reason),
-            Transition::Learn(evidence) => self.store_evidence(now, id, live, *evidence),
+            Transition::Finish => self.finish(now, id, rollout)?,
+            Transition::Suspect { reason } => self.record_suspicion(now, id, rollout, reason),
+            Transition::Learn(evidence) => self.store_evidence(now, id, rollout, *evidence),
         }
         Ok(())
     }
@@ -246,9 +249,8 @@ impl State {
     /// Changes the current rollout without an entry in its timeline.
     pub(super) fn edit_rollout(&mut self, id: ServiceId, change: impl FnOnce(&mut Rollout)) {
         let Ok(service) = self.service_mut(id) else { return };
-        let Some(live) = service.rollout.as_mut() else { return };
-        let rollout = Arc::make_mut(live);
-        change(rollout);
+        let Some(rollout) = service.rollout.as_mut() else { return };
+        change(Arc::make_mut(rollout));
     }
 
     /// Adds an entry to the timeline of the current rollout, records an event, and calls the hooks for events.
@@ -262,8 +264,8 @@ impl State {
         let entry = TimelineEntry { at: now.at, wall: now.wall, by, what };
         self.edit_rollout(id, |rollout| rollout.note(entry.clone()));
         let Some(service) = self.service(id).cloned() else { return };
-        if let Some(live) = &service.rollout {
-            self.announce(now, &service, live, entry);
+        if let Some(rollout) = &service.rollout {
+            self.announce(now, &service, rollout, entry);
         }
     }
 
@@ -282,8 +284,7 @@ impl State {
             rollout.since = now.at;
             rollout.progress_at = now.at;
 
-            // The hooks of this phase's gate have already been called. A new traffic split is no reason to call them
-            // again.
+            // Keep the hook calls when re-entering a phase, so that a new traffic split doesn't repeat them.
             if changed {
                 rollout.called = None;
             }
@@ -305,18 +306,18 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         step: u32,
     ) -> Result<(), Rejection> {
-        let Some(next) = live.steps.get(step as usize) else {
-            return Err(Rejection::Stale(format!("{} has no step {step}", live.id)));
+        let Some(next_step) = rollout.steps.get(step as usize) else {
+            return Err(Rejection::Stale(format!("{} has no step {step}", rollout.id)));
         };
-        if step < live.step || live.phase.is_back() {
+        if step < rollout.step || rollout.phase.is_back() {
             return Err(Rejection::Stale("steps go forward only".to_owned()));
         }
 
-        self.note_missing_metrics(now, id, live);
-        let weight = next.weight.unwrap_or(live.weight).max(live.weight);
+        self.note_missing_metrics(now, id, rollout);
+        let weight = next_step.weight.unwrap_or(rollout.weight).max(rollout.weight);
         self.edit_rollout(id, |rollout| {
             rollout.step = step;
             rollout.weight = weight;
@@ -335,30 +336,31 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         weight: Weight,
-        next: Phase,
+        next_phase: Phase,
     ) -> Result<(), Rejection> {
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
-        let before = service.split.weight_of(live.to);
-        if live.phase.is_back() && before.is_some_and(|before| weight > before) {
+        let old_weight = service.split.weight_of(rollout.to);
+        if rollout.phase.is_back() && old_weight.is_some_and(|old_weight| weight > old_weight) {
             return Err(Rejection::Stale(
                 "a rollout that rolls back gets no more traffic".to_owned(),
             ));
         }
 
-        let weights = match live.from {
-            Some(from) if from != live.to => vec![(from, weight.rest()), (live.to, weight)],
-            Some(_) | None => vec![(live.to, Weight::FULL)],
+        let weights = match rollout.from {
+            Some(from) if from != rollout.to => vec![(from, weight.rest()), (rollout.to, weight)],
+            Some(_) | None => vec![(rollout.to, Weight::FULL)],
         };
         let epoch = self.set_split(now, id, weights)?;
 
-        // At the start, the old revision already has all traffic. An entry about this would describe no visible change.
-        let is_visible = before.is_some() || weight > Weight::ZERO || live.phase > Phase::Preparing;
+        // Leave the initial split out of the timeline: the old revision already has all traffic.
+        let is_visible =
+            old_weight.is_some() || weight > Weight::ZERO || rollout.phase > Phase::Preparing;
         if is_visible {
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Shifted { weight, epoch });
         }
-        self.enter_phase(now, id, next);
+        self.enter_phase(now, id, next_phase);
         Ok(())
     }
 
@@ -385,7 +387,7 @@ impl State {
         self.record_rollout(now, id, by, RolloutEvent::Paused { pause: why, reason });
     }
 
-    fn call_hooks(&mut self, now: Now, id: ServiceId, live: &Rollout, on: HookPoint) {
+    fn call_hooks(&mut self, now: Now, id: ServiceId, rollout: &Rollout, on: HookPoint) {
         let entry = TimelineEntry {
             at: now.at,
             wall: now.wall,
@@ -393,7 +395,7 @@ impl State {
             what: RolloutEvent::HooksCalled { on, count: 0 },
         };
         let Some(service) = self.service(id).cloned() else { return };
-        let pending: BTreeSet<_> = self.enqueue_hook_calls(&service, live, on, &entry);
+        let pending: BTreeSet<_> = self.enqueue_hook_calls(&service, rollout, on, &entry);
 
         let count = u32::try_from(pending.len()).unwrap_or(u32::MAX);
         self.edit_rollout(id, |rollout| {
@@ -403,9 +405,9 @@ impl State {
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::HooksCalled { on, count });
     }
 
-    fn accept(&mut self, now: Now, id: ServiceId, live: &Rollout) {
-        self.note_missing_metrics(now, id, live);
-        self.note_verdict(now, id, live);
+    fn accept(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
+        self.note_missing_metrics(now, id, rollout);
+        self.note_verdict(now, id, rollout);
         self.edit_rollout(id, |rollout| {
             rollout.accepted = Some(now.at);
             // A user may have overruled a failed probation.
@@ -413,14 +415,14 @@ impl State {
         });
 
         let Ok(service) = self.service_mut(id) else { return };
-        service.accept(live.to, live.kind, now.at);
-        self.record_service(now, id, Actor::warren(), ServiceChange::Accepted(live.to));
+        service.accept(rollout.to, rollout.kind, now.at);
+        self.record_service(now, id, Actor::warren(), ServiceChange::Accepted(rollout.to));
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::Accepted);
 
-        let standby = live.strategy == Strategy::BlueGreen
-            && live.from.is_some()
-            && live.kind != Kind::Rollback
-            && !live.settings.standby.is_zero();
+        let standby = rollout.strategy == Strategy::BlueGreen
+            && rollout.from.is_some()
+            && rollout.kind != Kind::Rollback
+            && !rollout.settings.standby.is_zero();
         self.enter_phase(now, id, if standby { Phase::Standby } else { Phase::Finalizing });
     }
 
@@ -430,18 +432,18 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         trigger: Trigger,
         reason: String,
         back: Back,
         by: Actor,
     ) -> Result<(), Rejection> {
-        if live.phase.is_back() || live.phase.is_accepted() {
-            return Err(Rejection::Stale(format!("{} is {} already", live.id, live.phase)));
+        if rollout.phase.is_back() || rollout.phase.is_accepted() {
+            return Err(Rejection::Stale(format!("{} is {} already", rollout.id, rollout.phase)));
         }
 
         let service = self.service_mut(id)?;
-        let Some(from) = live.from else {
+        let Some(from) = rollout.from else {
             // There is no earlier revision. The tasks stay, and are retried with backoff.
             self.end_rollout(now, id, Outcome::Failed, reason, &by);
             return Ok(());
@@ -462,7 +464,7 @@ impl State {
             TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what: what.clone() };
         self.record_rollout(now, id, by.clone(), what);
 
-        let ends_at_once = live.phase <= Phase::Preparing && self.is_stable_alone(id, from);
+        let ends_at_once = rollout.phase <= Phase::Preparing && self.is_stable_alone(id, from);
         if !ends_at_once {
             self.enter_phase(now, id, Phase::RollingBack);
         }
@@ -493,9 +495,9 @@ impl State {
             && !self.tasks_of(id).any(is_other_task)
     }
 
-    fn finish(&mut self, now: Now, id: ServiceId, live: &Rollout) -> Result<(), Rejection> {
-        let (outcome, reason) = live.outcome().ok_or_else(|| {
-            Rejection::Stale(format!("{} is {}, not at its end", live.id, live.phase))
+    fn finish(&mut self, now: Now, id: ServiceId, rollout: &Rollout) -> Result<(), Rejection> {
+        let (outcome, reason) = rollout.outcome().ok_or_else(|| {
+            Rejection::Stale(format!("{} is {}, not at its end", rollout.id, rollout.phase))
         })?;
         self.set_split(now, id, Vec::new())?;
         self.end_rollout(now, id, outcome, reason, &Actor::warren());

@@ -123,17 +123,17 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
-        live: &Rollout,
+        rollout: &Rollout,
         step: u32,
     ) -> Result<(), Rejection> {
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
-        let cause = Cause::PreStart { rollout: live.id, attempt: live.attempt, step };
+        let cause = Cause::PreStart { rollout: rollout.id, attempt: rollout.attempt, step };
         let is_busy = service.runs.live().any(|run| run.cause.rollout().is_some());
         let is_repeat = service.runs.kept.iter().any(|run| run.cause == cause);
 
-        match service.next_step(live.to) {
+        match service.next_step(rollout.to) {
             Some((next, spec)) if next == step && !is_busy && !is_repeat => {
-                let run = new_run(now, live.to, cause, spec.clone());
+                let run = new_run(now, rollout.to, cause, spec.clone());
                 self.add_run(now, id, run).map(drop)
             }
             Some(_) | None => Err(Rejection::Stale(format!("{cause} is not due"))),
@@ -250,13 +250,13 @@ impl State {
     /// Forgets old runs and their tasks, so that their nodes remove the containers.
     fn prune_runs(&mut self, id: ServiceId) -> Result<(), Rejection> {
         let service = self.service_mut(id)?;
-        let rollout = service.rollout.as_ref().map(|live| live.id);
+        let rollout_id = service.rollout.as_ref().map(|rollout| rollout.id);
         let runs = &mut service.runs;
 
         // The last success, the last failure and the current rollout's steps stay, however old they are.
         let notable = [runs.last_success(), runs.last(RunOutcome::is_failure)];
         let notable = notable.map(|run| run.map(|run| run.number));
-        let is_awaited = |run: &Run| rollout.is_some() && run.cause.rollout() == rollout;
+        let is_awaited = |run: &Run| rollout_id.is_some() && run.cause.rollout() == rollout_id;
         let surplus = runs.kept.iter().rev().filter(|run| run.end.is_some()).skip(RUNS_KEPT);
         let pruned: Vec<_> = surplus
             .filter(|run| !notable.contains(&Some(run.number)) && !is_awaited(run))
@@ -289,23 +289,24 @@ fn step_succeeded(now: Now, service: &mut Service, revision: RevisionNumber, ste
     }
 
     let is_last = service.next_step(revision).is_none();
-    if let Some(live) = service.rollout.as_mut().filter(|live| live.to == revision && is_last) {
-        let live = Arc::make_mut(live);
-        live.awaits_pre_start = false;
-        live.progress_at = now.at;
-        live.seq += 1;
+    if let Some(rollout) =
+        service.rollout.as_mut().filter(|rollout| rollout.to == revision && is_last)
+    {
+        let rollout = Arc::make_mut(rollout);
+        rollout.awaits_pre_start = false;
+        rollout.progress_at = now.at;
+        rollout.seq += 1;
     }
 }
 
 /// Why a job can't start another run now.
 fn blocking_reason(service: &Service) -> Option<String> {
     let overlap = service.spec.job.schedule.as_ref().map(|schedule| schedule.overlap);
-    let live: Vec<_> = service.runs.live().filter(|run| run.cause.is_job()).collect();
+    let live_runs: Vec<_> = service.runs.live().filter(|run| run.cause.is_job()).collect();
     match overlap.unwrap_or_default() {
-        Overlap::Skip => live.first().map(|run| format!("run {} hasn't ended", run.number)),
-        Overlap::Allow => {
-            (live.len() >= RUNS_LIVE_MAX).then(|| format!("{} runs haven't ended", live.len()))
-        }
+        Overlap::Skip => live_runs.first().map(|run| format!("run {} hasn't ended", run.number)),
+        Overlap::Allow => (live_runs.len() >= RUNS_LIVE_MAX)
+            .then(|| format!("{} runs haven't ended", live_runs.len())),
     }
 }
 

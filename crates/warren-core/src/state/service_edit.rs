@@ -30,7 +30,7 @@ impl State {
             return Err(Rejection::Deleting(service.spec.name.clone()));
         }
 
-        // Without tasks, a rollout would accept any version.
+        // Refuse changes to a stopped service: without tasks, a rollout would accept any version.
         if service.stopped
             && let Some(app) = &service.app
         {
@@ -82,7 +82,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
         touch(service, now, &by);
-        let applied = applied(service, true);
+        let applied = service_result(service, Effect::Changed);
         self.record_service(now, id, by, change);
         Ok(applied)
     }
@@ -146,37 +146,44 @@ pub(super) fn touch(service: &mut Service, now: Now, by: &Actor) {
     service.changed = now.at;
 }
 
-/// The result of a command that replaces no tasks. `changed` is false if the command left the service as it was.
-pub(super) fn applied(service: &Service, changed: bool) -> Applied {
+/// What a command did to a service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Effect {
+    Changed,
+    Unchanged,
+}
+
+/// The result of a command that replaces no tasks.
+pub(super) fn service_result(service: &Service, effect: Effect) -> Applied {
     Applied::Service {
         id: service.id,
         generation: service.generation,
         revision: service.current,
-        changed,
+        changed: effect == Effect::Changed,
         rollout: None,
     }
 }
 
-/// The result of an update that the current rollout carries out. `changed` is false if it was already doing so.
-pub(super) fn rolled_out(service: &Service, changed: bool) -> Applied {
+/// The result of an update that names the active rollout, if any, so that the client can follow it.
+pub(super) fn result_with_rollout(service: &Service, effect: Effect) -> Applied {
     Applied::Service {
         id: service.id,
         generation: service.generation,
         revision: service.current,
-        changed,
-        rollout: service.active_rollout().map(|live| live.id),
+        changed: effect == Effect::Changed,
+        rollout: service.active_rollout().map(|rollout| rollout.id),
     }
 }
 
 /// Refuses a change that the current rollout does not allow. `instead` says what to do.
-pub(super) fn busy(service: &Service, live: &Rollout, instead: &str) -> Rejection {
+pub(super) fn busy(service: &Service, rollout: &Rollout, instead: &str) -> Rejection {
     Rejection::Busy {
         name: service.spec.name.clone(),
-        rollout: live.id,
-        from: live.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string()),
-        to: live.to,
-        phase: live.phase,
-        by: Box::new(live.by.clone()),
+        rollout: rollout.id,
+        from: rollout.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string()),
+        to: rollout.to,
+        phase: rollout.phase,
+        by: Box::new(rollout.by.clone()),
         instead: instead.to_owned(),
     }
 }

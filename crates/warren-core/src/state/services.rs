@@ -2,7 +2,7 @@
 
 use super::queue::Update;
 use super::rollout_start::Begin;
-use super::service_edit::{applied, busy, rolled_out, touch};
+use super::service_edit::{Effect, busy, result_with_rollout, service_result, touch};
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{Generation, RevisionNumber, RolloutId, ServiceId};
@@ -32,6 +32,7 @@ impl State {
 
         Rejection::limit("services", self.stored.services.len() + 1, SERVICES_MAX)?;
         spec.check_strategy()?;
+        // An autoscaled service starts at its minimum.
         spec.keep_replicas(None, false);
         self.check_metric_secrets(&spec)?;
         self.check_ports(&spec)?;
@@ -45,7 +46,7 @@ impl State {
         self.names.insert(service.spec.name.clone(), id);
         self.stored.traffic_epoch += 1;
 
-        let applied = applied(&service, true);
+        let applied = service_result(&service, Effect::Changed);
         let begin = Begin {
             reserved: None,
             kind: Kind::Deploy,
@@ -77,6 +78,8 @@ impl State {
         freeze_override: Option<String>,
     ) -> Result<Applied, Rejection> {
         let mut update = Update { spec, by, cause, freeze_override };
+
+        // Report a conflict before a missing file. `pin_files` borrows the state, hence the second lookup below.
         self.writable(id, Some(expect))?;
         self.pin_files(&mut update.spec.template)?;
 
@@ -84,15 +87,16 @@ impl State {
         if update.spec.name != service.spec.name {
             return Err(Rejection::NameFixed(service.spec.name.clone()));
         }
-        service.check_downgrade(&update.spec, None)?;
+        let releasing_app = None;
+        service.check_downgrade(&update.spec, releasing_app)?;
         service.adapt(&mut update.spec);
         if update.spec == service.spec {
-            return Ok(rolled_out(service, false));
+            return Ok(result_with_rollout(service, Effect::Unchanged));
         }
 
         super::ports::check_new_targets(service, &update.spec)?;
-        let current = service.spec.clone();
-        self.check_update(&current, &update.spec)?;
+        let old_spec = service.spec.clone();
+        self.check_update(&old_spec, &update.spec)?;
 
         let service = self.service_mut(id)?;
         if update.spec.template == service.spec.template {
@@ -100,11 +104,13 @@ impl State {
         }
 
         // Only a rollout that is still replacing an earlier revision can be in the way.
-        let live = service.rollout.clone().filter(|live| !live.phase.is_accepted());
-        match live.filter(|live| live.from.is_some()) {
-            Some(live) => self.update_during_rollout(now, id, &live, update),
-            None => self.roll_out(now, id, update, None),
+        if let Some(rollout) = service.rollout.clone()
+            && rollout.from.is_some()
+            && !rollout.phase.is_accepted()
+        {
+            return self.update_during_rollout(now, id, &rollout, update);
         }
+        self.roll_out(now, id, update, None)
     }
 
     /// Applies an update that keeps the template, and so starts no rollout.
@@ -119,7 +125,7 @@ impl State {
 
         let service = self.service_mut(id)?;
         let result = if update.spec == service.spec {
-            applied(service, true)
+            service_result(service, Effect::Changed)
         } else {
             let revision = self.set_spec(now, id, update.spec)?.current;
             self.service_changed(now, id, update.by, ServiceChange::Updated(revision))?
@@ -128,11 +134,11 @@ impl State {
         // A new `advance` is carried out by the rollout in progress, so the result names that.
         let service = self.service_mut(id)?;
         if changed_advance
-            && let Some(live) = &service.rollout
-            && !live.phase.is_accepted()
-            && !live.phase.is_back()
+            && let Some(rollout) = &service.rollout
+            && !rollout.phase.is_accepted()
+            && !rollout.phase.is_back()
         {
-            return Ok(rolled_out(service, true));
+            return Ok(result_with_rollout(service, Effect::Changed));
         }
         Ok(result)
     }
@@ -155,26 +161,27 @@ impl State {
         if new.template == current.template { Ok(()) } else { new.check_replacing() }
     }
 
-    /// Creates the revision of an update, or finds an identical one, and starts its rollout. `reserved` is the
+    /// Creates the revision of an update, or finds an identical one, and starts its rollout. `reserved_id` is the
     /// rollout's ID if the update was queued.
     pub(super) fn roll_out(
         &mut self,
         now: Now,
         id: ServiceId,
         update: Update,
-        reserved: Option<RolloutId>,
+        reserved_id: Option<RolloutId>,
     ) -> Result<Applied, Rejection> {
         self.drop_queued(now, id, &update.by, "another update took its place");
         self.set_advance(now, id, update.spec.advance, &update.by, &update.cause);
         remember_replicas(self.service_mut(id)?, update.spec.mode);
         self.keep_interim_secrets(id, &update.spec);
 
-        let mut in_use: BTreeSet<_> = self.all_tasks_of(id).map(|task| task.revision).collect();
+        let mut used_revisions: BTreeSet<_> =
+            self.all_tasks_of(id).map(|task| task.revision).collect();
         let service = self.service_mut(id)?;
-        in_use.extend(service.runs.live().map(|run| run.revision));
+        used_revisions.extend(service.runs.live().map(|run| run.revision));
 
         let Update { mut spec, by, cause, freeze_override } = update;
-        // The rollout is set up from the service's spec, so that has the one-off checks until it has begun.
+        // `begin_rollout` reads the service's spec, so put the one-off checks there, and restore the others afterwards.
         let permanent_checks = spec.update.safety();
         spec.update = spec.update.for_rollout();
 
@@ -184,7 +191,7 @@ impl State {
         touch(service, now, &by);
 
         let begin = Begin {
-            reserved,
+            reserved: reserved_id,
             kind: if service.stable.is_some() { Kind::Update } else { Kind::Deploy },
             to: number,
             settings: service.spec.update.clone(),
@@ -192,7 +199,7 @@ impl State {
             cause,
             freeze_override,
         };
-        // Only a rollback restores the number, not an update that returns to the same revision.
+        // Forget the replica count saved for this revision: only a rollback restores it, not an update.
         service.last_replicas.take_if(|(revision, _)| *revision == number);
 
         let template = service.spec.template.clone();
@@ -203,8 +210,8 @@ impl State {
 
         let service = self.service_mut(id)?;
         service.spec.update.set_safety(permanent_checks);
-        prune_revisions(service, &in_use);
-        Ok(rolled_out(service, true))
+        prune_revisions(service, &used_revisions);
+        Ok(result_with_rollout(service, Effect::Changed))
     }
 
     pub(super) fn scale_service(
@@ -230,11 +237,11 @@ impl State {
 
         service.last_replicas = None;
         if from == replicas {
-            return Ok(applied(service, false));
+            return Ok(service_result(service, Effect::Unchanged));
         }
 
         service.set_replicas(replicas);
-        // A shift that was planned for fewer tasks could now overload the ready ones.
+        // Invalidate pending plans: a shift that was planned for fewer tasks could now overload the ready ones.
         self.edit_rollout(id, |rollout| rollout.seq += 1);
         self.service_changed(now, id, by, ServiceChange::Scaled { from, to: replicas })
     }
@@ -246,8 +253,10 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let service = self.writable(id, None)?;
-        if let Some(live) = service.active_rollout().cloned().filter(|live| live.from.is_some()) {
-            return Err(busy(service, &live, "wait for its end, then restart"));
+        if let Some(rollout) =
+            service.active_rollout().cloned().filter(|rollout| rollout.from.is_some())
+        {
+            return Err(busy(service, &rollout, "wait for its end, then restart"));
         }
         service.round += 1;
         service.failures.clear();
@@ -262,7 +271,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
         if service.deleting {
-            return Ok(applied(service, false));
+            return Ok(service_result(service, Effect::Unchanged));
         }
 
         let why = "the service is being deleted";
@@ -286,7 +295,7 @@ impl State {
             return Err(Rejection::Stale(format!("{} is not current", number)));
         }
         if service.stable == Some(number) {
-            return Ok(applied(service, false));
+            return Ok(service_result(service, Effect::Unchanged));
         }
         if service.rollout.is_some() {
             return Err(Rejection::Stale("a rollout is in progress".to_owned()));
@@ -294,7 +303,7 @@ impl State {
 
         service.accept(number, Kind::Deploy, now.at);
         let by = service.changed_by.clone();
-        let applied = applied(service, true);
+        let applied = service_result(service, Effect::Changed);
         self.record_service(now, id, by, ServiceChange::Accepted(number));
         Ok(applied)
     }
@@ -423,7 +432,7 @@ fn prune_revisions(service: &mut Service, in_use: &BTreeSet<RevisionNumber>) {
         let is_in_rollout = service
             .rollout
             .as_ref()
-            .is_some_and(|live| live.from == Some(number) || live.to == number);
+            .is_some_and(|rollout| rollout.from == Some(number) || rollout.to == number);
         let is_needed =
             is_in_rollout || number == service.current || Some(number) == service.stable;
         if !is_needed && !in_use.contains(&number) {

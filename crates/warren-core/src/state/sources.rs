@@ -159,7 +159,7 @@ impl State {
                 self.record_source(now, name, by, if is_lifted { "resumed" } else { "overridden" });
             }
             SourceChange::Resealed(credential) => {
-                // An administrator may have set a new credential in the meantime.
+                // Don't overwrite a credential that an administrator has set in the meantime.
                 if !self.has_current_seal(&source.settings.credential) {
                     self.check_sealed(&credential)?;
                     source.settings.credential = credential;
@@ -169,12 +169,13 @@ impl State {
                 source.check_sync(seq, &declaration)?;
 
                 // Work on a copy: the commit's event has to precede those of the release, which may still be refused.
-                let mut next = self.clone();
-                next.record_commit(now, &mut source, declaration, &by);
+                let mut new_state = self.clone();
+                new_state.record_commit(now, &mut source, declaration, &by);
                 if let Some(members) = members {
-                    result = next.release_commit(now, &source, members, node, is_confirmed, by)?;
+                    result =
+                        new_state.release_commit(now, &source, members, node, is_confirmed, by)?;
                 }
-                *self = next;
+                *self = new_state;
 
                 if let Applied::Release { number, .. } = result {
                     source.release = number;
@@ -249,7 +250,7 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let name = &source.name;
-        // Whoever has stopped it may be restoring its files.
+        // Don't let a commit start a stopped app: whoever has stopped it may be restoring its files.
         if self.services_of(name).any(|service| service.stopped && !service.deleting) {
             return Err(Rejection::NotNow(format!(
                 "{name} is stopped, so commits wait for `warren app start {name}`"

@@ -19,15 +19,16 @@ impl State {
         let mut stranded = Vec::new();
         let mut at_risk = Vec::new();
         for node in self.nodes().filter(|node| !node.up && node.id != former) {
-            let known = &node.known_managers;
-            if !known.contains(&former) {
+            let known_managers = &node.known_managers;
+            if !known_managers.contains(&former) {
                 continue;
             }
 
             // A manager that's down can't vouch for anybody, and that includes the node itself.
-            let remaining = known.intersection(&managers).filter_map(|id| self.node(*id));
-            let can_vouch = remaining.filter(|manager| manager.up).count() > known.len() / 2;
-            let trusts_any_leader = managers.is_subset(known);
+            let remaining = known_managers.intersection(&managers).filter_map(|id| self.node(*id));
+            let can_vouch =
+                remaining.filter(|manager| manager.up).count() > known_managers.len() / 2;
+            let trusts_any_leader = managers.is_subset(known_managers);
             if can_vouch || trusts_any_leader {
                 at_risk.push(node.facts.hostname.as_str());
             } else {

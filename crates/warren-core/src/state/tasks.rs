@@ -43,7 +43,8 @@ impl State {
 
         self.prune_exited_tasks(service.id, placements);
         if service.spec.network.is_scoped() {
-            // The node starts such a task once it has acknowledged a view with its address.
+            // Bump the epoch, because the node only starts a task with a scoped network once it has acknowledged a
+            // traffic view with the task's address.
             self.stored.traffic_epoch += 1;
         }
 
@@ -94,14 +95,14 @@ impl State {
 
         let round = service.round;
         let moves = service.moves.clone();
-        let live = service.active_rollout().cloned();
+        let rollout = service.active_rollout().cloned();
 
         let is_open = |node| self.node(node).is_some_and(|node| node.is_open());
         // With a fresh baseline, a new task of the old revision starts beside one that predates the rollout.
         let needs_fresh_baseline = |task: &Task| {
-            live.as_ref().is_some_and(|live| {
-                let is_fresh = live.settings.analysis.metrics.baseline == Baseline::Fresh;
-                is_fresh && live.from == Some(task.revision) && task.created < live.started
+            rollout.as_ref().is_some_and(|rollout| {
+                let is_fresh = rollout.settings.analysis.metrics.baseline == Baseline::Fresh;
+                is_fresh && rollout.from == Some(task.revision) && task.created < rollout.started
             })
         };
 
@@ -269,17 +270,21 @@ impl State {
             return;
         }
 
-        let started = (task.phase == TaskPhase::Running).then_some(task.changed);
+        let running_since = (task.phase == TaskPhase::Running).then_some(task.changed);
         task.phase = edge.phase;
         task.changed = now.at;
         task.end = edge.phase.is_final().then(|| truncate_message(edge.end.unwrap_or_default()));
         let task = task.clone();
 
-        let failed = matches!(edge.phase, TaskPhase::Failed | TaskPhase::Rejected);
+        let has_failed = matches!(edge.phase, TaskPhase::Failed | TaskPhase::Rejected);
         let is_run = task.slot.is_run();
-        // If a volume is missing, no other task starts before an operator has decided.
-        if failed && !is_run && task.desired == Desired::Run && !self.ended_without_volume(&task) {
-            self.count_failure(&task, started, now.at);
+        // Don't count a missing volume as a failure: no other task starts anyway before an operator has decided.
+        if has_failed
+            && !is_run
+            && task.desired == Desired::Run
+            && !self.ended_without_volume(&task)
+        {
+            self.count_failure(&task, running_since, now.at);
         }
 
         if matches!(edge.phase, TaskPhase::Running | TaskPhase::Completed | TaskPhase::Failed) {

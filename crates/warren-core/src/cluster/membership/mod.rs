@@ -174,13 +174,16 @@ impl<'a> View<'a> {
         let (may_return, gone): (Vec<_>, Vec<_>) = others().filter(is_lost).partition(is_manager);
 
         let mut ranked: Vec<NodeId> = leader.chain(live_voters).chain(spares).collect();
-        let up = ranked.len();
+        let up_count = ranked.len();
+        if up_count == 0 {
+            return None;
+        }
         ranked.extend(may_return.into_iter().chain(gone));
 
         // As many voters as there are suitable nodes up. Voters that are down count until another node takes their
         // place. The nodes that are up must always form a quorum.
-        let count_max = (up * 2).checked_sub(1)?.min(odd(VOTERS_MAX));
-        let count = odd(up).max(odd(voters().count())).min(count_max);
+        let count_max = (up_count * 2 - 1).min(odd(VOTERS_MAX));
+        let count = odd(up_count).max(odd(voters().count())).min(count_max);
         ranked.truncate(count);
         Some(ranked.into_iter().collect())
     }

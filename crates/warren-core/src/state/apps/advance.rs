@@ -19,24 +19,27 @@ impl State {
         name: &AppName,
         number: u32,
         seq: u64,
-        to: Transition,
+        transition: Transition,
     ) -> Result<Applied, Rejection> {
         let stale = || Rejection::Stale(format!("release {number} of {name} has moved on"));
-        let live = self.app(name).ok().and_then(|app| app.live());
-        let live = live.filter(|live| live.number == number && live.seq == seq);
-        let mut release = Release::clone(live.ok_or_else(stale)?);
+        let mut release = match self.app(name).ok().and_then(|app| app.live()) {
+            Some(release) if release.number == number && release.seq == seq => {
+                Release::clone(release)
+            }
+            Some(_) | None => return Err(stale()),
+        };
 
-        match to {
-            Transition::Step(index, to) => {
+        match transition {
+            Transition::Step(index, progress) => {
                 let mut step = release.steps.get(index).ok_or_else(stale)?.clone();
-                match self.take_step(now, name, &release, &mut step, to) {
+                match self.take_step(now, name, &release, &mut step, progress) {
                     Ok(()) => {
-                        step.progress = to;
+                        step.progress = progress;
                         step.since = now.at;
                     }
                     Err(error @ Rejection::Stale(_)) => return Err(error),
                     // A service that can't be reverted keeps its new spec, and the rollback goes on.
-                    Err(error) if to == Progress::Reverting => {
+                    Err(error) if progress == Progress::Reverting => {
                         step.progress = Progress::Kept;
                         step.detail = error.to_string();
                     }
@@ -68,8 +71,8 @@ impl State {
 
         release.seq = seq + 1;
         release.changed = now.at;
-        if let Some(live) = self.last_release_mut(name) {
-            *live = release;
+        if let Some(stored_release) = self.last_release_mut(name) {
+            *stored_release = release;
         }
         Ok(Applied::Done)
     }
@@ -114,7 +117,7 @@ impl State {
         let service = step.member.spec.name.clone();
         let event = AppEvent::Failed(release.number, format!("{service}: {why}"));
 
-        // The first release of an app isn't rolled back, so a source has nothing to keep out.
+        // Keep the app's source from reapplying what is rolled back. Without an earlier success, nothing is.
         if self.app(name).is_ok_and(|app| app.succeeded().next().is_some()) {
             let suspects = release
                 .steps
@@ -165,10 +168,10 @@ impl State {
         }
 
         let may_have_converted = |step: &Step| {
-            let new = &step.member.spec.template;
+            let new_template = &step.member.spec.template;
             (step.before.is_none() || step.changes_image_of_data())
-                && new.shares_data_with(&spec.template)
-                && !new.has_image_of(&spec.template)
+                && new_template.shares_data_with(&spec.template)
+                && !new_template.has_image_of(&spec.template)
         };
         if release.steps.iter().any(may_have_converted) {
             return Err(Rejection::NotNow("a new image may have converted its data".to_owned()));
@@ -221,7 +224,7 @@ impl State {
             }
             (Progress::Updating, _) => self.apply_member(now, app, release, step, cause)?,
             (Progress::Stopped, Some(service)) => {
-                // Its next spec, whether new or old, brings the autoscaler back.
+                // `scale_service` refuses autoscaled services. The next spec, new or old, restores the setting.
                 self.service_mut(service.id)?.spec.autoscale = None;
                 self.scale_service(now, service.id, None, 0, by)?;
                 step.is_applied = true;
@@ -336,8 +339,9 @@ impl State {
         // A rollout keeps the checks that it began with, so overruling them takes a new one.
         let is_overruled =
             update.spec.update.once.is_some() && service.stable != Some(service.current);
-        // The fix for a failure may be in another service, or in a setting.
-        let has_failed = service.rollout.as_ref().is_some_and(|live| live.is_paused_by_failure());
+        // Retry a failure even with the same template: the fix may be in another service, or in a setting.
+        let has_failed =
+            service.rollout.as_ref().is_some_and(|rollout| rollout.is_paused_by_failure());
         let has_never_deployed = service.stable.is_none() && service.rollout.is_none();
         let is_retry = is_overruled || has_failed || has_never_deployed;
         if is_retry && service.spec.template == update.spec.template {
@@ -349,36 +353,40 @@ impl State {
         self.update_service(now, service.id, service.generation, spec, by, cause, None).map(drop)
     }
 
-    /// Gives a service the settings of `before` at once, and rolls back to its template.
+    /// Gives a service the settings of `old_spec` at once, and rolls back to its template.
     fn revert_to(
         &mut self,
         now: Now,
         service: &Service,
-        before: &ServiceSpec,
+        old_spec: &ServiceSpec,
         by: Actor,
         reason: String,
     ) -> Result<(), Rejection> {
         let id = service.id;
-        self.check_ports(before)?;
-        let Some(old) = service.revisions.values().find(|old| old.template == before.template)
+        self.check_ports(old_spec)?;
+        let Some(old_revision) =
+            service.revisions.values().find(|revision| revision.template == old_spec.template)
         else {
             return Err(Rejection::NotNow("its previous version is no longer kept".to_owned()));
         };
 
-        let settings = ServiceSpec { template: service.spec.template.clone(), ..before.clone() };
-        if settings != service.spec {
-            self.set_spec(now, id, settings)?;
-            self.service_changed(now, id, by.clone(), ServiceChange::Updated(old.number))?;
+        let interim_spec =
+            ServiceSpec { template: service.spec.template.clone(), ..old_spec.clone() };
+        if interim_spec != service.spec {
+            self.set_spec(now, id, interim_spec)?;
+            self.service_changed(now, id, by.clone(), ServiceChange::Updated(old_revision.number))?;
         }
 
-        // Unlike a new rollout to the old revision, this keeps watching the mounts until the new tasks have exited.
-        if service.may_revoke_to(&before.template) {
+        // On probation, reverse the existing rollout instead of starting another: it keeps watching the mounts
+        // until the new tasks have exited.
+        if service.may_revoke_to(&old_spec.template) {
             self.revoke_acceptance(now, id)?;
         }
         self.release_mounts(now, id, &by);
-        if old.number != service.current {
-            let to = Some(old.number);
-            self.rollback_service(now, id, to, false, Back::Immediate, by, reason)?;
+        if old_revision.number != service.current {
+            let to = Some(old_revision.number);
+            let careful = false;
+            self.rollback_service(now, id, to, careful, Back::Immediate, by, reason)?;
         }
         Ok(())
     }

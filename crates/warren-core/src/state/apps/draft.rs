@@ -89,7 +89,7 @@ impl State {
         now: Now,
         app: &AppName,
         mut member: Member,
-        last: Option<&Release>,
+        last_release: Option<&Release>,
     ) -> Result<Step, Rejection> {
         let name = member.spec.name.clone();
         let once = member.spec.update.once.take();
@@ -105,7 +105,7 @@ impl State {
         }
 
         // A rollback must not return to what an unfinished release has changed, so inherit that release's `before`.
-        let unfinished = last.and_then(|last| unfinished_step(last, &name));
+        let unfinished = last_release.and_then(|last_release| unfinished_step(last_release, &name));
         let before = match unfinished {
             Some(step) => step.before.clone(),
             None => service.map(|service| stable_spec(service)),

@@ -71,8 +71,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns the moved ports of a failed release that are free by now. The rollback of their services isn't enough:
-    /// the release may not have reached them, or they may keep their new version.
+    /// Gives the ports that a failed release has moved back to their old services, once they're free. Rolling those
+    /// back isn't enough: the release may not have reached them, or they may keep their new version.
     pub(super) fn restore_moved_ports(
         &mut self,
         now: Now,
@@ -80,26 +80,26 @@ impl State {
         release: &Release,
     ) -> Result<(), Rejection> {
         for MovedPort { from, port } in &release.moved_ports {
-            let Some(holder) = self.own_service(app, from) else { continue };
-            if holder.deleting || holder.spec.publish.contains(port) {
+            let Some(old_owner) = self.own_service(app, from) else { continue };
+            if old_owner.deleting || old_owner.spec.publish.contains(port) {
                 continue;
             }
 
-            let mut spec = holder.spec.clone();
+            let mut spec = old_owner.spec.clone();
             spec.publish.push(port.clone());
             let Ok(spec) = spec.checked() else { continue };
 
-            // A service that a replaced release has left behind has no step that would free the port.
+            // Take the port from services that a replaced release has left behind: no step would free it.
             for name in &release.removed {
                 if let Some(orphan) = self.own_service(app, name)
-                    && let Some(without) = yield_ports(&orphan, &spec)
+                    && let Some(orphan_spec) = yield_ports(&orphan, &spec)
                 {
-                    self.set_ports(now, &orphan, without)?;
+                    self.set_ports(now, &orphan, orphan_spec)?;
                 }
             }
 
             if self.check_ports(&spec).is_ok() {
-                self.set_ports(now, &holder, spec)?;
+                self.set_ports(now, &old_owner, spec)?;
             }
         }
         Ok(())

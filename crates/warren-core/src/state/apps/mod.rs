@@ -146,30 +146,30 @@ impl State {
         let restores = target.restores.unwrap_or(target.number);
         let release = self.draft_release(now, name, members, Some(restores), by)?;
 
-        let downgraded: Vec<_> = release
+        let downgraded_services: Vec<_> = release
             .steps
             .iter()
             .filter(|step| self.is_downgrade(step))
             .map(|step| step.member.spec.name.as_str())
             .collect();
-        if !force && !downgraded.is_empty() {
-            return Err(Rejection::Downgrade(downgraded.join(", ")));
+        if !force && !downgraded_services.is_empty() {
+            return Err(Rejection::Downgrade(downgraded_services.join(", ")));
         }
 
         // The app's source must not reapply what the rollback undoes.
-        let mut undone = Vec::new();
+        let mut holds = Vec::new();
         for step in &release.steps {
             if step.progress != Progress::Unchanged {
-                undone.push((step.member.spec.name.clone(), HoldScope::of(step)));
+                holds.push((step.member.spec.name.clone(), HoldScope::of(step)));
             }
         }
         for service in &release.removed {
-            undone.push((service.clone(), HoldScope::Version));
+            holds.push((service.clone(), HoldScope::Version));
         }
         let why = format!("{} rolled the app back", release.by);
 
         let applied = self.begin_release(now, name, release, app.node.clone())?;
-        self.hold_services(name, undone, &why);
+        self.hold_services(name, holds, &why);
         Ok(applied)
     }
 
@@ -222,7 +222,7 @@ impl State {
         self.stored.apps.insert(name.clone(), Arc::new(App { name: name.clone(), node, releases }));
         self.record_app(now, name, release.by.clone(), AppEvent::Started(number));
 
-        // Unchanged members get no update that would carry their `advance`.
+        // Apply the `advance` of unchanged members here, because they get no update that would carry it.
         for step in &release.steps {
             if step.progress == Progress::Unchanged {
                 self.apply_advance(now, name, &release, step);
@@ -259,8 +259,8 @@ impl State {
         let has_same_members = new.has_members_of(last);
         let is_unchanged = |step: &Step| step.progress == Progress::Unchanged;
         let overrules_checks = |step: &Step| {
-            let before = last.step(&step.member.spec.name).and_then(|(_, old)| old.once);
-            step.once.is_some() && step.once != before
+            let old_override = last.step(&step.member.spec.name).and_then(|(_, old)| old.once);
+            step.once.is_some() && step.once != old_override
         };
 
         match last.outcome() {

@@ -28,7 +28,7 @@ impl State {
 
         if stopped {
             self.check_no_rollout(app)?;
-            // A running probation would blame its release for the outage.
+            // End probations first, or they would blame their release for the outage.
             self.end_probations(now, app, "`warren app stop`");
         }
 

@@ -65,11 +65,15 @@ impl State {
         }
 
         for name in own.into_iter().filter(|name| self.claims(app, release, name)) {
-            // Whoever has created a volume with a fixed name may only be reading it.
+            // The creator only counts as the owner if the name has either app's prefix: one that has created a
+            // volume with a fixed name may only be reading it.
             let creator = self.volume(&name).and_then(|volume| volume.app.as_ref());
-            let owner =
-                creator.filter(|creator| app.is_prefix_of(&name) || creator.is_prefix_of(&name));
-            let owner = owner.or_else(|| self.claimant(&name, app));
+            let owner = match creator {
+                Some(creator) if app.is_prefix_of(&name) || creator.is_prefix_of(&name) => {
+                    Some(creator)
+                }
+                Some(_) | None => self.claimant(&name, app),
+            };
             if let Some(other) = owner.filter(|owner| *owner != app) {
                 return Err(Rejection::NotNow(format!(
                     "volume {name} belongs to the app {other}: give it another name in this one or, if both may \

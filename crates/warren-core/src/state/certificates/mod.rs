@@ -128,8 +128,8 @@ impl State {
     ) -> Result<Applied, Rejection> {
         match change {
             CertificateChange::Requested { host, by } => {
-                let known = self.known_certificate(&host);
-                let new = HostCertificate { requested: true, failure: None, ..known };
+                let old = self.known_certificate(&host);
+                let new = HostCertificate { requested: true, failure: None, ..old };
                 self.set_certificate(now, host, new, CertificateEvent::Requested(by))
             }
             CertificateChange::Issued { host, issued } => {
@@ -138,17 +138,18 @@ impl State {
                 self.set_certificate(now, host, new, CertificateEvent::Issued)
             }
             CertificateChange::Failed { host, why } => {
-                let known = self.known_certificate(&host);
+                let old = self.known_certificate(&host);
                 let failure = Some(OrderFailure { at: now.at, why: why.clone() });
-                let new = HostCertificate { requested: false, failure, ..known };
+                let new = HostCertificate { requested: false, failure, ..old };
                 self.set_certificate(now, host, new, CertificateEvent::Failed(why))
             }
             CertificateChange::Resealed { host, key } => {
                 self.check_sealed(&key)?;
 
-                // If the certificate was renewed in the meantime, this is the private key of the old one.
-                let is_old = self.certificates_sealed_before().any(|(old, _)| *old == host);
-                if is_old
+                // Ignore `key` if the certificate was renewed in the meantime: it belongs to the old one.
+                let needs_reseal =
+                    self.certificates_sealed_before().any(|(other_host, _)| *other_host == host);
+                if needs_reseal
                     && let Some(certificate) = self.stored.certificates.hosts.get_mut(&host)
                     && let Some(issued) = &mut Arc::make_mut(certificate).issued
                 {

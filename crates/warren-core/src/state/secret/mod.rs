@@ -203,28 +203,32 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let kind = new.kind;
         let name = new.name.clone();
-        let item = self.item(kind, &name).ok_or_else(|| no_item(kind, &name))?;
-        let newest = item.newest;
+        let file = self.item(kind, &name).ok_or_else(|| no_item(kind, &name))?;
+        let newest = file.newest;
         if version.0 != newest.0.saturating_add(1) {
             return Err(Rejection::Stale(format!("{kind} {name} is at version {newest}")));
         }
 
         // The oldest versions make room for the new one, unless a service uses them.
-        let used: BTreeSet<_> =
+        let used_versions: BTreeSet<_> =
             self.uses(kind, &name).into_iter().map(|file_use| file_use.version).collect();
-        let old = item.versions.keys().copied();
-        let surplus = (item.versions.len() + 1).saturating_sub(VERSIONS_KEPT);
-        let unused: Vec<_> = old.take(surplus).filter(|version| !used.contains(version)).collect();
-        let freed = unused.iter().filter_map(|old| item.versions.get(old));
-        let freed = freed.map(|old| old.body.0.len()).sum();
-        self.check_content(&new, freed)?;
+        let surplus = (file.versions.len() + 1).saturating_sub(VERSIONS_KEPT);
+        let oldest_versions = file.versions.keys().copied().take(surplus);
+        let pruned_versions: Vec<_> =
+            oldest_versions.filter(|version| !used_versions.contains(version)).collect();
+        let freed_bytes = pruned_versions
+            .iter()
+            .filter_map(|version| file.versions.get(version))
+            .map(|content| content.body.0.len())
+            .sum();
+        self.check_content(&new, freed_bytes)?;
 
         let by = new.by.clone();
-        if let Some(item) = self.stored.files.get_mut(&(kind, name.clone())) {
-            let item = Arc::make_mut(item);
-            item.versions.retain(|version, _| !unused.contains(version));
-            item.versions.insert(version, Arc::new(content(now, new)));
-            item.newest = version;
+        if let Some(file) = self.stored.files.get_mut(&(kind, name.clone())) {
+            let file = Arc::make_mut(file);
+            file.versions.retain(|version, _| !pruned_versions.contains(version));
+            file.versions.insert(version, Arc::new(content(now, new)));
+            file.newest = version;
         }
 
         let change = FileChange::Updated(version);

@@ -77,8 +77,8 @@ impl State {
     /// Whether a task of the service must stay on its node because of a volume.
     #[must_use]
     pub fn is_bound(&self, service: ServiceId) -> bool {
-        let mut live = self.tasks_of(service).filter(|task| task.is_live());
-        live.any(|task| {
+        let mut live_tasks = self.tasks_of(service).filter(|task| task.is_live());
+        live_tasks.any(|task| {
             let volumes = self.mounted(task);
             volumes.iter().any(|name| self.volume(name).is_some_and(|volume| volume.node.is_some()))
         })
@@ -281,8 +281,8 @@ impl State {
                 self.record(now, EventKind::Volume { name, by, change });
             }
             VolumeChange::Measured { node, size } => {
-                let known = self.stored.volumes.get_mut(&name);
-                let Some(volume) = known.filter(|volume| volume.node == Some(node)) else {
+                let existing = self.stored.volumes.get_mut(&name);
+                let Some(volume) = existing.filter(|volume| volume.node == Some(node)) else {
                     return Err(Rejection::Stale(format!("volume {name} is not on {node}")));
                 };
                 Arc::make_mut(volume).size = Some(RecordedSize { size, at: now.wall });
@@ -300,7 +300,7 @@ impl State {
         by: Actor,
     ) -> Result<(), Rejection> {
         if let Some(existing) = self.volume(name) {
-            // If the node of a volume was removed, its machine may have joined again as another node.
+            // Allow replacing the volume of a removed node: its machine may have joined again as another node.
             let has_home = existing.node.is_none_or(|home| self.node(home).is_some());
             if has_home && !self.is_missing(existing) {
                 return Err(Rejection::VolumeTaken(name.clone()));
