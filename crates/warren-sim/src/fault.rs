@@ -149,6 +149,7 @@ impl FromStr for Fault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        // `KIND[:SUBJECT][@AT[+LENGTH]]`, as in `node-loss:node-2@3m+1m`.
         let (head, when) = match text.split_once('@') {
             Some((head, when)) => (head, Some(when)),
             None => (text, None),
@@ -236,6 +237,8 @@ fn parse_behaviour(
     at: Option<&str>,
 ) -> Result<Fault, String> {
     let revision = subject.and_then(|subject| subject.parse().ok());
+
+    // `@` is followed by a share of the tasks (`crash:v2@50%`) or by a duration (`crash:v2@10s`).
     let percent = at.and_then(|at| at.strip_suffix('%')).map(str::parse);
     let (percent, at) = match percent {
         Some(Ok(percent)) if percent <= 100 => (percent, None),

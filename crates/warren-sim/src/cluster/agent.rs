@@ -60,8 +60,8 @@ pub(super) struct Agent {
     pub(super) loses: Directions<bool>,
     /// Until when traffic views are delayed.
     pub(super) lags_until: u64,
-    /// The log index of the accepted assignments.
-    at: u64,
+    /// The log index of the accepted assignments, or 0 before the first.
+    applied_index: u64,
     /// The number of the last status report.
     seq: u64,
     unacked: BTreeMap<u64, BTreeSet<TaskId>>,
@@ -91,14 +91,14 @@ impl Cluster {
 
     /// An agent without a session tries to connect to one manager.
     pub(super) fn dial(&mut self, node: NodeId) {
-        let count = self.managers.len();
-        let up = self.world.nodes.get(&node).is_some_and(|node| node.up);
+        let manager_count = self.managers.len();
+        let is_up = self.world.nodes.get(&node).is_some_and(|node| node.up);
         let Some(agent) = self.agents.get_mut(&node) else { return };
-        if !up || agent.link.is_some() {
+        if !is_up || agent.link.is_some() {
             return;
         }
 
-        let manager = agent.next_manager % count;
+        let manager = agent.next_manager % manager_count;
         agent.next_manager = manager + 1;
         agent.links += 1;
         let id = agent.links;
@@ -132,9 +132,9 @@ impl Cluster {
             return;
         }
 
-        let at = agent.at;
-        let held = self.assignments(node);
-        if !self.accept(manager, node, id, at, &held) {
+        let applied_index = agent.applied_index;
+        let assignments = self.assignments(node);
+        if !self.accept(manager, node, id, applied_index, &assignments) {
             // The refusal names the leader that the manager knows.
             let leader = self.leader();
             if let (Some(leader), Some(agent)) = (leader, self.agents.get_mut(&node)) {
@@ -269,6 +269,7 @@ impl Cluster {
         let Some(agent) = self.agents.get_mut(&node) else { return };
         let Some(link) = agent.link.as_mut().filter(|link| link.id == id) else { return };
 
+        // A session is an ordered stream: once a message is lost, so are all later ones.
         link.lost.down |= !is_reachable;
         if link.lost.down {
             return;
@@ -281,16 +282,17 @@ impl Cluster {
                 self.apply_full_assignments(node, at, assignments, allowed);
             }
             ToAgent::Assign { from, to, assignments } => {
-                if agent.at == from {
-                    agent.at = to;
+                if agent.applied_index == from {
+                    agent.applied_index = to;
                     self.world.assign(node, assignments);
                 }
-                self.send_heartbeat(node, id, false);
+                let repeat = false;
+                self.send_heartbeat(node, id, repeat);
             }
-            ToAgent::View(first) => {
-                let newest = link.view.take().unwrap_or(first);
-                let epoch = newest.view.epoch;
-                self.world.receive(node, newest);
+            ToAgent::View(sent_view) => {
+                let newest_view = link.view.take().unwrap_or(sent_view);
+                let epoch = newest_view.view.epoch;
+                self.world.receive(node, newest_view);
                 self.send_to_leader(node, ToLeader::Epoch(epoch));
             }
             ToAgent::StatusAck(seq) => agent.unacked.retain(|sent, _| *sent > seq),
@@ -322,35 +324,44 @@ impl Cluster {
     fn apply_full_assignments(
         &mut self,
         node: NodeId,
-        at: u64,
-        assignments: Arc<Assignments>,
-        allowed: Option<u32>,
+        index: u64,
+        new_assignments: Arc<Assignments>,
+        stop_allowance: Option<u32>,
     ) {
-        let held = self.assignments(node);
+        let old_assignments = self.assignments(node);
         let Some(agent) = self.agents.get_mut(&node) else { return };
 
-        let runs = |all: &Assignments, task: &TaskId| {
-            all.get(task).is_some_and(|assignment| assignment.want == Want::Run)
+        let wants_running = |assignments: &Assignments, task: &TaskId| {
+            assignments.get(task).is_some_and(|assignment| assignment.want == Want::Run)
         };
-        let containers = self.world.containers.iter();
-        let running =
-            containers.filter(|(_, container)| container.node == node && container.run().is_some());
-        let running: Vec<_> = running.map(|(task, _)| *task).collect();
-        // Tasks that were already given up do not count as stopped by this list.
-        let ran = |task: &TaskId| agent.at == 0 || runs(&held, task);
-        let stops = running.iter().filter(|task| ran(task) && !runs(&assignments, task)).count();
+        let running_tasks: Vec<_> = self
+            .world
+            .containers
+            .iter()
+            .filter(|(_, container)| container.node == node && container.run().is_some())
+            .map(|(task, _)| *task)
+            .collect();
 
-        let stops_max = match allowed {
-            Some(allowed) => allowed as usize,
-            None if at < agent.at => 0,
-            None => stop_limit(running.len()),
+        // Count only the tasks that this list gives up, not those that an earlier one already did.
+        let is_first_list = agent.applied_index == 0;
+        let was_wanted = |task: &TaskId| is_first_list || wants_running(&old_assignments, task);
+        let stop_count = running_tasks
+            .iter()
+            .filter(|task| was_wanted(task) && !wants_running(&new_assignments, task))
+            .count();
+
+        let stops_max = match stop_allowance {
+            Some(stop_allowance) => stop_allowance as usize,
+            // A list that is older than the accepted one may stop nothing.
+            None if index < agent.applied_index => 0,
+            None => stop_limit(running_tasks.len()),
         };
-        if stops <= stops_max {
-            agent.at = at;
+        if stop_count <= stops_max {
+            agent.applied_index = index;
             if let Some(node) = self.world.nodes.get_mut(&node) {
-                node.worker.stop_allowance = allowed;
+                node.worker.stop_allowance = stop_allowance;
             }
-            self.world.assign(node, assignments);
+            self.world.assign(node, new_assignments);
         }
     }
 
@@ -362,7 +373,7 @@ impl Cluster {
         let Some(node) = self.world.nodes.get(&id) else { return };
 
         let heartbeat = ToLeader::Heartbeat {
-            at: agent.at,
+            at: agent.applied_index,
             assignments: Arc::clone(&node.worker.assignments),
             epoch: node.resolver.answers.view.epoch,
             sent: self.world.now,

@@ -36,28 +36,29 @@ impl Cluster {
     /// Commits an entry. It takes effect, and the world's checks see it from its author's point of view.
     pub(super) fn commit(&mut self, entry: &Arc<LogEntry>) -> Vec<Result<Applied, Rejection>> {
         let index = entry.index;
-        let began = self.check_log_order(entry);
+        let term_start = self.check_log_order(entry);
         self.update_view();
 
         if let Origin::Plan { base, observed } = &entry.origin {
             self.world.leader.observed = observed.clone();
             self.observed_version = None;
-            let about = || format!("term {} began at {began}", entry.term);
-            self.expect(observed.since >= began, "what was heard ends with its leader", about);
+            let about = || format!("term {} began at {term_start}", entry.term);
+            self.expect(observed.since >= term_start, "what was heard ends with its leader", about);
 
             self.world.outdated = self.is_overtaken(entry, *base);
-            let mut since = self.committed.iter().rev().take_while(|other| other.index > *base);
+            let mut unseen_entries =
+                self.committed.iter().rev().take_while(|other| other.index > *base);
             let is_plan = |other: &Arc<LogEntry>| matches!(other.origin, Origin::Plan { .. });
-            self.world.unaware = since.any(is_plan);
+            self.world.is_last_plan_unknown = unseen_entries.any(is_plan);
         }
         self.world.outdated |= matches!(entry.origin, Origin::Replay);
 
         let results: Vec<_> = entry.split().map(|entry| self.world.commit(entry)).collect();
         self.world.outdated = false;
-        self.world.unaware = false;
+        self.world.is_last_plan_unknown = false;
 
-        let fresh = matches!(&entry.origin, Origin::Plan { base, .. } if base + 1 == index);
-        let is_refused = fresh && results.iter().all(Result::is_err);
+        let is_fresh_plan = matches!(&entry.origin, Origin::Plan { base, .. } if base + 1 == index);
+        let is_refused = is_fresh_plan && results.iter().all(Result::is_err);
         let about = || format!("{:?}: {results:?}", entry.commands);
         self.expect(!is_refused, "a plan is not refused as a whole", about);
 
@@ -130,18 +131,18 @@ impl Cluster {
         self.compare(manager);
     }
 
-    /// Checks the plan of a leader that has applied all committed entries. The plan is `late` milliseconds late.
+    /// Checks the plan of a leader that has applied all committed entries. The plan is `delay_ms` milliseconds late.
     pub(super) fn check_plan(
         &mut self,
         manager: usize,
         state: &State,
         round: &Reconciliation,
-        late: u64,
+        delay_ms: u64,
     ) {
         if self.leader() != Some(manager) {
             return;
         }
-        self.world.delayed += Duration::from_millis(late);
+        self.world.delayed += Duration::from_millis(delay_ms);
 
         let Plan { commands, wake_at, .. } = &round.plan;
         let spins = commands.is_empty() && wake_at.is_some_and(|at| at <= round.now);
@@ -171,15 +172,21 @@ impl Cluster {
             let is_caught_up = member.applied == self.world.index;
             let about = format!("{manager} applied {} of {}", member.applied, self.world.index);
             ensure(is_caught_up, format!("a manager stays behind: {about}"))?;
-            let same = member.state == self.world.state;
-            ensure(same, format!("I15: managers come to the same state: {manager} does not"))?;
+            let has_same_state = member.state == self.world.state;
+            ensure(
+                has_same_state,
+                format!("I15: managers come to the same state: {manager} does not"),
+            )?;
         }
 
         let state = &self.world.state;
         let leader = self.managers[manager].leader().ok_or("the leader does not lead")?;
         let round = decide(state, leader.observed(), self.time_of(manager));
-        let pending = round.plan.commands.len() + round.changes.commands.len();
-        ensure(pending == 0, format!("I17: something is left to plan: {:?}", round.plan.commands))?;
+        let pending_count = round.plan.commands.len() + round.changes.commands.len();
+        ensure(
+            pending_count == 0,
+            format!("I17: something is left to plan: {:?}", round.plan.commands),
+        )?;
 
         let running =
             self.world.containers.iter().filter(|(_, container)| container.run().is_some());
@@ -193,8 +200,8 @@ impl Cluster {
         for task in state.tasks().filter(|task| wanted.contains(&task.id)) {
             *slots.entry((task.service, task.slot, task.revision)).or_insert(0) += 1;
         }
-        let twice = slots.iter().find(|(_, count)| **count > 1);
-        ensure(twice.is_none(), format!("a slot is filled once: {twice:?}"))?;
+        let overfilled_slot = slots.iter().find(|(_, count)| **count > 1);
+        ensure(overfilled_slot.is_none(), format!("a slot is filled once: {overfilled_slot:?}"))?;
 
         self.check_same_traffic(&traffic::view(state, leader.observed()))
     }

@@ -207,14 +207,17 @@ impl Cluster {
             }
             ClusterFault::CrashAll { back } => {
                 for manager in 0..self.managers.len() {
-                    let later = u32::try_from(manager).unwrap_or(0) * Duration::from_millis(300);
-                    self.crash_for(manager, true, *back + later);
+                    let stagger = u32::try_from(manager).unwrap_or(0) * Duration::from_millis(300);
+                    let torn = true;
+                    self.crash_for(manager, torn, *back + stagger);
                 }
             }
             ClusterFault::PowerLoss { manager, back } => {
                 let manager = self.manager(*manager);
-                self.crash_for(manager, true, *back);
-                self.lose_node(manager, true, Some(*back));
+                let torn = true;
+                self.crash_for(manager, torn, *back);
+                let loses_power = true;
+                self.lose_node(manager, loses_power, Some(*back));
             }
             ClusterFault::Isolate { manager, length } => {
                 self.isolate(self.manager(*manager), *length);
@@ -237,7 +240,8 @@ impl Cluster {
                 self.lose_node(*node, *power, *length);
             }
             ClusterFault::DiskLoss { node, back } => {
-                self.lose_node(*node, true, Some(*back));
+                let loses_power = true;
+                self.lose_node(*node, loses_power, Some(*back));
                 if let Some((node, _)) = self.agent(*node) {
                     self.world.lose_disks(node);
                 }
@@ -279,9 +283,9 @@ impl Cluster {
         self.check_majorities();
     }
 
-    fn lose_node(&mut self, nth: usize, power: bool, length: Option<Duration>) {
+    fn lose_node(&mut self, nth: usize, loses_power: bool, length: Option<Duration>) {
         let Some((node, _)) = self.agent(nth) else { return };
-        self.cut_off_node(node, power);
+        self.cut_off_node(node, loses_power);
         if let Some(length) = length {
             self.schedule(length, ClusterEvent::Return(node));
         }

@@ -46,9 +46,9 @@ const KEEP_ALIVE: Duration = Duration::from_secs(25);
 pub(super) struct Session {
     pub(super) id: u64,
     /// The log index of the last sent assignments.
-    at: u64,
+    sent_index: u64,
     assignments: Arc<Assignments>,
-    sent: u64,
+    sent_at: u64,
 }
 
 /// A leader's in-memory state during its term.
@@ -62,11 +62,11 @@ pub(super) struct Leader {
     pub(super) warm: bool,
     pub(super) sessions: BTreeMap<NodeId, Session>,
     /// The newest status report of each node. Duplicates of older reports are ignored.
-    newest: BTreeMap<NodeId, u64>,
+    newest_status_seq: BTreeMap<NodeId, u64>,
     /// The log index of a plan that is not yet committed.
-    planned: Option<u64>,
+    pending_plan: Option<u64>,
     /// The number of plans in a row that achieved nothing.
-    failed: u32,
+    failed_plans: u32,
     not_before: u64,
     plan_at: Option<u64>,
     /// Since when a round of planning is due.
@@ -80,7 +80,16 @@ pub(super) struct Leader {
     answers: Arc<Answers>,
     /// The commands of clients that are waiting for a response, by log index.
     pub(super) requests: BTreeMap<u64, ClientRequest>,
-    last: Option<LastRound>,
+    last_round: Option<LastRound>,
+}
+
+/// Where the changes that a leader publishes come from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum PublishCause {
+    /// Newly applied entries.
+    Log,
+    /// The leader's in-memory state only.
+    Observer,
 }
 
 /// A client's command, and its number of earlier attempts.
@@ -115,9 +124,9 @@ impl Cluster {
             changes: 0,
             warm: false,
             sessions: BTreeMap::new(),
-            newest: BTreeMap::new(),
-            planned: None,
-            failed: 0,
+            newest_status_seq: BTreeMap::new(),
+            pending_plan: None,
+            failed_plans: 0,
             not_before: 0,
             plan_at: None,
             due_since: None,
@@ -127,7 +136,7 @@ impl Cluster {
             probes_at: 0,
             answers,
             requests: BTreeMap::new(),
-            last: None,
+            last_round: None,
         });
 
         self.history_requested.clear();
@@ -136,7 +145,7 @@ impl Cluster {
     }
 
     /// Reacts to new reports or applied entries: sends new traffic views and schedules a round of planning.
-    pub(super) fn publish_changes(&mut self, manager: usize, applied: bool) {
+    pub(super) fn publish_changes(&mut self, manager: usize, cause: PublishCause) {
         let time = self.time_of(manager);
         let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
@@ -148,12 +157,12 @@ impl Cluster {
             leader.observer.published_traffic(time);
         }
 
-        let touched = !leader.observer.touched().is_empty();
-        let has_news = leader.observer.news();
-        leader.changes += u64::from(has_news);
+        let has_touched = !leader.observer.touched().is_empty();
+        let reports_changed = leader.observer.news();
+        leader.changes += u64::from(reports_changed);
 
         let mut should_send = becomes_warm;
-        if touched || applied {
+        if has_touched || cause == PublishCause::Log {
             let view = traffic::view(state, leader.observer.observed());
             if leader.answers.view != view {
                 leader.answers = Arc::new(Answers::new(view));
@@ -168,7 +177,7 @@ impl Cluster {
             }
         }
 
-        if has_news {
+        if reports_changed {
             self.plan_soon(manager, 0);
         }
     }
@@ -178,8 +187,8 @@ impl Cluster {
         let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return };
 
-        let heard: Vec<_> = leader.observer.observed().tasks.keys().copied().collect();
-        for task in heard {
+        let reported_tasks: Vec<_> = leader.observer.observed().tasks.keys().copied().collect();
+        for task in reported_tasks {
             if state.task(task).is_none_or(|task| !task.is_live()) {
                 leader.observer.forget(task);
             }
@@ -191,7 +200,7 @@ impl Cluster {
         let mut changes = Vec::new();
         for (node, session) in &mut leader.sessions {
             if has_changed(state, *node, &session.assignments) {
-                let from = session.at;
+                let from = session.sent_index;
                 let to = state.applied().0;
                 let assignments = assigned(state, *node);
                 session.record_sent(to, &assignments, now);
@@ -205,7 +214,7 @@ impl Cluster {
         if starts_hooks {
             self.schedule(RETRY_DELAY, ClusterEvent::Hooks(manager));
         }
-        self.publish_changes(manager, true);
+        self.publish_changes(manager, PublishCause::Log);
         self.plan_soon(manager, 0);
         self.count_soon();
     }
@@ -216,29 +225,31 @@ impl Cluster {
         manager: usize,
         node: NodeId,
         id: u64,
-        at: u64,
-        held: &Arc<Assignments>,
+        applied_index: u64,
+        agent_assignments: &Arc<Assignments>,
     ) -> bool {
         let time = self.time_of(manager);
-        let sent = self.world.now;
+        let now = self.world.now;
         let Some((state, leader)) = self.managers[manager].leading() else { return false };
 
-        leader.sessions.insert(node, Session { id, at, assignments: Arc::clone(held), sent });
+        let assignments = Arc::clone(agent_assignments);
+        let session = Session { id, sent_index: applied_index, assignments, sent_at: now };
+        leader.sessions.insert(node, session);
         leader.observer.connected(node, true);
         leader.observer.heard(node, time);
 
         let answers = leader.warm.then(|| Arc::clone(&leader.answers));
         let was_down = state.node(node).is_some_and(|node| !node.up);
-        let differs = has_changed(state, node, held);
+        let needs_resync = has_changed(state, node, agent_assignments);
 
         self.send_to_agent(manager, node, ToAgent::Welcome);
-        if differs {
+        if needs_resync {
             self.send_full_assignments(manager, node, was_down);
         }
         if let Some(answers) = answers {
             self.send_to_agent(manager, node, ToAgent::View(answers));
         }
-        self.publish_changes(manager, false);
+        self.publish_changes(manager, PublishCause::Observer);
         true
     }
 
@@ -283,7 +294,7 @@ impl Cluster {
             ToLeader::Gone => leader.close(node),
             ToLeader::Epoch(epoch) => leader.observer.acked(node, epoch, time),
             ToLeader::Counts(counts) => leader.observer.counted(state, node, counts, time),
-            ToLeader::Metrics(read) => leader.observer.read(state, node, read, time),
+            ToLeader::Metrics(metrics) => leader.observer.read(state, node, metrics, time),
             ToLeader::History(service, history) => {
                 leader.observer.remembered(state, node, (&service, &history), time);
             }
@@ -292,18 +303,23 @@ impl Cluster {
             }
             ToLeader::Heartbeat { at, assignments, epoch, sent } => {
                 leader.observer.acked(node, epoch, time);
-                let late = now >= session.sent + RESYNC_AFTER_MS;
-                let differs = session.assignments != assignments && (at == session.at || late);
+
+                // Different assignments are normal while an update is in flight, so resend them only if the agent
+                // claims to be up to date, or the update is overdue.
+                let is_overdue = now >= session.sent_at + RESYNC_AFTER_MS;
+                let needs_resync =
+                    session.assignments != assignments && (at == session.sent_index || is_overdue);
                 let epoch = state.traffic_epoch();
-                if differs {
-                    self.send_full_assignments(manager, node, false);
+                if needs_resync {
+                    let was_down = false;
+                    self.send_full_assignments(manager, node, was_down);
                 }
                 self.send_to_agent(manager, node, ToAgent::HeartbeatAck { sent, epoch });
             }
             ToLeader::Status { seq, tasks } => {
-                let newest = leader.newest.entry(node).or_default();
-                if seq > *newest {
-                    *newest = seq;
+                let newest_seq = leader.newest_status_seq.entry(node).or_default();
+                if seq > *newest_seq {
+                    *newest_seq = seq;
                     for report in tasks {
                         if leader.observer.report(state, node, &report, time) {
                             leader.pending_batch.add(state, node, report);
@@ -316,7 +332,7 @@ impl Cluster {
         }
 
         self.probe(manager);
-        self.publish_changes(manager, false);
+        self.publish_changes(manager, PublishCause::Observer);
     }
 
     /// Judges the new versions of rollouts by what proxies have counted.
@@ -324,7 +340,7 @@ impl Cluster {
         let time = self.time_of(manager);
         if let Some((state, leader)) = self.managers[manager].leading() {
             leader.observer.judge(state, time);
-            self.publish_changes(manager, false);
+            self.publish_changes(manager, PublishCause::Observer);
         }
     }
 
@@ -333,7 +349,7 @@ impl Cluster {
         for manager in 0..self.managers.len() {
             if let Some(leader) = self.managers[manager].leader_mut() {
                 leader.close(node);
-                self.publish_changes(manager, false);
+                self.publish_changes(manager, PublishCause::Observer);
             }
         }
     }
@@ -342,7 +358,7 @@ impl Cluster {
     fn probe(&mut self, manager: usize) {
         let time = self.time_of(manager);
         let now = self.world.now;
-        let own = self.world.nodes.keys().nth(manager).copied().unwrap_or(NodeId(0));
+        let leader_node = self.world.nodes.keys().nth(manager).copied().unwrap_or(NodeId(0));
         let Some((state, leader)) = self.managers[manager].leading() else { return };
         if now < leader.probes_at {
             return;
@@ -350,17 +366,15 @@ impl Cluster {
         leader.probes_at = now + PROBE_EVERY_MS;
         leader.close_silent(time);
 
-        let requests = probe::due(state, leader.observer.observed(), time, state.leases(), own);
+        let requests =
+            probe::due(state, leader.observer.observed(), time, state.leases(), leader_node);
         for request in &requests {
             leader.observer.asked(request.suspect, request.peers.clone(), time);
         }
         for request in requests {
             for peer in request.peers {
-                self.send_to_agent(
-                    manager,
-                    peer,
-                    ToAgent::Probe { suspect: request.suspect, requested_at: time },
-                );
+                let message = ToAgent::Probe { suspect: request.suspect, requested_at: time };
+                self.send_to_agent(manager, peer, message);
             }
         }
     }
@@ -375,12 +389,12 @@ impl Cluster {
     }
 
     /// Handles the case that a proposer never learns whether its entry was committed.
-    pub(super) fn timed_out(&mut self, manager: usize, term: u64, index: u64) {
+    pub(super) fn handle_propose_timeout(&mut self, manager: usize, term: u64, index: u64) {
         let lead = self.managers[manager].lead.as_mut().filter(|lead| lead.term == term);
         let Some(leader) = lead.and_then(|lead| lead.leader.as_mut()) else { return };
-        if leader.planned == Some(index) {
-            leader.planned = None;
-            leader.failed += 1;
+        if leader.pending_plan == Some(index) {
+            leader.pending_plan = None;
+            leader.failed_plans += 1;
             let wait = leader.backoff();
             self.plan_soon(manager, wait);
         } else if let Some(ProposedBatch { mut batch, .. }) =
@@ -407,10 +421,10 @@ impl Cluster {
         {
             self.acknowledge(manager, batch.acks);
             self.schedule(BATCH_WINDOW, ClusterEvent::Flush(manager));
-        } else if leader.planned == Some(index) {
-            leader.planned = None;
+        } else if leader.pending_plan == Some(index) {
+            leader.pending_plan = None;
             let refused = !answers.is_empty() && answers.iter().all(Result::is_err);
-            leader.failed = if refused { leader.failed + 1 } else { 0 };
+            leader.failed_plans = if refused { leader.failed_plans + 1 } else { 0 };
             let wait = if refused { leader.backoff() } else { PLAN_GAP_MS };
             self.plan_soon(manager, wait);
         }
@@ -433,7 +447,7 @@ impl Cluster {
         let Some(leader) = lead.leader.as_mut() else { return };
 
         let is_planned = leader.plan_at.is_some_and(|known| known <= at && known >= now);
-        if leader.planned.is_none() && !is_planned {
+        if leader.pending_plan.is_none() && !is_planned {
             leader.plan_at = Some(at);
             self.queue.add(at, ClusterEvent::Plan { manager, term, at });
         }
@@ -449,15 +463,15 @@ impl Cluster {
         let leader = lead.and_then(|lead| lead.leader.as_mut());
         let Some(leader) = leader.filter(|leader| leader.plan_at == Some(at)) else { return };
         leader.plan_at = None;
-        if leader.planned.is_some() {
+        if leader.pending_plan.is_some() {
             return;
         }
 
         let due_since = leader.due_since.take().unwrap_or(now);
         let observed = leader.observer.observed().clone();
-        let failed = leader.failed > 0;
+        let has_failed = leader.failed_plans > 0;
         let decide = || reconcile::decide(&state, &observed, time);
-        let last = leader.last.take().filter(|last| last.applied == state.applied());
+        let last = leader.last_round.take().filter(|last| last.applied == state.applied());
         let is_incremental = last.is_some();
         let round = match last {
             Some(last) => {
@@ -468,15 +482,15 @@ impl Cluster {
 
         // Planning is a large part of the work, so only a sample is checked.
         if is_incremental && self.rng.one_in(8) {
-            let same = round == decide();
-            self.expect(same, "a plan is reused only while it is valid", String::new);
+            let matches_full_plan = round == decide();
+            self.expect(matches_full_plan, "a plan is reused only while it is valid", String::new);
         }
         self.check_plan(manager, &state, &round, now - due_since);
 
-        let commands = round.commands(&state, failed);
+        let commands = round.commands(&state, has_failed);
         let wake_at = round.wake_at(&state);
         if let Some(leader) = self.managers[manager].leader_mut() {
-            leader.last =
+            leader.last_round =
                 Some(LastRound { applied: state.applied(), observed: observed.clone(), round });
         }
         if commands.is_empty() {
@@ -490,7 +504,7 @@ impl Cluster {
         let origin = Origin::Plan { base: state.applied().0, observed };
         let Some(index) = self.propose(manager, origin, commands) else { return };
         if let Some(leader) = self.managers[manager].leader_mut() {
-            leader.planned = Some(index);
+            leader.pending_plan = Some(index);
         }
         self.start_propose_timeout(manager, index);
     }
@@ -509,10 +523,10 @@ impl Cluster {
 }
 
 impl Session {
-    fn record_sent(&mut self, at: u64, assignments: &Arc<Assignments>, now: u64) {
-        self.at = at;
+    fn record_sent(&mut self, index: u64, assignments: &Arc<Assignments>, now: u64) {
+        self.sent_index = index;
         self.assignments = Arc::clone(assignments);
-        self.sent = now;
+        self.sent_at = now;
     }
 }
 
@@ -539,11 +553,11 @@ impl Leader {
     }
 
     pub(super) fn is_planning(&self, now: u64) -> bool {
-        self.planned.is_some() || self.plan_at.is_some_and(|at| at <= now + PLAN_GAP_MS)
+        self.pending_plan.is_some() || self.plan_at.is_some_and(|at| at <= now + PLAN_GAP_MS)
     }
 
     fn backoff(&self) -> u64 {
-        let factor = 1_u64 << self.failed.saturating_sub(1).min(10);
+        let factor = 1_u64 << self.failed_plans.saturating_sub(1).min(10);
         (BACKOFF_MS_MIN * factor).min(BACKOFF_MS_MAX)
     }
 }

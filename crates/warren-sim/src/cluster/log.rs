@@ -271,13 +271,13 @@ impl Cluster {
         }
 
         let wait = self.rng.span(1, 12);
-        let lost = self.rng.one_in(40);
+        let is_lost = self.rng.one_in(40);
         let leader = &self.managers[from];
         let Some(lead) = leader.lead.as_ref() else { return };
 
-        let matched = lead.matched[to].match_index;
-        let needs_snapshot = leader.applied > matched + FAR_BEHIND;
-        let previous = if needs_snapshot { leader.applied } else { matched.min(leader.last()) };
+        let match_index = lead.matched[to].match_index;
+        let needs_snapshot = leader.applied > match_index + FAR_BEHIND;
+        let previous = if needs_snapshot { leader.applied } else { match_index.min(leader.last()) };
         let append = Append {
             from,
             to,
@@ -289,7 +289,7 @@ impl Cluster {
             snapshot: needs_snapshot.then(|| Box::new(leader.state.clone())),
         };
 
-        if !lost && self.are_connected(from, to) {
+        if !is_lost && self.are_connected(from, to) {
             self.schedule(wait, ClusterEvent::Append(Box::new(append)));
         }
     }
@@ -338,7 +338,8 @@ impl Cluster {
         // Raft's consistency check. If it fails, the leader starts over from this manager's commit index.
         if member.last() < previous.index || member.term_at(previous.index) != previous.term {
             let upto = member.commit_index;
-            return self.respond_to_leader(to, upto, false);
+            let matches = false;
+            return self.respond_to_leader(to, upto, matches);
         }
 
         member.append_entries(append.entries);
@@ -359,7 +360,13 @@ impl Cluster {
         }
     }
 
-    pub(super) fn synced(&mut self, manager: usize, incarnation: u64, upto: u64, term: u64) {
+    pub(super) fn handle_disk_sync(
+        &mut self,
+        manager: usize,
+        incarnation: u64,
+        upto: u64,
+        term: u64,
+    ) {
         let member = &mut self.managers[manager];
         if member.incarnation != incarnation || member.last() < upto || member.term_at(upto) != term
         {
@@ -378,7 +385,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn matched(&mut self, response: Matched) {
+    pub(super) fn handle_append_response(&mut self, response: Matched) {
         let Matched { from, to, term, upto, commit_index, matches } = response;
         let lead = self.managers[to].lead.as_mut();
         let Some(lead) = lead.filter(|lead| lead.term == term) else { return };
@@ -400,23 +407,23 @@ impl Cluster {
         let member = &mut self.managers[manager];
         let Some(lead) = member.lead.as_ref() else { return };
 
-        let mut on_disk: Vec<_> =
+        let mut match_indexes: Vec<_> =
             lead.matched.iter().map(|progress| progress.match_index).collect();
-        on_disk.sort_unstable_by(|a, b| b.cmp(a));
-        let upto = on_disk[majority - 1];
+        match_indexes.sort_unstable_by(|a, b| b.cmp(a));
+        let quorum_index = match_indexes[majority - 1];
 
         // Only entries of the current term are committed by counting replicas (Raft, section 5.4.2).
-        if upto <= member.commit_index || member.term_at(upto) != lead.term {
+        if quorum_index <= member.commit_index || member.term_at(quorum_index) != lead.term {
             return;
         }
-        member.commit_index = upto;
+        member.commit_index = quorum_index;
 
-        while self.world.index < upto {
+        while self.world.index < quorum_index {
             let member = &mut self.managers[manager];
-            let is_next = member.applied == self.world.index;
+            let is_caught_up = member.applied == self.world.index;
             let Some(entry) = member.entry(self.world.index + 1).cloned() else { break };
             let results = self.commit(&entry);
-            if is_next {
+            if is_caught_up {
                 // The committed state is what this manager applies, so it need not do that again.
                 let member = &mut self.managers[manager];
                 member.applied = entry.index;

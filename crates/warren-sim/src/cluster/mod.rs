@@ -30,7 +30,7 @@ use crate::world::{World, let_tasks_report};
 use agent::Agent;
 use entry::{LogEntry, Origin};
 use faults::DelayedFault;
-use leader::{ClientRequest, Leader};
+use leader::{ClientRequest, Leader, PublishCause};
 use log::{Append, Manager, Matched};
 use message::{ToAgent, ToLeader};
 use std::collections::{BTreeMap, BTreeSet};
@@ -344,7 +344,7 @@ impl Cluster {
         times: u32,
     ) -> (BTreeMap<RevisionNumber, u32>, u32) {
         let mut counts = BTreeMap::new();
-        let Some(node) = self.world.nodes.values().find(|known| known.name == node) else {
+        let Some(node) = self.world.nodes.values().find(|candidate| candidate.name == node) else {
             return (counts, times);
         };
 
@@ -368,8 +368,8 @@ impl Cluster {
             }
         }
 
-        let none = times - counts.values().sum::<u32>();
-        (counts, none)
+        let unanswered_count = times - counts.values().sum::<u32>();
+        (counts, unanswered_count)
     }
 
     /// Advances virtual time.
@@ -407,17 +407,19 @@ impl Cluster {
         }
 
         // On a tie, the world's event goes first.
-        let of_world = self
+        let world_event = self
             .world
             .queue
             .first()
             .map(|(at, event)| NextEvent { at, is_routine: self.world.is_routine(at, *event) });
-        let own = self
+        let cluster_event = self
             .queue
             .first()
             .map(|(at, event)| NextEvent { at, is_routine: event.is_heartbeat() });
-        let is_own = own.is_some_and(|own| of_world.is_none_or(|other| own.at < other.at));
-        let next = if is_own { own } else { of_world };
+        let is_cluster_first = cluster_event.is_some_and(|cluster_event| {
+            world_event.is_none_or(|other| cluster_event.at < other.at)
+        });
+        let next = if is_cluster_first { cluster_event } else { world_event };
         let Some(NextEvent { at, is_routine }) = next.filter(|next| next.at <= until) else {
             self.pass_to(until);
             return false;
@@ -428,7 +430,7 @@ impl Cluster {
         } else {
             self.pass_to(at);
         }
-        if is_own && let Some((_, event)) = self.queue.pop() {
+        if is_cluster_first && let Some((_, event)) = self.queue.pop() {
             self.handle(event);
         } else if let Some((number, event)) = self.world.queue.pop() {
             self.world.handle(number, event);
@@ -466,9 +468,9 @@ impl Cluster {
         match event {
             ClusterEvent::Append(append) => self.append(*append),
             ClusterEvent::Synced { manager, incarnation, upto, term } => {
-                self.synced(manager, incarnation, upto, term);
+                self.handle_disk_sync(manager, incarnation, upto, term);
             }
-            ClusterEvent::Matched(answer) => self.matched(answer),
+            ClusterEvent::Matched(answer) => self.handle_append_response(answer),
             ClusterEvent::Resend { manager, term } => self.retransmit(manager, term),
             ClusterEvent::Elect => self.elect(),
             ClusterEvent::StepDown { manager, term } => self.check_majority(manager, term),
@@ -477,12 +479,14 @@ impl Cluster {
             ClusterEvent::Warm { manager, term } => {
                 let lead = self.managers[manager].lead.as_ref();
                 if lead.is_some_and(|lead| lead.term == term) {
-                    self.publish_changes(manager, false);
+                    self.publish_changes(manager, PublishCause::Observer);
                 }
             }
             ClusterEvent::Plan { manager, term, at } => self.plan(manager, term, at),
             ClusterEvent::Flush(manager) => self.flush(manager),
-            ClusterEvent::Timeout { manager, term, index } => self.timed_out(manager, term, index),
+            ClusterEvent::Timeout { manager, term, index } => {
+                self.handle_propose_timeout(manager, term, index)
+            }
             ClusterEvent::Hooks(manager) => self.call_hooks(manager),
             ClusterEvent::Request { command, tries } => self.try_submit(*command, tries),
 
@@ -512,22 +516,23 @@ impl Cluster {
         let current_leader =
             leader.map(|manager| LeaderId { manager, term: self.managers[manager].term });
         let now = self.world.now;
-        let memory = leader.and_then(|manager| self.managers[manager].leader());
+        let leader_state = leader.and_then(|manager| self.managers[manager].leader());
 
         self.world.leader.leads = leader.is_some();
-        if let Some(memory) = memory {
-            let heard =
-                current_leader.map(|leader| ObservedVersion { leader, changes: memory.changes });
-            if self.observed_version != heard {
-                self.world.leader.observed = memory.observed().clone();
-                self.observed_version = heard;
+        if let Some(leader_state) = leader_state {
+            let version = current_leader
+                .map(|leader| ObservedVersion { leader, changes: leader_state.changes });
+            if self.observed_version != version {
+                self.world.leader.observed = leader_state.observed().clone();
+                self.observed_version = version;
             }
-            self.world.leader.since = memory.since;
+            self.world.leader.since = leader_state.since;
         }
 
         for (id, node) in &mut self.world.nodes {
-            let session =
-                memory.filter(|memory| memory.warm).and_then(|memory| memory.sessions.get(id));
+            let session = leader_state
+                .filter(|leader_state| leader_state.warm)
+                .and_then(|leader_state| leader_state.sessions.get(id));
             let agent = self.agents.get(id).filter(|agent| agent.lags_until <= now);
             if let (Some(session), Some(agent), Some(leader)) = (session, agent, leader)
                 && node.reaches

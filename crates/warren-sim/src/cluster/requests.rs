@@ -63,29 +63,30 @@ impl Cluster {
             self.judge(manager);
         }
 
-        let mut analysed = BTreeSet::new();
+        let mut analyses = BTreeSet::new();
         for service in self.world.state.services() {
             if let Some(rollout) = service.analysed() {
-                analysed.insert((service.spec.name.clone(), rollout.started));
+                analyses.insert((service.spec.name.clone(), rollout.started));
             }
             if let Some(baseline) = &service.baseline {
-                analysed.insert((service.spec.name.clone(), baseline.since));
+                analyses.insert((service.spec.name.clone(), baseline.since));
             }
         }
-        let mut new = Vec::new();
+        let mut services_needing_history = Vec::new();
         if self.world.requests.are_remembered {
-            new.extend(analysed.difference(&self.history_requested).map(|(name, _)| name.clone()));
+            services_needing_history
+                .extend(analyses.difference(&self.history_requested).map(|(name, _)| name.clone()));
         }
 
         if self.world.now % millis(READ_EVERY) < millis(CELL) {
-            for (node, read) in self.world.read_metrics() {
-                self.send_to_leader(node, ToLeader::Metrics(read));
+            for (node, metrics) in self.world.read_metrics() {
+                self.send_to_leader(node, ToLeader::Metrics(metrics));
             }
         }
 
         let nodes: Vec<NodeId> = self.world.nodes.keys().copied().collect();
         for node in nodes {
-            for service in &new {
+            for service in &services_needing_history {
                 let history = self.world.history(node, service).cloned().unwrap_or_default();
                 self.send_to_leader(node, ToLeader::History(service.clone(), Box::new(history)));
             }
@@ -96,7 +97,7 @@ impl Cluster {
             }
         }
 
-        self.history_requested = analysed;
+        self.history_requested = analyses;
         self.count_soon();
     }
 }

@@ -27,12 +27,12 @@ pub(super) fn clock(at: ClusterTime) -> String {
 /// Whether a service's rollout has reached `until`: a phase, an outcome, `step N`, or `settled`.
 pub(super) fn has_reached(cluster: &Cluster, service: &Service, until: &str) -> bool {
     if until == "settled" {
-        let waits =
+        let wait_count =
             cluster.report().services.get(&service.id).map_or(0, |report| report.waits.len());
-        return service.rollout.is_none() && service.queued.is_none() && waits == 0;
+        return service.rollout.is_none() && service.queued.is_none() && wait_count == 0;
     }
 
-    // These are also over if the rollout has skipped them.
+    // These milestones also count as reached once the rollout has an outcome, because it may skip them.
     if matches!(until, "traffic" | "all traffic" | "verdict")
         && let Some(latest) = service.latest_rollout()
     {
@@ -46,10 +46,10 @@ pub(super) fn has_reached(cluster: &Cluster, service: &Service, until: &str) -> 
         return is_reached || (latest.outcome().is_some() && !awaits_verdict);
     }
 
-    if let Some(live) = &service.rollout {
-        let step = !live.steps.is_empty() && until == format!("step {}", live.step + 1);
-        let paused = until == "paused" && !live.pauses.is_empty();
-        return step || paused || live.phase.to_string() == until;
+    if let Some(rollout) = &service.rollout {
+        let is_at_step = !rollout.steps.is_empty() && until == format!("step {}", rollout.step + 1);
+        let is_paused = until == "paused" && !rollout.pauses.is_empty();
+        return is_at_step || is_paused || rollout.phase.to_string() == until;
     }
 
     let last = service.past.last().and_then(|last| last.end.as_ref());
@@ -68,8 +68,8 @@ pub(super) fn service(cluster: &Cluster, service: &Service) -> String {
         report.status, report.ready, report.desired
     );
 
-    if let Some(live) = &service.rollout {
-        let _written = writeln!(out, "  {}", headline(live));
+    if let Some(rollout) = &service.rollout {
+        let _written = writeln!(out, "  {}", headline(rollout));
     } else if let Some(last) = service.past.last() {
         let end = last.end.as_ref();
         let outcome = end.map(|end| end.outcome.to_string()).unwrap_or_default();
@@ -91,15 +91,15 @@ fn summary(rollout: &Rollout) -> String {
     format!("{} from {from} to {} ({})", rollout.kind, rollout.to, rollout.strategy)
 }
 
-fn headline(live: &Rollout) -> String {
-    let step = if live.steps.is_empty() {
+fn headline(rollout: &Rollout) -> String {
+    let step = if rollout.steps.is_empty() {
         String::new()
     } else {
-        format!(", step {} of {}", live.step + 1, live.steps.len())
+        format!(", step {} of {}", rollout.step + 1, rollout.steps.len())
     };
     let attempt =
-        if live.attempt > 1 { format!(", attempt {}", live.attempt) } else { String::new() };
-    format!("{}: {}{step}{attempt}", summary(live), live.phase)
+        if rollout.attempt > 1 { format!(", attempt {}", rollout.attempt) } else { String::new() };
+    format!("{}: {}{step}{attempt}", summary(rollout), rollout.phase)
 }
 
 /// Prints one line for each revision with tasks or a traffic weight.
@@ -117,11 +117,12 @@ fn tracks(cluster: &Cluster, service: &Service) -> BTreeMap<RevisionNumber, Stri
         let of_revision: Vec<_> = tasks.iter().filter(|task| task.revision == revision).collect();
         let ready =
             of_revision.iter().filter(|task| task.serves() && cluster.observed().is_ready(task.id));
-        let leaving = of_revision.iter().filter(|task| task.desired != Desired::Run).count();
+        let leaving_count = of_revision.iter().filter(|task| task.desired != Desired::Run).count();
 
         let share = service.split.weight_of(revision);
         let share = share.map_or_else(String::new, |share| format!("{} of the traffic, ", share));
-        let leaving = if leaving > 0 { format!(", {leaving} leaving") } else { String::new() };
+        let leaving =
+            if leaving_count > 0 { format!(", {leaving_count} leaving") } else { String::new() };
         let tasks = if of_revision.len() == 1 {
             "1 task".to_owned()
         } else {

@@ -142,25 +142,26 @@ impl Simulation {
     /// The service does not start in the model, or the update is refused. The text gives the reason.
     pub fn play(&self) -> Result<Trace, String> {
         let (mut cluster, service) = self.begin()?;
-        let (first, later): (Vec<_>, Vec<_>) =
+        let (initial_faults, timed_faults): (Vec<_>, Vec<_>) =
             self.faults.iter().map(|(_, fault)| fault).partition(|fault| fault.at().is_zero());
-        for fault in first {
+        for fault in initial_faults {
             cluster.disturb(fault)?;
         }
 
         let recorded_up_to = cluster.state().applied();
-        let live = self.update(&mut cluster, service)?;
+        let rollout = self.update(&mut cluster, service)?;
         let started = cluster.elapsed();
-        // Their times count from the update.
-        for fault in later {
+        // Schedule these only now, because their times count from the update.
+        for fault in timed_faults {
             cluster.disturb(fault)?;
         }
 
-        let replicas = cluster.report_now().services.get(&service).map_or(0, |now| now.desired);
+        let replicas =
+            cluster.report_now().services.get(&service).map_or(0, |report| report.desired);
         let mut play = Play {
             simulation: self,
             service,
-            rollout: live.id,
+            rollout: rollout.id,
             started,
             recorded_up_to,
             faults_recorded: 0,
@@ -168,11 +169,11 @@ impl Simulation {
             last_scene: started,
             risk: RiskMeter::default(),
             trace: Trace {
-                from: live.from.unwrap_or(live.to),
-                to: live.to,
-                strategy: live.strategy,
+                from: rollout.from.unwrap_or(rollout.to),
+                to: rollout.to,
+                strategy: rollout.strategy,
                 replicas,
-                metrics: read_from_tasks(&live),
+                metrics: read_from_tasks(&rollout),
                 scenes: Vec::new(),
                 more: 0,
                 finish: Finish::TooMuch,
@@ -188,11 +189,11 @@ impl Simulation {
 }
 
 /// The metrics that a rollout reads from its tasks. The others follow from requests.
-fn read_from_tasks(live: &Rollout) -> Vec<MetricName> {
-    if live.settings.analysis.mode == Analysis::Off {
+fn read_from_tasks(rollout: &Rollout) -> Vec<MetricName> {
+    if rollout.settings.analysis.mode == Analysis::Off {
         return Vec::new();
     }
-    let rules = live.rules().into_iter().filter(|rule| rule.check.source != MetricSource::Proxy);
+    let rules = rollout.rules().into_iter().filter(|rule| rule.check.source != MetricSource::Proxy);
     rules.map(|rule| rule.check.name).collect()
 }
 
@@ -216,21 +217,21 @@ struct Play<'a> {
 
 impl Play<'_> {
     fn run(&mut self) {
-        let first = self.cluster.steps();
+        let steps_at_start = self.cluster.steps();
         let finish = loop {
             self.record_scenes();
             self.approve_gates();
             if let Some(finish) = self.finished() {
                 break finish;
             }
-            if self.cluster.steps() - first > ENTRIES_MAX {
+            if self.cluster.steps() - steps_at_start > ENTRIES_MAX {
                 break Finish::TooMuch;
             }
 
-            let before = self.cluster.elapsed();
-            let now = self.risk.sample(&self.cluster, self.trace.to);
+            let sampled_at = self.cluster.elapsed();
+            let sample = self.risk.sample(&self.cluster, self.trace.to);
             self.cluster.advance_to_change(POLL_INTERVAL);
-            self.risk.add(now, self.cluster.elapsed() - before);
+            self.risk.add(sample, self.cluster.elapsed() - sampled_at);
         };
 
         // The idle time at the end does not count as part of the rollout.
@@ -250,15 +251,15 @@ impl Play<'_> {
 
     /// Gives the approvals that the rollout needs.
     fn approve_gates(&mut self) {
-        let Some(live) = self.live() else { return };
-        let is_at_gate = matches!(live.phase, Phase::Preparing | Phase::Gating);
+        let Some(rollout) = self.current_rollout() else { return };
+        let is_at_gate = matches!(rollout.phase, Phase::Preparing | Phase::Gating);
         if !self.simulation.approve || !is_at_gate {
             return;
         }
-        let Some((_, rule)) = live.approval_wanted() else { return };
+        let Some((_, rule)) = rollout.approval_wanted() else { return };
 
         let roles = rule.roles.clone();
-        let by = Actor::named(format!("approver-{}", live.approvals.len() + 1));
+        let by = Actor::named(format!("approver-{}", rollout.approvals.len() + 1));
         let comment = String::new();
         let steer = RolloutAction::Approve { roles, comment, step: None };
         let _result =
@@ -269,16 +270,16 @@ impl Play<'_> {
         self.cluster.state().service(self.service).map(AsRef::as_ref)
     }
 
-    fn live(&self) -> Option<&Rollout> {
-        let live = self.service().and_then(|service| service.rollout.as_deref());
-        live.filter(|live| live.id == self.rollout)
+    fn current_rollout(&self) -> Option<&Rollout> {
+        let rollout = self.service().and_then(|service| service.rollout.as_deref());
+        rollout.filter(|rollout| rollout.id == self.rollout)
     }
 
     fn finished(&self) -> Option<Finish> {
         if let Some(broken) = self.cluster.broken() {
             return Some(Finish::Broken(broken.to_string()));
         }
-        if self.live().is_none() {
+        if self.current_rollout().is_none() {
             let past = self.service()?.past.iter().find(|past| past.id == self.rollout)?;
             let end = past.end.as_ref()?;
             return Some(Finish::Ended { outcome: end.outcome, reason: end.reason.clone() });
@@ -294,10 +295,10 @@ impl Play<'_> {
     }
 
     fn needs_operator(&self) -> bool {
-        self.live().is_some_and(|live| {
-            let is_at_gate = matches!(live.phase, Phase::Preparing | Phase::Gating);
-            let needs_approval = is_at_gate && live.approval_wanted().is_some();
-            !live.pauses.is_empty() || live.phase == Phase::RollbackStalled || needs_approval
+        self.current_rollout().is_some_and(|rollout| {
+            let is_at_gate = matches!(rollout.phase, Phase::Preparing | Phase::Gating);
+            let needs_approval = is_at_gate && rollout.approval_wanted().is_some();
+            !rollout.pauses.is_empty() || rollout.phase == Phase::RollbackStalled || needs_approval
         })
     }
 
@@ -374,7 +375,7 @@ impl Play<'_> {
     }
 
     fn scene(&self) -> Scene {
-        let live = self.live();
+        let rollout = self.current_rollout();
         let old = self.tasks(self.trace.from);
         let new = self.tasks(self.trace.to);
         let split = self.service().and_then(|service| service.split.weight_of(self.trace.to));
@@ -383,12 +384,12 @@ impl Play<'_> {
             all => Weight::carried_by(new.ready, all),
         };
 
-        let steps = live.map_or(0, |live| live.steps.len());
+        let steps = rollout.map_or(0, |rollout| rollout.steps.len());
         Scene {
             after: self.after(),
-            phase: live.map(|live| live.phase),
-            step: match live {
-                Some(live) if steps > 0 => live.step + 1,
+            phase: rollout.map(|rollout| rollout.phase),
+            step: match rollout {
+                Some(rollout) if steps > 0 => rollout.step + 1,
                 _ => 0,
             },
             steps: u32::try_from(steps).unwrap_or(u32::MAX),

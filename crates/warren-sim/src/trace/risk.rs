@@ -38,21 +38,21 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    fn of(answers: &Answers, cluster: &Cluster, new: RevisionNumber) -> Self {
+    fn of(answers: &Answers, cluster: &Cluster, new_revision: RevisionNumber) -> Self {
         let mut sample = Self::default();
         if answers.tasks.is_empty() {
             return Self { lost: WHOLE, ..sample };
         }
 
-        let mut counts: BTreeMap<RevisionNumber, u64> = BTreeMap::new();
+        let mut task_counts: BTreeMap<RevisionNumber, u64> = BTreeMap::new();
         for revision in answers.tasks.values() {
-            *counts.entry(*revision).or_default() += 1;
+            *task_counts.entry(*revision).or_default() += 1;
         }
 
         let split = answers.view.services.values().next();
         let weights = split.map(|split| split.weights.as_slice()).unwrap_or_default();
         let share = |revision: &RevisionNumber| match weights {
-            [] => counts.get(revision).copied().unwrap_or(0),
+            [] => task_counts.get(revision).copied().unwrap_or(0),
             weights => {
                 let found = weights.iter().find(|(weighted, _)| weighted == revision);
                 found.map_or(0, |(_, weight)| u64::from(weight.per_mille()))
@@ -60,15 +60,15 @@ impl Sample {
         };
 
         // A revision's share is divided equally among its tasks.
-        let whole: u64 = counts.keys().map(share).sum();
+        let total_share: u64 = task_counts.keys().map(share).sum();
         for (task, revision) in &answers.tasks {
-            let tasks = counts.get(revision).copied().unwrap_or(1) * whole.max(1);
-            let part = share(revision) * WHOLE / tasks.max(1);
+            let divisor = task_counts.get(revision).copied().unwrap_or(1) * total_share.max(1);
+            let task_share = share(revision) * WHOLE / divisor.max(1);
             let container = cluster.world.containers.get(task);
             if !container.is_some_and(|container| container.ready) {
-                sample.lost += part;
-            } else if *revision == new {
-                sample.met_new += part;
+                sample.lost += task_share;
+            } else if *revision == new_revision {
+                sample.met_new += task_share;
             }
         }
         sample

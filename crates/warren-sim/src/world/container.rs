@@ -75,24 +75,24 @@ impl World {
     }
 
     /// Changes a container, unless another change was scheduled since.
-    pub(super) fn change(&mut self, number: u64, task: TaskId, change: Change) {
+    pub(super) fn change(&mut self, event_number: u64, task: TaskId, change: Change) {
         let Some(container) =
-            self.containers.get_mut(&task).filter(|container| container.next == number)
+            self.containers.get_mut(&task).filter(|container| container.next == event_number)
         else {
             return;
         };
         let Some(run) = container.run() else { return };
 
         // `true` and `false` exit on their own, as the real commands do.
-        let found = self.state.task(task);
-        let template = found.and_then(|task| self.state.service(task.service)?.template_of(task));
+        let record = self.state.task(task);
+        let template = record.and_then(|task| self.state.service(task.service)?.template_of(task));
         let exit_code = match template {
             Some(template) if template.args == ["true"] => Some(0),
             Some(template) if template.args == ["false"] => Some(1),
             _ => None,
         };
 
-        let next = match (change, container.how) {
+        let next_change = match (change, container.how) {
             (Change::Ready, _) if exit_code.is_some() => {
                 Some((Duration::from_secs(5), Change::End))
             }
@@ -123,11 +123,11 @@ impl World {
 
         let node = container.node;
         let ready = container.ready;
-        if let Some((wait, change)) = next {
+        if let Some((wait, change)) = next_change {
             self.change_later(task, wait, change);
         }
         if change != Change::End {
-            self.probed(node, task, run, ready);
+            self.record_probe(node, task, run, ready);
         }
         self.converge(node);
     }

@@ -43,7 +43,7 @@ impl World {
             rng: SplitMix::new(seed),
             delayed: Duration::ZERO,
             outdated: false,
-            unaware: false,
+            is_last_plan_unknown: false,
             checker: Checker::default(),
             broken: None,
         };

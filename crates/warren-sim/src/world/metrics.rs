@@ -32,15 +32,15 @@ pub(crate) fn let_tasks_report(command: &mut Command) {
 impl World {
     /// What nodes read from their tasks for the rollouts that measure them.
     pub(crate) fn read_metrics(&self) -> Vec<(NodeId, TaskMetrics)> {
-        let mut read = Vec::new();
+        let mut readings = Vec::new();
         for service in self.state.services() {
-            let Some(live) = service.measured() else { continue };
-            let metrics = reported_metrics(live);
+            let Some(rollout) = service.measured() else { continue };
+            let metrics = reported_metrics(rollout);
 
             let containers = self.containers.iter();
-            let ready = containers
+            let ready_containers = containers
                 .filter(|(_, container)| container.ready && container.listed.service == service.id);
-            for (task, container) in ready {
+            for (task, container) in ready_containers {
                 let mut values: BTreeMap<Series, f64> = BTreeMap::new();
                 for metric in &metrics {
                     let fault = self.metrics.get(&(container.listed.revision, metric.name.clone()));
@@ -55,10 +55,10 @@ impl World {
 
                 let values = values.into_iter().collect();
                 let problems = SourceProblems::default();
-                read.push((container.node, TaskMetrics { task: *task, values, problems }));
+                readings.push((container.node, TaskMetrics { task: *task, values, problems }));
             }
         }
-        read
+        readings
     }
 }
 
@@ -69,12 +69,12 @@ struct ReportedMetric {
     healthy_value: f64,
 }
 
-fn reported_metrics(live: &Rollout) -> Vec<ReportedMetric> {
+fn reported_metrics(rollout: &Rollout) -> Vec<ReportedMetric> {
     let mut metrics = Vec::new();
-    for Rule { check, .. } in live.rules() {
+    for Rule { check, .. } in rollout.rules() {
         let Some(name) = series_of(&check) else { continue };
         let series = Series { name, ..Series::default() };
-        let healthy_value = healthy_value(live, &check.name);
+        let healthy_value = healthy_value(rollout, &check.name);
         metrics.push(ReportedMetric { name: check.name, series, healthy_value });
     }
     metrics
@@ -93,9 +93,9 @@ fn series_of(check: &MetricCheck) -> Option<String> {
 
 /// A value that passes its thresholds in every step of a rollout. New versions are healthy unless a fault says
 /// otherwise.
-fn healthy_value(live: &Rollout, name: &MetricName) -> f64 {
-    let metrics = &live.settings.analysis.metrics;
-    let steps = live.steps.iter().map(|step| &step.analyze).chain([&StepAnalysis::Off]);
+fn healthy_value(rollout: &Rollout, name: &MetricName) -> f64 {
+    let metrics = &rollout.settings.analysis.metrics;
+    let steps = rollout.steps.iter().map(|step| &step.analyze).chain([&StepAnalysis::Off]);
     let rules = steps.flat_map(|analyze| rules(metrics, analyze));
 
     // The tightest thresholds of all steps.

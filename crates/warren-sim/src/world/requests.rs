@@ -53,12 +53,12 @@ impl World {
 
     /// What the proxy of a node has counted in one cell.
     pub(crate) fn count_requests(&mut self, id: NodeId) -> Vec<ServiceCounts> {
-        let nodes = self.nodes.values().filter(|node| node.up).count() as f64;
+        let node_count = self.nodes.values().filter(|node| node.up).count() as f64;
         if !self.nodes.get(&id).is_some_and(|node| node.up) {
             return Vec::new();
         }
 
-        let pages = self.arrivals(nodes);
+        let pages = self.arrivals(node_count);
         let Some(node) = self.nodes.get(&id) else { return Vec::new() };
         let answers = Arc::clone(&node.resolver.answers);
         let routes = Routes::new(&answers.view, id, &BTreeSet::new());
@@ -71,8 +71,8 @@ impl World {
             counts.push(self.send_requests(id, route, &pages));
         }
         if self.requests.are_remembered {
-            for of_service in &counts {
-                self.record_history(id, of_service);
+            for service_counts in &counts {
+                self.record_history(id, service_counts);
             }
         }
         counts
@@ -97,11 +97,11 @@ impl World {
         recorder.end_cell();
     }
 
-    /// The pages that are requested from one of `nodes` in a cell.
-    fn arrivals(&mut self, nodes: f64) -> Vec<Page> {
+    /// The pages that are requested from one of `node_count` nodes in a cell.
+    fn arrivals(&mut self, node_count: f64) -> Vec<Page> {
         let Self { requests, rng, .. } = self;
         let mut count = |per_second: f64| {
-            let mean = per_second * CELL.as_secs_f64() / nodes;
+            let mean = per_second * CELL.as_secs_f64() / node_count;
             // Stochastic rounding keeps the average right.
             let mean = mean + rng.between(0, 999) as f64 / 1000.0;
             (1_u32..).take_while(|count| f64::from(*count) <= mean).count()
@@ -133,7 +133,7 @@ impl World {
             let Some(backend) = self.choose_backend(node, route) else { break };
             let Response { outcome, status, latency } = self.serve_request(&backend, path);
 
-            let counted = tasks.entry(backend.task).or_insert_with(|| TaskCounts {
+            let task_counts = tasks.entry(backend.task).or_insert_with(|| TaskCounts {
                 task: backend.task,
                 revision: backend.revision,
                 in_flight: 0,
@@ -142,15 +142,15 @@ impl World {
                 repeats: Counts::default(),
             });
             if latency >= RESPONSE_TIMEOUT {
-                counted.counts.hanging += 1;
+                task_counts.counts.hanging += 1;
                 continue;
             }
             let mut counts = Counts::default();
             counts.record(outcome);
             counts.latency.record(latency);
-            counted.counts.merge(&counts);
+            task_counts.counts.merge(&counts);
             if self.is_repeat(node, route, &backend, path, outcome) {
-                counted.repeats.merge(&counts);
+                task_counts.repeats.merge(&counts);
                 continue;
             }
 
@@ -165,12 +165,12 @@ impl World {
             }
 
             let Some(endpoint) = endpoint else { continue };
-            match counted.endpoints.iter_mut().find(|known| known.endpoint == *endpoint) {
-                Some(known) => {
-                    known.counts.merge(&counts);
-                    known.status = known.status.max(status);
+            match task_counts.endpoints.iter_mut().find(|entry| entry.endpoint == *endpoint) {
+                Some(entry) => {
+                    entry.counts.merge(&counts);
+                    entry.status = entry.status.max(status);
                 }
-                None => counted.endpoints.push(EndpointCounts {
+                None => task_counts.endpoints.push(EndpointCounts {
                     endpoint: endpoint.clone(),
                     counts,
                     status,
@@ -229,7 +229,7 @@ impl World {
         let mut reject_per_mille = 0_u64;
 
         // How much of its warm-up the task has completed, from 0 to 1.
-        let mut warmed = |time: Duration| {
+        let mut warm_up_progress = |time: Duration| {
             let age = self.now - *first_requests.entry(backend.task).or_insert(self.now);
             Duration::from_millis(age).div_duration_f64(time).min(1.0)
         };
@@ -250,9 +250,9 @@ impl World {
                 }
                 Answering::Jit(times, time) => {
                     let cold = latency.saturating_mul(times).min(RESPONSE_TIMEOUT);
-                    latency = cold.mul_f64(1.0 - warmed(time)).max(latency);
+                    latency = cold.mul_f64(1.0 - warm_up_progress(time)).max(latency);
                 }
-                Answering::Cache(times, time) if warmed(time) < 1.0 => {
+                Answering::Cache(times, time) if warm_up_progress(time) < 1.0 => {
                     latency = latency.saturating_mul(times)
                 }
                 Answering::Cache(..) => {}

@@ -41,11 +41,11 @@ fn report(state: &State, assignment: &Assignment) -> Report {
 
     let mut backends =
         state.tasks().filter(|task| task.serves() && task.service != assignment.service);
-    let of_backend = backends.find_map(|task| {
+    let backend_status = backends.find_map(|task| {
         let revision = state.service(task.service)?.revisions.get(&task.revision)?;
         revision.template.env.get("BACKEND_STATUS")
     });
-    let status = assignment.template.env.get("FRONT_PAGE_STATUS").or(of_backend);
+    let status = assignment.template.env.get("FRONT_PAGE_STATUS").or(backend_status);
     let speed =
         if status.is_some_and(|status| status == "slow") { Speed::Slow } else { Speed::Fast };
     let outcome = match status.and_then(|status| status.parse().ok()) {

@@ -50,10 +50,10 @@ impl World {
             let round = converge(inputs, &mut worker.memories, Tick::from_ms(self.now));
 
             let has_changed = |(task, status): &(&TaskId, &TaskStatus)| {
-                worker.statuses.get(task).is_none_or(|known| known != *status)
+                worker.statuses.get(task).is_none_or(|old_status| old_status != *status)
             };
-            let changed = round.statuses.iter().filter(has_changed).map(|(task, _)| *task);
-            worker.unreported.extend(changed);
+            let changed_tasks = round.statuses.iter().filter(has_changed).map(|(task, _)| *task);
+            worker.unreported.extend(changed_tasks);
             worker.statuses = round.statuses;
 
             if round.jobs.is_empty() {
@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Tells the worker the result of a readiness probe in the current run of a container.
-    pub(super) fn probed(&mut self, id: NodeId, task: TaskId, run: u64, ready: bool) {
+    pub(super) fn record_probe(&mut self, id: NodeId, task: TaskId, run: u64, ready: bool) {
         let worker = self.nodes.get_mut(&id).map(|node| &mut node.worker);
         if let Some(memory) = worker.and_then(|worker| worker.memories.get_mut(&task)) {
             let detail = if ready { "" } else { "connection refused" };

@@ -13,50 +13,52 @@ use warren_core::traffic;
 
 impl World {
     /// Adds the elapsed time to all holds whose conditions are met.
-    pub(super) fn count_holds(&mut self, passed: Duration) {
+    pub(super) fn count_holds(&mut self, elapsed: Duration) {
         let now = self.time();
-        let mut live: Vec<RolloutId> = Vec::new();
+        let mut holding_ids: Vec<RolloutId> = Vec::new();
         for service in self.state.services() {
             let Some(rollout) = service.rollout.as_ref().filter(|rollout| is_holding(rollout))
             else {
                 continue;
             };
-            live.push(rollout.id);
+            holding_ids.push(rollout.id);
 
             // The count starts over with each new hold.
-            let fresh = HoldTimer {
+            let new_timer = HoldTimer {
                 phase: rollout.phase,
                 step: rollout.step,
                 since: rollout.since,
                 counted: Duration::ZERO,
             };
-            let held = self.checker.held.entry(rollout.id).or_insert(fresh);
-            if (held.phase, held.step, held.since) != (fresh.phase, fresh.step, fresh.since) {
-                *held = fresh;
+            let timer = self.checker.hold_timers.entry(rollout.id).or_insert(new_timer);
+            if (timer.phase, timer.step, timer.since)
+                != (new_timer.phase, new_timer.step, new_timer.since)
+            {
+                *timer = new_timer;
             }
 
             let ready = self.state.tasks_of(service.id).filter(|task| {
-                let up = self.state.node(task.node).is_some_and(|node| node.up);
+                let is_node_up = self.state.node(task.node).is_some_and(|node| node.up);
                 task.revision == rollout.to
                     && task.serves()
-                    && up
+                    && is_node_up
                     && self.leader.observed.is_ready(task.id)
             });
             let ready = u32::try_from(ready.count()).unwrap_or(u32::MAX);
             let Split { epoch, since, .. } = service.split;
-            let settled = traffic::settled_at(&self.state, &self.leader.observed, epoch, since);
-            let settled = service.split.weights.is_empty() || settled <= now;
+            let settled_at = traffic::settled_at(&self.state, &self.leader.observed, epoch, since);
+            let is_settled = service.split.weights.is_empty() || settled_at <= now;
 
             let eligible = rollout.phase == Phase::Standby
                 || (rollout.pauses.is_empty()
-                    && settled
+                    && is_settled
                     && ready >= ready_needed(service, rollout));
             if eligible && self.leader.leads {
-                held.counted += passed.min(now.since(rollout.since));
+                timer.counted += elapsed.min(now.since(rollout.since));
             }
         }
 
-        self.checker.held.retain(|id, _| live.contains(id));
+        self.checker.hold_timers.retain(|id, _| holding_ids.contains(id));
     }
 
     /// Checks the conditions that a rollout must meet before it continues.
@@ -68,14 +70,14 @@ impl World {
         command: &Command,
     ) -> Checked {
         let Command::MoveRollout { to, .. } = command else { return Ok(()) };
-        let passes = if let Transition::Enter(next) | Transition::Unsplit { next } = to {
+        let passes_gate = if let Transition::Enter(next) | Transition::Unsplit { next } = to {
             old.phase <= Phase::Preparing && *next > Phase::Preparing
         } else {
             matches!(to, Transition::Step(_) | Transition::Accept)
         };
         let frozen = before.freeze_of(service.id).is_some() && old.freeze_override.is_none();
         let about = || format!("{} {to:?}", old.id);
-        ensure(!(frozen && passes), "I11: no gate passes in a freeze", about)?;
+        ensure(!(frozen && passes_gate), "I11: no gate passes in a freeze", about)?;
 
         // After a retreat to before the first step, that step only begins now.
         if !ends_hold(old, to) || (*to == Transition::Step(0) && old.phase > Phase::Preparing) {
@@ -86,11 +88,16 @@ impl World {
         let is_quiet = matches!(old.strategy, Strategy::Rolling | Strategy::Recreate)
             && self.requests.per_second <= 2.0;
         if is_holding(old) && old.skip == Skip::None && !is_quiet {
-            let counted =
-                self.checker.held.get(&old.id).map_or(Duration::ZERO, |held| held.counted);
+            let eligible_time =
+                self.checker.hold_timers.get(&old.id).map_or(Duration::ZERO, |timer| timer.counted);
             let length = length_of(old);
-            let about = || format!("{} was {} for {counted:?} of {length:?}", old.id, old.phase);
-            ensure(counted + self.delayed >= length, "I14: a hold takes its eligible time", about)?;
+            let about =
+                || format!("{} was {} for {eligible_time:?} of {length:?}", old.id, old.phase);
+            ensure(
+                eligible_time + self.delayed >= length,
+                "I14: a hold takes its eligible time",
+                about,
+            )?;
         }
 
         if !matches!(to, Transition::Step(_) | Transition::Accept) {

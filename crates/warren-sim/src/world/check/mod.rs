@@ -78,7 +78,7 @@ impl World {
     /// L4: every wait has a reason, and either a timer or a named user ends it.
     pub(crate) fn check_plan(&self, plan: &Plan) -> Checked {
         for service in self.state.services() {
-            let Some(live) = &service.rollout else { continue };
+            let Some(rollout) = &service.rollout else { continue };
             let concerns = |command: &Command| service_of(command) == Some(service.id);
             if service.deleting || plan.commands.iter().any(concerns) {
                 continue;
@@ -86,7 +86,7 @@ impl World {
 
             let report = plan.report.services.get(&service.id);
             let waits = report.is_some_and(|report| !report.waits.is_empty());
-            let about = || format!("{} is {} and waits for nothing", live.id, live.phase);
+            let about = || format!("{} is {} and waits for nothing", rollout.id, rollout.phase);
             ensure(waits, "L4: every wait has a name", about)?;
         }
         Ok(())
@@ -121,7 +121,7 @@ fn check_stable(was: &Service, now: &Service, command: &Command) -> Checked {
         Command::MoveRollout { to: Transition::Accept, .. } | Command::AcceptRevision { .. }
     );
     let about = || format!("{:?} became {:?}", was.stable, now.stable);
-    let is_revoked = was.on_probation().is_some_and(|live| live.from == now.stable);
+    let is_revoked = was.on_probation().is_some_and(|rollout| rollout.from == now.stable);
     ensure(
         was.stable == now.stable || accepts || is_revoked,
         "I10: stable changes only by an accept",
@@ -130,33 +130,34 @@ fn check_stable(was: &Service, now: &Service, command: &Command) -> Checked {
 }
 
 /// I18: an ended rollout never changes, and is kept with its outcome. I20: a rollback can only end as a rollback.
-fn check_ended(was: &Service, now: &Service) -> Checked {
-    for old in &was.past {
-        let kept = now.past.iter().find(|kept| kept.id == old.id);
-        let is_alert = |kept: &Rollout| {
+fn check_ended(old_service: &Service, new_service: &Service) -> Checked {
+    for old in &old_service.past {
+        let kept = new_service.past.iter().find(|kept| kept.id == old.id);
+        let only_gained_alert = |kept: &Rollout| {
             let alert = kept.alert.clone();
             let timeline = kept.timeline.clone();
             old.alert.is_none()
                 && alert.is_some()
                 && *kept == Rollout { alert, timeline, ..Rollout::clone(old) }
         };
-        let same = kept.is_none_or(|kept| Arc::ptr_eq(kept, old) || kept == old || is_alert(kept));
-        ensure(same, "I18: an ended rollout is immutable", || old.id.to_string())?;
+        let is_unchanged = kept
+            .is_none_or(|kept| Arc::ptr_eq(kept, old) || kept == old || only_gained_alert(kept));
+        ensure(is_unchanged, "I18: an ended rollout is immutable", || old.id.to_string())?;
     }
 
-    let Some(old) = &was.rollout else { return Ok(()) };
-    if now.rollout.as_ref().is_some_and(|new| new.id == old.id) {
+    let Some(old) = &old_service.rollout else { return Ok(()) };
+    if new_service.rollout.as_ref().is_some_and(|new| new.id == old.id) {
         return Ok(());
     }
-    let ended = now.past.iter().find(|ended| ended.id == old.id);
+    let ended = new_service.past.iter().find(|ended| ended.id == old.id);
     let end = ended.and_then(|ended| ended.end.as_ref());
     ensure(end.is_some(), "I18: a rollout that ended is kept", || old.id.to_string())?;
 
     let outcome = end.map(|end| end.outcome);
-    let back = old.phase.is_back();
+    let was_rolling_back = old.phase.is_back();
     let is_allowed = match outcome {
         Some(Outcome::RolledBack | Outcome::Superseded | Outcome::Cancelled) => true,
-        Some(Outcome::Completed | Outcome::Failed) => !back,
+        Some(Outcome::Completed | Outcome::Failed) => !was_rolling_back,
         None => false,
     };
     ensure(is_allowed, "I20: a rollback ends as one", || format!("{} ended {outcome:?}", old.id))
@@ -173,16 +174,21 @@ fn check_rollout(old: &Rollout, new: &Rollout, command: &Command) -> Checked {
     let retreats = matches!(command, Command::MoveRollout { to: Transition::Retreat { .. }, .. });
     ensure(!same_attempt || retreats || new.step >= old.step, "I12: steps go forward", about)?;
 
-    let kept = old.failed_slots.keys().all(|slot| new.failed_slots.contains_key(slot));
-    ensure(!same_attempt || kept, "I13: failed slots are not forgotten", about)?;
-    let given = new.approvals.starts_with(&old.approvals);
-    ensure(given, "I13: approvals are not forgotten", about)?;
+    let keeps_failed_slots =
+        old.failed_slots.keys().all(|slot| new.failed_slots.contains_key(slot));
+    ensure(!same_attempt || keeps_failed_slots, "I13: failed slots are not forgotten", about)?;
+    let keeps_approvals = new.approvals.starts_with(&old.approvals);
+    ensure(keeps_approvals, "I13: approvals are not forgotten", about)?;
 
-    let fixed = old.from == new.from && old.to == new.to && old.steps == new.steps;
-    ensure(fixed && old.settings == new.settings, "a rollout keeps what it was begun with", about)?;
+    let keeps_plan = old.from == new.from && old.to == new.to && old.steps == new.steps;
+    ensure(
+        keeps_plan && old.settings == new.settings,
+        "a rollout keeps what it was begun with",
+        about,
+    )?;
 
-    let stays = !old.phase.is_back() || new.phase.is_back();
-    ensure(stays, "I20: a rollback is never reversed", about)?;
+    let keeps_direction = !old.phase.is_back() || new.phase.is_back();
+    ensure(keeps_direction, "I20: a rollback is never reversed", about)?;
     ensure(old.abort.is_none() || new.abort.is_some(), "I20: an abort is final", about)?;
 
     let is_recorded = old.phase == new.phase || old.timeline != new.timeline;

@@ -20,7 +20,7 @@ impl World {
         match command {
             // A replayed command must keep the state valid, but its plan is outdated, so these checks do not apply.
             _ if self.outdated => Ok(()),
-            Command::PlaceTasks { .. } if self.unaware => Ok(()),
+            Command::PlaceTasks { .. } if self.is_last_plan_unknown => Ok(()),
             Command::PlaceTasks { service, .. } => self.check_surge(*service),
             Command::DrainTasks { service, tasks, reason, .. } => {
                 self.check_drain(before, *service, tasks, *reason)
@@ -107,10 +107,11 @@ impl World {
         let Some(service) = self.state.service(id) else { return Ok(()) };
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
         let limits = limits_of(service, replicas);
-        let live = service.active_rollout();
+        let rollout = service.active_rollout();
 
-        let beside = live.is_some_and(|live| live.is_beside()) || !service.split.weights.is_empty();
-        let is_back = live.is_some_and(|live| live.is_rollback());
+        let beside =
+            rollout.is_some_and(|rollout| rollout.is_beside()) || !service.split.weights.is_empty();
+        let is_back = rollout.is_some_and(|rollout| rollout.is_rollback());
         let wanted = if beside || (is_back && limits.order == Order::StartFirst) {
             replicas.saturating_mul(2)
         } else {
@@ -131,8 +132,8 @@ impl World {
     /// With a traffic split, each revision keeps enough for its weight.
     fn check_serving(&self, before: &State, service: &Service) -> Checked {
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
-        let live = service.active_rollout();
-        if live.is_some_and(|live| live.strategy == Strategy::Recreate) {
+        let rollout = service.active_rollout();
+        if rollout.is_some_and(|rollout| rollout.strategy == Strategy::Recreate) {
             return Ok(());
         }
         let limits = limits_of(service, replicas);
@@ -144,13 +145,13 @@ impl World {
             shares.map(|(revision, weight)| (Some(*revision), weight.ceil_of(replicas))).collect()
         };
 
-        for (revision, need) in shares {
-            let was = self.serving(before, service.id, revision);
-            let now = self.serving(&self.state, service.id, revision);
-            let min = need.saturating_sub(limits.unavailable).min(was);
+        for (revision, needed_count) in shares {
+            let old_count = self.serving(before, service.id, revision);
+            let new_count = self.serving(&self.state, service.id, revision);
+            let min = needed_count.saturating_sub(limits.unavailable).min(old_count);
             let which = revision.map_or_else(|| "all".to_owned(), |revision| revision.to_string());
-            let about = || format!("{was} of {which} served, {now} do, {min} must");
-            ensure(now >= min, "I2: enough tasks stay ready", about)?;
+            let about = || format!("{old_count} of {which} served, {new_count} do, {min} must");
+            ensure(new_count >= min, "I2: enough tasks stay ready", about)?;
         }
         Ok(())
     }
@@ -173,21 +174,23 @@ impl World {
         reason: StopReason,
     ) -> Checked {
         // Before a rollout starts, all tasks return to the stable revision.
-        let has_started = service.active_rollout().is_none_or(|live| live.phase > Phase::Preparing);
+        let has_started =
+            service.active_rollout().is_none_or(|rollout| rollout.phase > Phase::Preparing);
         if reason != StopReason::Replaced || !has_started {
             return Ok(());
         }
 
         for task in tasks.iter().filter_map(|id| before.task(*id)) {
-            let slots = before.tasks_of(service.id).filter(|other| {
+            let slot_tasks = before.tasks_of(service.id).filter(|other| {
                 other.is_wanted() && other.slot == task.slot && other.revision == task.revision
             });
-            let alone = slots.count() == 1;
-            let open = before.node(task.node).is_some_and(|node| node.is_open());
-            let target = task.revision == service.current && task.round == service.round;
-            let broken = target && alone && open && self.leader.observed.is_ready(task.id);
+            let is_alone = slot_tasks.count() == 1;
+            let is_node_open = before.node(task.node).is_some_and(|node| node.is_open());
+            let is_target = task.revision == service.current && task.round == service.round;
+            let must_stay =
+                is_target && is_alone && is_node_open && self.leader.observed.is_ready(task.id);
             let about = || format!("{} of {}", task.id, task.revision);
-            ensure(!broken, "I9: a ready task of the target revision stays", about)?;
+            ensure(!must_stay, "I9: a ready task of the target revision stays", about)?;
         }
         Ok(())
     }
@@ -242,7 +245,7 @@ impl World {
 }
 
 fn limits_of(service: &Service, replicas: u32) -> ReplacementLimits {
-    let live = service.active_rollout();
-    let settings = live.map_or(&service.spec.update, |live| &live.settings);
+    let rollout = service.active_rollout();
+    let settings = rollout.map_or(&service.spec.update, |rollout| &rollout.settings);
     ReplacementLimits::new(settings, &service.spec.template, replicas)
 }

@@ -27,11 +27,11 @@ impl World {
             return Ok(());
         }
 
-        if let Some(live) = &now.rollout
-            && let Some(ceiling) = live.ceiling(now.spec.advance)
+        if let Some(rollout) = &now.rollout
+            && let Some(ceiling) = rollout.ceiling(now.spec.advance)
         {
-            let fits = now.split.weight_of(live.to).is_none_or(|weight| weight <= ceiling);
-            ensure(fits, "I21: no split exceeds `advance`", || live.id.to_string())?;
+            let fits = now.split.weight_of(rollout.to).is_none_or(|weight| weight <= ceiling);
+            ensure(fits, "I21: no split exceeds `advance`", || rollout.id.to_string())?;
         }
 
         let ready = self.ready_of(now.id);
@@ -74,40 +74,41 @@ impl World {
     pub(super) fn check_answers(&mut self) -> Checked {
         self.check_unready()?;
 
-        let due: Vec<_> = self
+        let due_rollbacks: Vec<_> = self
             .checker
             .rollback_deadlines
             .iter()
             .filter(|rollback| rollback.due <= self.now)
             .copied()
             .collect();
-        self.checker.rollback_deadlines.retain(|back| back.due > self.now);
+        self.checker.rollback_deadlines.retain(|rollback| rollback.due > self.now);
 
-        for back in due {
+        for rollback in due_rollbacks {
             let is_target = self
                 .state
-                .service(back.service)
-                .is_some_and(|service| service.current == back.from);
-            let has_ready_task = ready_count(&self.ready_of(back.service), back.from) > 0;
+                .service(rollback.service)
+                .is_some_and(|service| service.current == rollback.from);
+            let has_ready_task = ready_count(&self.ready_of(rollback.service), rollback.from) > 0;
             if !is_target || !has_ready_task || !self.leader.leads {
                 continue;
             }
 
             for node in self.nodes.values().filter(|node| node.up && node.session.is_some()) {
-                let answered = &node.resolver.answers.tasks;
+                let answered_tasks = &node.resolver.answers.tasks;
                 let is_of_service =
-                    |id| self.state.task(id).is_some_and(|task| task.service == back.service);
-                let found = answered
+                    |id| self.state.task(id).is_some_and(|task| task.service == rollback.service);
+                let stale_task = answered_tasks
                     .iter()
-                    .find(|(task, revision)| **revision == back.to && is_of_service(**task));
-                let about = || format!("{} answers with {}", node.name, back.to);
-                ensure(found.is_none(), "L3: a rollback moves traffic within seconds", about)?;
+                    .find(|(task, revision)| **revision == rollback.to && is_of_service(**task));
+                let about = || format!("{} answers with {}", node.name, rollback.to);
+                ensure(stale_task.is_none(), "L3: a rollback moves traffic within seconds", about)?;
             }
         }
         Ok(())
     }
 
     fn check_unready(&self) -> Checked {
+        // Give a new leader, and below a new session, a grace period to catch up.
         if !self.leader.leads || self.now < self.leader.since.at + 4 * UNREADY_MS_MAX {
             return Ok(());
         }
@@ -115,24 +116,30 @@ impl World {
         let is_connected = |node: &Node| {
             node.up && node.session.is_some_and(|since| self.now > since + 2 * UNREADY_MS_MAX)
         };
-        let late = |container: &Container| {
-            let late = !container.ready && self.now > container.unready_at + UNREADY_MS_MAX;
-            late && self.nodes.get(&container.node).is_some_and(is_connected)
+        let should_be_gone = |container: &Container| {
+            let is_overdue = !container.ready && self.now > container.unready_at + UNREADY_MS_MAX;
+            is_overdue && self.nodes.get(&container.node).is_some_and(is_connected)
         };
 
-        // Most nodes have the same answers.
+        // Most nodes share one `Arc` of answers, so check each only once.
         let mut checked: Vec<&Arc<Answers>> = Vec::new();
         for node in self.nodes.values().filter(|node| is_connected(node)) {
             let answers = &node.resolver.answers;
-            if checked.iter().any(|known| Arc::ptr_eq(known, answers)) {
+            if checked.iter().any(|other| Arc::ptr_eq(other, answers)) {
                 continue;
             }
             checked.push(answers);
 
-            let found =
-                answers.tasks.keys().find(|task| self.containers.get(task).is_some_and(late));
-            let about = || format!("{} answers with {found:?}", node.name);
-            ensure(found.is_none(), "I19: unready tasks leave answers within a second", about)?;
+            let stale_task = answers
+                .tasks
+                .keys()
+                .find(|task| self.containers.get(task).is_some_and(should_be_gone));
+            let about = || format!("{} answers with {stale_task:?}", node.name);
+            ensure(
+                stale_task.is_none(),
+                "I19: unready tasks leave answers within a second",
+                about,
+            )?;
         }
         Ok(())
     }
@@ -140,33 +147,36 @@ impl World {
 
 /// I4 and I5: a revision's weight only rises as far as its ready tasks can carry.
 fn check_capacity(
-    was: &Service,
-    now: &Service,
+    old_service: &Service,
+    new_service: &Service,
     ready: &BTreeMap<RevisionNumber, u32>,
     replicas: u32,
 ) -> Checked {
-    let old = shares(was, ready);
-    let live = now.rollout.as_ref().or(was.rollout.as_ref());
-    let missing = live.map_or(0, |live| live.settings.max_unavailable.floor_of(replicas));
+    let old_shares = shares(old_service, ready);
+    let rollout = new_service.rollout.as_ref().or(old_service.rollout.as_ref());
+    let max_unavailable =
+        rollout.map_or(0, |rollout| rollout.settings.max_unavailable.floor_of(replicas));
     let none_ready = ready.values().all(|count| *count == 0);
 
-    for (revision, weight) in now.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO)
+    for (revision, weight) in
+        new_service.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO)
     {
         let count = ready_count(ready, *revision);
         let weight = u64::from(weight.per_mille());
-        let before = match was.split.weight_of(*revision) {
+        let old_weight = match old_service.split.weight_of(*revision) {
             Some(weight) => u64::from(weight.per_mille()),
-            None => old.get(revision).copied().unwrap_or(0),
+            None => old_shares.get(revision).copied().unwrap_or(0),
         };
-        let rises =
-            weight > before && was.split.weight_of(*revision) != now.split.weight_of(*revision);
+        let rises = weight > old_weight
+            && old_service.split.weight_of(*revision) != new_service.split.weight_of(*revision);
 
         let about = || format!("{revision} gets {weight} per mille with {count} ready tasks");
         ensure(count > 0 || none_ready || !rises, "I4: a share needs a ready task", about)?;
 
-        let others = ready.iter().any(|(other, count)| other != revision && *count > 0);
-        let carried = u64::from(count + 1 + missing) * 1000 >= weight * u64::from(replicas);
-        let fits = !rises || !others || carried;
+        let has_alternative = ready.iter().any(|(other, count)| other != revision && *count > 0);
+        let has_capacity =
+            u64::from(count + 1 + max_unavailable) * 1000 >= weight * u64::from(replicas);
+        let fits = !rises || !has_alternative || has_capacity;
         ensure(fits, "I5: a share is no more than its ready tasks carry", about)?;
     }
     Ok(())
@@ -181,7 +191,8 @@ fn check_rolled_back(
     let old = shares(was, ready);
     let new = shares(now, ready);
     let known = [now.stable, Some(now.current)];
-    let back = was.rollout.as_ref().filter(|live| live.abort.is_some()).map(|live| live.to);
+    let back =
+        was.rollout.as_ref().filter(|rollout| rollout.abort.is_some()).map(|rollout| rollout.to);
 
     for (revision, weight) in &new {
         let is_leaving = back == Some(*revision) || !known.contains(&Some(*revision));
@@ -207,24 +218,24 @@ fn shares(
 ) -> BTreeMap<RevisionNumber, u64> {
     let weights = &service.split.weights;
     if weights.is_empty() {
-        let all: u64 = ready.values().map(|count| u64::from(*count)).sum();
-        let part = |count: u32| u64::from(count) * 1000 / all.max(1);
+        let total: u64 = ready.values().map(|count| u64::from(*count)).sum();
+        let part = |count: u32| u64::from(count) * 1000 / total.max(1);
         return ready.iter().map(|(revision, count)| (*revision, part(*count))).collect();
     }
 
     // The share of a revision without ready tasks goes to the others.
     let has_ready_task = |revision| ready_count(ready, revision) > 0;
-    let all: u64 = weights
+    let total: u64 = weights
         .iter()
         .filter(|(revision, _)| has_ready_task(*revision))
         .map(|(_, weight)| u64::from(weight.per_mille()))
         .sum();
     let part = |(revision, weight): &(RevisionNumber, Weight)| {
         let weight = u64::from(weight.per_mille());
-        let share = if all == 0 {
+        let share = if total == 0 {
             weight
         } else if has_ready_task(*revision) {
-            weight * 1000 / all
+            weight * 1000 / total
         } else {
             0
         };

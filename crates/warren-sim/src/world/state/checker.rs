@@ -11,7 +11,7 @@ use warren_core::time::ClusterTime;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Checker {
     /// The eligible time of each rollout's hold, measured independently.
-    pub(in crate::world) held: BTreeMap<RolloutId, HoldTimer>,
+    pub(in crate::world) hold_timers: BTreeMap<RolloutId, HoldTimer>,
     /// The rollbacks whose failed revision must soon disappear from DNS answers.
     pub(in crate::world) rollback_deadlines: Vec<RollbackDeadline>,
 }

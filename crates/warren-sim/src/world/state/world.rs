@@ -108,7 +108,7 @@ pub(crate) struct World {
     /// Whether the current command was planned for an earlier state.
     pub(crate) outdated: bool,
     /// Whether the leader planned without knowing the result of its last plan. It may then start one task too many.
-    pub(crate) unaware: bool,
+    pub(crate) is_last_plan_unknown: bool,
     pub(in crate::world) checker: Checker,
     pub(crate) broken: Option<Violation>,
 }
