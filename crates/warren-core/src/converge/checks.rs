@@ -73,6 +73,7 @@ impl Results {
         for (kind, check) in &mut checks {
             let is_from_image = *kind == Check::Health && template.health.is_none();
             if check.start_period.is_none() || is_from_image {
+                // `None` compares as less than any period.
                 check.start_period = check.start_period.max(Some(healthy_deadline));
             }
         }

@@ -180,7 +180,7 @@ pub fn converge(
     now: Tick,
 ) -> ConvergeResult {
     let mut result = ConvergeResult::default();
-    let (own, orphans) = partition_containers(inputs);
+    let (assigned_containers, orphans) = partition_containers(inputs);
     task_states.retain(|task, _| {
         inputs.assignments.contains_key(task)
             || inputs.busy.contains(task)
@@ -188,7 +188,7 @@ pub fn converge(
     });
     sweep(inputs, &orphans, task_states, now, &mut result);
 
-    // A task that joins another's network needs that one's state from this round.
+    // Tasks that join another's network go last, because they need its state from this round.
     let mut assignments: Vec<_> = inputs.assignments.values().collect();
     assignments.sort_by_key(|assignment| assignment.template.container.network_owner().is_some());
 
@@ -201,9 +201,10 @@ pub fn converge(
         );
         let task_state = task_states.entry(assignment.task).or_default();
         if !inputs.busy.contains(&assignment.task) {
-            let blocked = orphans.iter().any(|orphan| orphan.task == assignment.task);
-            let container = own.get(&assignment.task).copied();
-            let steps = task_steps(inputs, assignment, container, blocked, owner, task_state, now);
+            let has_orphan = orphans.iter().any(|orphan| orphan.task == assignment.task);
+            let container = assigned_containers.get(&assignment.task).copied();
+            let steps =
+                task_steps(inputs, assignment, container, has_orphan, owner, task_state, now);
             if !steps.is_empty() {
                 result.jobs.entry(assignment.task).or_default().extend(steps);
             }
@@ -211,8 +212,8 @@ pub fn converge(
         result.statuses.insert(assignment.task, task_state.status(assignment, now));
     }
 
-    let waits = task_states.iter().filter(|(task, _)| !inputs.busy.contains(task));
-    result.wake_at = waits.filter_map(|(_, task_state)| task_state.wake_at(now)).min();
+    let idle_tasks = task_states.iter().filter(|(task, _)| !inputs.busy.contains(task));
+    result.wake_at = idle_tasks.filter_map(|(_, task_state)| task_state.wake_at(now)).min();
     result
 }
 
@@ -266,26 +267,29 @@ fn sweep(
     // Exited containers of another epoch can be removed too. An adopted task leaves one behind when it stops.
     let is_removable = |orphan: &Container| orphan.epoch == inputs.epoch || !orphan.is_running();
     let removable = || orphans.iter().filter(|orphan| is_removable(orphan));
-    let foreign = orphans.len() - removable().count();
+    let foreign_count = orphans.len() - removable().count();
 
-    let running = removable().filter(|orphan| orphan.is_running()).count();
-    let all = inputs.containers.iter().filter(|container| container.is_running()).count();
-    let limit = allowance.map_or_else(|| stop_limit(all), |allowance| allowance as usize);
-    if running > limit {
+    let stop_count = removable().filter(|orphan| orphan.is_running()).count();
+    let running_count = inputs.containers.iter().filter(|container| container.is_running()).count();
+    let limit = match allowance {
+        Some(allowance) => allowance as usize,
+        None => stop_limit(running_count),
+    };
+    if stop_count > limit {
         result.held = Some(format!(
-            "{running} of {all} running containers belong to no assignment, which is more than the {limit} that may be \
-             stopped at once: they keep running until the manager allows it"
+            "{stop_count} of {running_count} running containers belong to no assignment, which is more than the \
+             {limit} that may be stopped at once: they keep running until the manager allows it"
         ));
-    } else if foreign > 0 {
+    } else if foreign_count > 0 {
         result.held = Some(format!(
-            "containers that were made before the cluster was restored and belong to no assignment: {foreign}; remove \
-             them by hand once they are not needed"
+            "containers that were made before the cluster was restored and belong to no assignment: {foreign_count}; \
+             remove them by hand once they are not needed"
         ));
     }
 
     for orphan in removable().filter(|orphan| !inputs.busy.contains(&orphan.task)) {
         let task_state = task_states.entry(orphan.task).or_default();
-        if task_state.due(now).is_some() || (orphan.is_running() && running > limit) {
+        if task_state.due(now).is_some() || (orphan.is_running() && stop_count > limit) {
             continue;
         }
         if lingers(inputs, orphan, task_state, now) {
@@ -315,16 +319,18 @@ fn lingers(
     given_up && container.is_running() && task_state.linger(forgotten_within(inputs.lease), now)
 }
 
+/// The next steps of an assigned task. `has_orphan` says that another container of the task is still in the way.
 fn task_steps(
     inputs: Inputs<'_>,
     assignment: &Assignment,
     container: Option<&Container>,
-    blocked: bool,
+    has_orphan: bool,
     owner: Option<Owner>,
     task_state: &mut TaskState,
     now: Tick,
 ) -> Vec<RuntimeStep> {
-    // This comes first, so that the leader never learns of an exit without knowing whether it may roll back.
+    // Scan the mounts before observing an exit. The leader must learn of both together, because changed mounts decide
+    // whether it may roll back.
     if let Some(container) = container
         && task_state.needs_scan(assignment, container, now)
     {
@@ -332,24 +338,23 @@ fn task_steps(
     }
 
     task_state.observe(assignment, container, now);
-    let wanted = assignment.want == Want::Run && !task_state.phase().is_final();
-    if wanted {
+    let is_wanted = assignment.want == Want::Run && !task_state.phase().is_final();
+    if is_wanted {
         task_state.mark_wanted();
     }
 
-    if task_state.due(now).is_some()
-        || container.is_some_and(|container| lingers(inputs, container, task_state, now))
-    {
+    let must_wait = task_state.due(now).is_some();
+    if must_wait || container.is_some_and(|container| lingers(inputs, container, task_state, now)) {
         return Vec::new();
     }
 
     let is_running = container.is_some_and(Container::is_running);
-    if wanted && !is_running && has_earlier_writer(inputs, assignment) {
+    if is_wanted && !is_running && has_earlier_writer(inputs, assignment) {
         task_state.note("waits until an earlier task no longer writes to its volume".to_owned());
         return Vec::new();
     }
 
-    if wanted {
+    if is_wanted {
         match shared_network::follow_owner(assignment, container, owner, task_state) {
             Action::Proceed => {}
             Action::Wait => return Vec::new(),
@@ -362,26 +367,29 @@ fn task_steps(
 
     let is_attached = assignment.run.is_some_and(|run| run.is_attached);
     match container.map(|container| (&container.key, container.state)) {
-        Some((key, ContainerState::Running(_))) if !wanted || task_state.must_stop() => {
+        Some((key, ContainerState::Running(_))) if !is_wanted || task_state.must_stop() => {
             vec![task_state.stop_step(key, assignment.template.stop.clone())]
         }
+        // The container of an attached run is started by its client.
         Some(_) if is_attached => Vec::new(),
-        Some((key, ContainerState::Created | ContainerState::Exited(_))) if wanted => {
+        Some((key, ContainerState::Created | ContainerState::Exited(_))) if is_wanted => {
             vec![RuntimeStep::Start(key.clone())]
         }
         Some(_) => Vec::new(),
-        None if wanted && blocked => {
+        None if is_wanted && has_orphan => {
             task_state.note("waits until an older container of the same name is gone".to_owned());
             Vec::new()
         }
-        None if wanted && is_attached => vec![RuntimeStep::Fetch, RuntimeStep::Create],
-        None if wanted && assignment.watches_mounts => vec![
+        None if is_wanted && is_attached => vec![RuntimeStep::Fetch, RuntimeStep::Create],
+        None if is_wanted && assignment.watches_mounts => vec![
             RuntimeStep::Fetch,
             RuntimeStep::Create,
             RuntimeStep::ScanCreated,
             RuntimeStep::StartCreated,
         ],
-        None if wanted => vec![RuntimeStep::Fetch, RuntimeStep::Create, RuntimeStep::StartCreated],
+        None if is_wanted => {
+            vec![RuntimeStep::Fetch, RuntimeStep::Create, RuntimeStep::StartCreated]
+        }
         None => Vec::new(),
     }
 }
@@ -391,16 +399,19 @@ fn task_steps(
 /// any service, because a service may have been deleted and created again.
 fn has_earlier_writer(inputs: Inputs<'_>, assignment: &Assignment) -> bool {
     let may_write = |other: &Container| {
-        let same = other.service == assignment.service;
+        let is_same_service = other.service == assignment.service;
         match inputs.assignments.get(&other.task) {
-            Some(known) => same && known.want != Want::Run && known.run.is_none(),
-            None => same || other.epoch == inputs.epoch,
+            Some(assigned) => {
+                is_same_service && assigned.want != Want::Run && assigned.run.is_none()
+            }
+            None => is_same_service || other.epoch == inputs.epoch,
         }
     };
     let mut running = inputs.containers.iter().filter(|container| container.is_running());
     // A job that has not been cancelled in time may still start its container.
-    let may_start =
-        |task: &TaskId| inputs.assignments.get(task).is_none_or(|known| known.want != Want::Run);
+    let may_start = |task: &TaskId| {
+        inputs.assignments.get(task).is_none_or(|assigned| assigned.want != Want::Run)
+    };
 
     assignment.template.exclusive_volume(1).is_some()
         && (running.any(may_write) || inputs.busy.iter().any(may_start))

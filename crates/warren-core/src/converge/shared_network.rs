@@ -56,28 +56,29 @@ pub(super) fn follow_owner(
     task_state: &mut TaskState,
 ) -> Action {
     let options = &assignment.template.container;
-    let Some(name) = options.network_owner() else { return Action::Proceed };
+    let Some(owner_name) = options.network_owner() else { return Action::Proceed };
 
     let Some(container) = container else {
         let Some(owner) = owner.filter(|owner| owner.is_healthy || !options.wait_for_network)
         else {
             let state = if options.wait_for_network { "is healthy" } else { "runs" };
-            task_state
-                .note(format!("waits until {name}, whose network it uses, {state} on this node"));
+            task_state.note(format!(
+                "waits until {owner_name}, whose network it uses, {state} on this node"
+            ));
             return Action::Wait;
         };
         task_state.owner_start = Some(owner.started_at);
         return Action::Proceed;
     };
 
-    // An agent that has restarted only has the start times to go by.
+    // A restarted agent has lost `owner_start`. Assume that a container that started after the owner has joined it.
     if let (Some(owner), ContainerState::Running(since)) = (owner, container.state)
         && since > owner.started_at
     {
         task_state.owner_start.get_or_insert(owner.started_at);
     }
 
-    // A job's task starts at most once.
+    // Keep the container of a run even if it has lost its network, because it may only start once.
     let has_network = owner.is_some_and(|owner| task_state.owner_start == Some(owner.started_at));
     if has_network || assignment.run.is_some() {
         return Action::Proceed;

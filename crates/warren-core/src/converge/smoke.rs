@@ -58,6 +58,7 @@ impl SmokeGate {
         }
 
         self.verdict = Verdict::Pending;
+        // Only `Finding::Failing` puts this back, so anything else restarts the timeout.
         let failing_since = self.failing_since.take();
         let Some(report) = self.current_report(test) else { return };
         let timeout = test.trial.as_ref().map(|trial| trial.timeout).unwrap_or_default();
@@ -79,7 +80,7 @@ impl SmokeGate {
                 why
             }
             Finding::Unavailable(why) => {
-                // Requests during a migration would fail anyway, and then count against the new version.
+                // Stay closed during a migration: requests would fail, and count against the new version.
                 self.is_open |= is_only_choice && !test.may_migrate();
                 why
             }

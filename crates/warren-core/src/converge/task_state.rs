@@ -365,20 +365,20 @@ impl TaskState {
             if let Some(timeout) = timeout
                 && container.is_running()
             {
-                let left = timeout.saturating_sub(container.age);
-                let deadline = *self.deadline.get_or_insert_with(|| now.after(left));
+                let time_left = timeout.saturating_sub(container.age);
+                let deadline = *self.deadline.get_or_insert_with(|| now.after(time_left));
                 self.timed_out = deadline <= now;
             }
         }
 
-        let container = container.map(|container| &container.state);
-        let ended = match container {
+        let container_state = container.map(|container| &container.state);
+        let new_exit = match container_state {
             Some(ContainerState::Created) => {
                 self.is_exit_pending = true;
                 None
             }
             Some(ContainerState::Running(run)) => {
-                self.running(*run);
+                self.observe_running(*run);
                 return;
             }
             Some(ContainerState::Exited(exit)) => {
@@ -406,11 +406,11 @@ impl TaskState {
         }
         match assignment.want {
             Want::Run => {
-                if let Some(cause) = ended {
+                if let Some(cause) = new_exit {
                     self.handle_exit(assignment, cause, now);
                 }
             }
-            Want::Stop => self.stopped(assignment, container, ended),
+            Want::Stop => self.finish_stop(assignment, container_state, new_exit),
             Want::Keep => {}
         }
     }
@@ -432,7 +432,7 @@ impl TaskState {
         }
     }
 
-    fn running(&mut self, run: u64) {
+    fn observe_running(&mut self, run: u64) {
         self.is_exit_pending = true;
         if self.run == Some(run) {
             return;
@@ -498,15 +498,15 @@ impl TaskState {
             RestartCondition::Never => false,
         };
 
-        let restarts = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
+        let restart_count = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
         let Cause { code, out_of_memory, failed, message } = cause;
-        if wants_restart && restarts < policy.attempts {
-            let backoff = policy.backoff(restarts);
+        if wants_restart && restart_count < policy.attempts {
+            let backoff = policy.backoff(restart_count);
             self.restarts.push_back(now);
             self.due = Some(now.after(backoff));
             let attempts = policy.attempts;
             self.detail =
-                format!("{message}: restart {} of {attempts} after {backoff:?}", restarts + 1);
+                format!("{message}: restart {} of {attempts} after {backoff:?}", restart_count + 1);
             self.last_end = message;
             return;
         }
@@ -520,7 +520,7 @@ impl TaskState {
         } else if wants_restart && policy.attempts > 0 {
             let window = policy.window;
             format!(
-                "{message}; restarted {restarts} times within {window:?}, another task replaces it"
+                "{message}; restarted {restart_count} times within {window:?}, another task replaces it"
             )
         } else {
             message
@@ -533,23 +533,24 @@ impl TaskState {
         );
     }
 
-    fn stopped(
+    /// Ends a task that was told to stop, now that nothing of it runs.
+    fn finish_stop(
         &mut self,
         assignment: &Assignment,
         container: Option<&ContainerState>,
-        ended: Option<Cause>,
+        new_exit: Option<Cause>,
     ) {
         let exit = match container {
             Some(ContainerState::Exited(exit)) => Some(exit),
             Some(ContainerState::Created | ContainerState::Running(_)) | None => None,
         };
 
-        let message = match (exit.map(|exit| exit.code), ended) {
+        let message = match (exit.map(|exit| exit.code), new_exit) {
             (Some(Some(SIGKILL_CODE)), _) => stop_timeout_message(&assignment.template),
             (Some(Some(code)), _) => format!("stopped: {}", code_message(code)),
             (Some(None), _) => "stopped".to_owned(),
             (None, Some(cause)) => cause.message,
-            // Its client may have started it since the last listing.
+            // Don't claim that an attached run never started: its client may have started it since the last listing.
             (None, None) if assignment.run.is_some_and(|run| run.is_attached) => {
                 "stopped".to_owned()
             }
@@ -575,33 +576,31 @@ impl TaskState {
     pub(super) fn status(&mut self, assignment: &Assignment, now: Tick) -> TaskStatus {
         self.forget_restarts(assignment.restart.window, now);
         let template = &assignment.template;
-        let up = self.run.is_some() && self.phase == TaskPhase::Running;
+        let is_running = self.run.is_some() && self.phase == TaskPhase::Running;
 
         let passes_checks = self.checks.is_ready(template);
         let mut smoke = SmokeStatus::default();
-        if up {
-            self.smoke.update(
-                &assignment.smoke,
-                passes_checks && self.checks.has_own(template),
-                now,
-            );
+        if is_running {
+            let is_healthy = passes_checks && self.checks.has_own(template);
+            self.smoke.update(&assignment.smoke, is_healthy, now);
             smoke = self.smoke.status(&assignment.smoke);
         }
 
-        let detail = if up { self.running_detail(template) } else { self.detail.clone() };
+        let detail = if is_running { self.running_detail(template) } else { self.detail.clone() };
         let may_serve =
-            assignment.want == Want::Run && up && !self.unhealthy && self.smoke.is_open();
+            assignment.want == Want::Run && is_running && !self.unhealthy && self.smoke.is_open();
         let mounts_unchanged = assignment.watches_mounts && self.mounts.is_unchanged();
-        let ended = !self.phase.is_final() && self.run.is_none() && !self.restarts.is_empty();
+        let awaits_restart =
+            !self.phase.is_final() && self.run.is_none() && !self.restarts.is_empty();
         TaskStatus {
             phase: self.phase,
-            waiting: assignment.want == Want::Run && ended,
+            waiting: assignment.want == Want::Run && awaits_restart,
             unseen: false,
             ready: may_serve && passes_checks,
             smoke,
             is_suspect: may_serve && self.checks.is_suspect(template),
             oom_kills: self.earlier_kills + self.current_kills,
-            healthy: if up { self.checks.healthy(template) } else { None },
+            healthy: if is_running { self.checks.healthy(template) } else { None },
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),
             detail,
             crashes: self.crashes,

@@ -124,20 +124,21 @@ impl PortRule {
             Self::None | Self::Any | Self::OneOf(_) | Self::All(_) => return None,
         };
 
-        let is_wanted = |port: &&u16| missing.is_empty() || missing.contains(port);
+        let accepts_any_port = missing.is_empty();
+        let is_wanted = |port: &&u16| accepts_any_port || missing.contains(port);
         if let Some(port) = sockets.loopback.iter().find(is_wanted) {
             return Some(only_local(*port));
         }
-        if missing.is_empty() {
+        if accepts_any_port {
             return Some("it listens on no port, unlike the previous version".to_owned());
         }
 
-        let missing = port_list(&missing, "or");
+        let missing_text = port_list(&missing, "or");
         if sockets.open.is_empty() {
-            return Some(format!("nothing listens on port {missing}"));
+            return Some(format!("nothing listens on port {missing_text}"));
         }
         Some(format!(
-            "it listens on port {}, but not on {missing}",
+            "it listens on port {}, but not on {missing_text}",
             port_list(&sockets.open, "and")
         ))
     }
@@ -159,21 +160,21 @@ impl Trial {
             report.sockets.as_ref().is_some_and(|sockets| sockets.open.contains(&page.port));
         if *new == Outcome::Closed && !is_open {
             let why = format!("nothing listens on port {}", page.port);
-            let is_local = report
+            let is_loopback_only = report
                 .sockets
                 .as_ref()
                 .is_some_and(|sockets| sockets.loopback.contains(&page.port));
             return match old {
                 _ if page.is_required => Finding::NotListening(why),
-                None if is_local => Finding::NotListening(only_local(page.port)),
+                None if is_loopback_only => Finding::NotListening(only_local(page.port)),
                 None => Finding::WebPortClosed(why),
                 Some(Outcome::Closed) => Finding::Passed,
                 Some(_) => Finding::NotListening(why),
             };
         }
 
-        let is_missing = page.is_required && !new.is_success();
-        if !is_missing && !is_worse(page, old, new, is_healthy) {
+        let fails_requirement = page.is_required && !new.is_success();
+        if !fails_requirement && !is_worse(page, old, new, is_healthy) {
             return match slowdown(old, new) {
                 Some(how) => Finding::Failing(format!("GET {} {how}", page.path)),
                 None => Finding::Passed,
@@ -202,7 +203,7 @@ pub(crate) fn is_worse(
     is_healthy: bool,
 ) -> bool {
     match new {
-        // 501 only means that a server has no `GET`.
+        // 501 is left out, because it only means that a server has no `GET`.
         Outcome::Status(500 | 502..) | Outcome::PhpError => old != Some(new),
         Outcome::Loaded(new) => {
             let Some(Outcome::Loaded(old)) = old else {
@@ -218,7 +219,11 @@ pub(crate) fn is_worse(
         Outcome::Status(404 | 410) if is_healthy => false,
         Outcome::Status(_) | Outcome::RedirectLoop => old.is_some_and(Outcome::is_success),
         Outcome::Closed => true,
-        Outcome::Timeout | Outcome::NotHttp => old.map_or(!page.is_guess, Outcome::is_response),
+        Outcome::Timeout | Outcome::NotHttp => match old {
+            Some(old) => old.is_response(),
+            // A guessed port may not speak HTTP at all.
+            None => !page.is_guess,
+        },
     }
 }
 

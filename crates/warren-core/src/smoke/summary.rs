@@ -11,7 +11,8 @@ pub(crate) const NO_PORT: &str = "no port to check";
 /// the service has no earlier revision.
 #[must_use]
 pub fn summary(spec: &ServiceSpec, template: &Template, report: &Report, is_first: bool) -> String {
-    // Nothing waits for such a task, so it's a matter of chance whether it was listening yet.
+    // Ignore the first report of a service without served ports. Nothing waits for its task to listen, so the result
+    // is a matter of chance.
     let has_no_clients = served_ports(spec, template).is_empty();
     if has_no_clients && is_first {
         return NO_PORT.to_owned();
@@ -27,17 +28,19 @@ pub fn summary(spec: &ServiceSpec, template: &Template, report: &Report, is_firs
         }
     }
 
-    let responses = responses.join("; ");
+    let response_list = responses.join("; ");
     if report.pages.values().any(|outcome| matches!(outcome, Outcome::Loaded(_))) {
-        return responses;
+        return response_list;
     }
     if !responses.is_empty() {
-        return format!("listening; pages not checked ({responses})");
+        return format!("listening; pages not checked ({response_list})");
     }
 
-    let open = report.sockets.as_ref().map(|sockets| &sockets.open);
-    match open.filter(|open| !open.is_empty()) {
-        Some(open) => format!("listening on {}; pages not checked", port_list(open, "and")),
+    let open_ports = report.sockets.as_ref().map(|sockets| &sockets.open);
+    match open_ports.filter(|ports| !ports.is_empty()) {
+        Some(open_ports) => {
+            format!("listening on {}; pages not checked", port_list(open_ports, "and"))
+        }
         None if has_no_clients => NO_PORT.to_owned(),
         None => "ports not checked".to_owned(),
     }

@@ -76,7 +76,8 @@ pub(crate) fn pages(spec: &ServiceSpec, template: &Template) -> Vec<Page> {
     }
     pages.truncate(FRONT_PAGES_MAX);
 
-    // Whoever lists paths says that the service speaks HTTP, whatever its port's number.
+    // Request the listed paths from the first site. Without one, use a published port whatever its number, because
+    // listing paths implies that the service speaks HTTP.
     let site = pages.first().cloned().or_else(|| {
         let published = spec.publish.iter().find(|port| takes_plain_http(port, template))?;
         Some(Page::front(published.target_in(template)?, localhost(published.port)))

@@ -59,9 +59,11 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
     }
     keep_last_resort(&service.split.weights, observed, &mut endpoints);
 
-    let live_rollout = service.active_rollout();
-    let incoming = live_rollout.filter(|live| live.from.is_some()).map(|live| live.to);
-    let is_updating = service.stable.is_some() && live_rollout.is_some();
+    let active_rollout = service.active_rollout();
+    // A first deployment replaces nothing, so it has no incoming revision.
+    let incoming =
+        active_rollout.filter(|rollout| rollout.from.is_some()).map(|rollout| rollout.to);
+    let is_updating = service.stable.is_some() && active_rollout.is_some();
 
     let virtual_address = service.virtual_address;
     let ports = Ports::new(service, &endpoints);
@@ -73,8 +75,8 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
         weights: service.split.weights.clone(),
         stable: service.stable,
         incoming,
-        outgoing: live_rollout.and_then(|live| outgoing(live, &endpoints)),
-        incoming_was_public: live_rollout.is_some_and(|live| live.has_shifted()),
+        outgoing: active_rollout.and_then(|rollout| outgoing(rollout, &endpoints)),
+        incoming_was_public: active_rollout.is_some_and(|rollout| rollout.has_shifted()),
         ttl: if is_updating || has_leaving_task { TTL_LIVE } else { state.timings().ttl },
         ports: named_ports.cloned().collect(),
         published: ports.published(virtual_address.zip(pool)),

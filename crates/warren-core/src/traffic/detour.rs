@@ -14,18 +14,21 @@ impl Paths {
 
         let is_reachable = |endpoint: &Endpoint| !self.broken.contains_key(&endpoint.node);
         for service in Arc::make_mut(view).services.values_mut() {
-            let mut alternatives = BTreeSet::new();
+            let mut reachable_revisions = BTreeSet::new();
             for endpoint in &service.endpoints {
                 if endpoint.ready && is_reachable(endpoint) && service.has_weight(endpoint.revision)
                 {
-                    alternatives.insert(endpoint.revision);
+                    reachable_revisions.insert(endpoint.revision);
                 }
             }
 
-            // The probes may be wrong, so they never hand the stable revision's traffic to a canary.
-            let has_stable = service.stable.is_some_and(|stable| alternatives.contains(&stable));
+            // Only avoid a task if its own revision or the stable one can take over. The probes may be wrong, so they
+            // must never hand the stable revision's traffic to a canary.
+            let reaches_stable =
+                service.stable.is_some_and(|stable| reachable_revisions.contains(&stable));
             let is_avoided = |endpoint: &Endpoint| {
-                !is_reachable(endpoint) && (has_stable || alternatives.contains(&endpoint.revision))
+                !is_reachable(endpoint)
+                    && (reaches_stable || reachable_revisions.contains(&endpoint.revision))
             };
             if service.endpoints.iter().any(is_avoided) {
                 for endpoint in &mut Arc::make_mut(service).endpoints {

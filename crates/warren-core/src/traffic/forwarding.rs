@@ -27,26 +27,28 @@ pub fn forwarded(
     endpoints: &[&Endpoint],
     is_ready: impl Fn(&Endpoint) -> bool,
 ) -> Vec<Forwarded> {
-    let weighted =
+    let candidates =
         || endpoints.iter().copied().filter(|endpoint| service.has_weight(endpoint.revision));
-    let mut chosen: Vec<_> = weighted().filter(|endpoint| is_ready(endpoint)).collect();
-    if chosen.is_empty() {
-        chosen = weighted().filter(|endpoint| Some(endpoint.revision) == service.stable).collect();
+    let mut targets: Vec<_> = candidates().filter(|endpoint| is_ready(endpoint)).collect();
+    if targets.is_empty() {
+        targets =
+            candidates().filter(|endpoint| Some(endpoint.revision) == service.stable).collect();
     }
-    if chosen.is_empty() {
-        chosen = weighted().collect();
+    if targets.is_empty() {
+        targets = candidates().collect();
     }
 
     // Each revision's weight is divided evenly among its tasks.
-    let per_task = service.weights.iter().map(|(revision, weight)| {
-        let tasks = chosen.iter().filter(|endpoint| endpoint.revision == *revision).count();
-        let tasks = u32::try_from(tasks).unwrap_or(SCALE).max(1);
-        (*revision, u32::from(weight.per_mille()) * SCALE / tasks)
-    });
-    let per_task: Vec<_> = per_task.collect();
+    let mut task_weights = Vec::new();
+    for (revision, weight) in &service.weights {
+        let task_count = targets.iter().filter(|endpoint| endpoint.revision == *revision).count();
+        let task_count = u32::try_from(task_count).unwrap_or(SCALE).max(1);
+        task_weights.push((*revision, u32::from(weight.per_mille()) * SCALE / task_count));
+    }
 
-    let forwarded = chosen.iter().map(|endpoint| {
-        let weight = per_task.iter().find(|(revision, _)| *revision == endpoint.revision);
+    let forwarded = targets.iter().map(|endpoint| {
+        let weight = task_weights.iter().find(|(revision, _)| *revision == endpoint.revision);
+        // There's no entry if the service has no weights, and then all tasks are equal.
         Forwarded { address: endpoint.address, weight: weight.map_or(1, |(_, weight)| *weight) }
     });
     forwarded.collect()

@@ -51,8 +51,8 @@ impl<'s> Ports<'s> {
     /// name, clients may use both.
     fn published_at(&self, address: Ipv4Addr, pool: Ipv4Net) -> Vec<PublishedTraffic> {
         let is_auto = self.spec.address == AddressMode::Auto;
-        let older = self.serving.iter().map(|revision| &revision.template);
-        let templates = [&self.spec.template].into_iter().chain(older);
+        let serving_templates = self.serving.iter().map(|revision| &revision.template);
+        let templates = [&self.spec.template].into_iter().chain(serving_templates);
 
         let mut seen = BTreeSet::new();
         let mut ports = Vec::new();
@@ -61,14 +61,15 @@ impl<'s> Ports<'s> {
                 continue;
             }
 
-            // Only nodes whose tasks are processes proxy other protocols than HTTP, and only if asked to.
+            // In `auto` mode, skip ports that don't speak HTTP. Those are only proxied on request, and only by nodes
+            // whose tasks are processes.
             let mut published = PublishedPort::of_task(port, address.into());
             let app = published.app_in(&self.spec.template);
             if is_auto && !app.has_requests() {
                 continue;
             }
 
-            // A task may be a reverse proxy itself, whose `X-Forwarded-*` headers describe the real client.
+            // Trust the `X-Forwarded-*` headers of tasks, because a task may be a reverse proxy itself.
             published.options.trusted_proxies = vec![pool.into(), LOOPBACK.into()];
             ports.push(PublishedTraffic {
                 app,

@@ -71,14 +71,15 @@ impl Isolation {
     #[must_use]
     pub fn new(view: &TrafficView, subnet: Ipv4Net, scoped: &[Ipv4Addr]) -> Self {
         let mut networks: BTreeMap<&NetworkName, BTreeSet<Ipv4Addr>> = BTreeMap::new();
-        let mut unknown: BTreeSet<_> = scoped.iter().copied().collect();
+        let mut unlisted: BTreeSet<_> = scoped.iter().copied().collect();
         let mut policy = Self::default();
 
         for service in view.services.values() {
             let Some(Scope { network, addresses, .. }) = service.scope.as_deref() else { continue };
-            let local = addresses.iter().copied().filter(|address| subnet.contains(address));
-            for address in local.clone() {
-                unknown.remove(&address);
+            let local_addresses =
+                addresses.iter().copied().filter(|address| subnet.contains(address));
+            for address in local_addresses.clone() {
+                unlisted.remove(&address);
             }
 
             for name in network.named() {
@@ -86,18 +87,19 @@ impl Isolation {
                 networks.entry(name).or_default().extend(members);
             }
             if !network.is_in_default() {
-                policy.closed.extend(local.clone().chain(service.virtual_address));
+                policy.closed.extend(local_addresses.clone().chain(service.virtual_address));
             }
             if network.internal {
-                policy.internal.extend(local);
+                policy.internal.extend(local_addresses);
             }
         }
 
-        policy.closed.extend(&unknown);
-        policy.internal.extend(unknown);
+        policy.closed.extend(&unlisted);
+        policy.internal.extend(unlisted);
 
-        let is_here = |members: &BTreeSet<_>| members.iter().any(|member| subnet.contains(member));
-        policy.networks = networks.into_values().filter(is_here).collect();
+        let has_local_member =
+            |members: &BTreeSet<_>| members.iter().any(|member| subnet.contains(member));
+        policy.networks = networks.into_values().filter(has_local_member).collect();
 
         if !policy.closed.is_empty() || !policy.internal.is_empty() {
             let subnets = view.hosts.values().filter_map(|host| host.subnet);

@@ -28,21 +28,21 @@ pub struct ServingTask {
 /// or the first published one.
 #[must_use]
 pub fn serving_tasks(state: &State) -> Vec<ServingTask> {
-    let mut found = Vec::new();
+    let mut serving = Vec::new();
     for service in state.services() {
-        let live = service.active_rollout().filter(|live| live.from.is_some());
+        let rollout = service.active_rollout().filter(|rollout| rollout.from.is_some());
         let default_target = ScrapeTarget::default();
-        let published = service.spec.serving_place(&default_target).port;
+        let published_port = service.spec.serving_place(&default_target).port;
 
         for task in state.tasks_of(service.id).filter(|task| task.phase == TaskPhase::Running) {
             let revision = service.revisions.get(&task.revision);
-            let port = revision.map(|revision| &revision.template.ports[..]);
-            let port = port.and_then(|ports| default_target.port_of(ports)).or(published);
+            let ports = revision.map(|revision| &revision.template.ports[..]);
+            let port = ports.and_then(|ports| default_target.port_of(ports)).or(published_port);
             let Some(port) = port else { continue };
             let Some(node) = state.node(task.node) else { continue };
 
-            let is_new = live.is_some_and(|live| live.to == task.revision);
-            found.push(ServingTask {
+            let is_new = rollout.is_some_and(|rollout| rollout.to == task.revision);
+            serving.push(ServingTask {
                 address: SocketAddrV4::new(task.address, port),
                 task: task.id,
                 service: service.spec.name.clone(),
@@ -52,7 +52,7 @@ pub fn serving_tasks(state: &State) -> Vec<ServingTask> {
             });
         }
     }
-    found
+    serving
 }
 
 #[cfg(test)]

@@ -52,6 +52,7 @@ pub fn answer(view: &TrafficView, question: &Question<'_>, draw: u64) -> Answer 
 pub struct Index {
     epoch: u64,
     zone: String,
+    /// Sorted by name.
     services: Vec<(ServiceName, Arc<Names>)>,
     hosts: Arc<Hosts>,
     aliases: Arc<Aliases>,
@@ -87,6 +88,7 @@ impl Index {
             let excluded = unready_of(traffic, unready);
             let old = previous.and_then(|index| index.names(name.as_str().as_bytes()));
             let names = match old {
+                // `old` holds a reference, so any change to the service's traffic has moved it to a new `Arc`.
                 Some(old) if Arc::ptr_eq(&old.traffic, traffic) && old.unready == excluded => {
                     old.clone()
                 }
@@ -179,26 +181,28 @@ impl Index {
         );
 
         if let Some(address) = reverse_address(&question.labels) {
-            return self.reverse(address, question.kind);
+            return self.answer_reverse(address, question.kind);
         }
 
         // A name without the zone may still be the short form of one of ours.
         let labels = self.strip_zone(&question.labels);
         let is_short = labels.is_none();
         let answer = match labels.unwrap_or(&question.labels) {
+            // Outside the zone, names such as `localhost` and `blue.com` are never ours.
             [] | [b"node"] | [.., b"localhost"] if is_short => Answer::NoSuchName,
             [_, .., last] if is_short && is_top_level_domain(last) => Answer::NoSuchName,
+            // The zone itself, and `node.ZONE`.
             [] if question.kind == QueryType::Soa => records(TTL_NEGATIVE, vec![Data::Soa]),
             [] | [b"node"] => Answer::NoData,
-            [host @ .., b"node"] => self.host(host, question.kind),
+            [host @ .., b"node"] => self.answer_host(host, question.kind),
             [rest @ .., service] => match self.names(service) {
-                Some(names) => self.service(names, rest, service, question, draw),
+                Some(names) => self.answer_service(names, rest, service, question, draw),
                 None => Answer::NoSuchName,
             },
         };
 
         match answer {
-            // A service named `app` must not hide `example.app`.
+            // Leave unknown short names to the upstream servers: a service named `app` must not hide `example.app`.
             Answer::NoSuchName if is_short => Answer::Foreign,
             _ if question.kind == QueryType::Any => Answer::Refused,
             Answer::Foreign
@@ -230,7 +234,8 @@ impl Index {
         self.services.binary_search_by(|(name, _)| name.as_str().as_bytes().cmp(service)).ok()
     }
 
-    fn service(
+    /// Answers for `PREFIX.SERVICE`. The examples below are for a service `web`.
+    fn answer_service(
         &self,
         names: &Names,
         prefix: &[&[u8]],
@@ -240,27 +245,33 @@ impl Index {
     ) -> Answer {
         let service = String::from_utf8_lossy(service);
         let kind = question.kind;
-        let chosen = |pool| chosen(pool, question.room, draw);
+        let pick = |pool| pick_targets(pool, question.room, draw);
 
         match prefix {
+            // The TXT record of `web`, which describes its traffic split.
             [] if kind == QueryType::Txt => {
                 records(names.traffic.ttl, vec![names.text(self.epoch)])
             }
+            // `web` without the zone, which prefers the virtual address.
             [] if kind == QueryType::A && question.labels.len() == 1 => {
-                addresses(&chosen(names.short()), names.traffic.ttl)
+                addresses(&pick(names.short()), names.traffic.ttl)
             }
+            // `t42.web`. This must precede the next arm, which would take `t42` for a qualifier.
             [task] if let Some(task) = parse_label::<TaskId>(task) => names.task(task, kind),
+            // `web`, or with a qualifier: `canary.web`, `v3.web`.
             [] | [_] => match names.pool(prefix.first().copied()) {
-                Some(pool) if kind == QueryType::A => addresses(&chosen(pool), names.traffic.ttl),
+                Some(pool) if kind == QueryType::A => addresses(&pick(pool), names.traffic.ttl),
                 Some(_) => Answer::NoData,
+                // `_tcp.web` exists only as the parent of SRV names.
                 None if names.has_protocol(prefix) => Answer::NoData,
                 None => Answer::NoSuchName,
             },
+            // `_http._tcp.web` or `_http._tcp.canary.web`.
             [port, protocol, qualifier @ ..] if qualifier.len() <= 1 => {
                 let pool = names.pool(qualifier.first().copied());
                 match (names.port(port, protocol), pool) {
                     (Some(port), Some(pool)) if kind == QueryType::Srv => {
-                        self.srv(&chosen(pool), port, &service, names.traffic.ttl)
+                        self.answer_srv(&pick(pool), port, &service, names.traffic.ttl)
                     }
                     (Some(_), Some(_)) => Answer::NoData,
                     (Some(_), None) | (None, Some(_) | None) => Answer::NoSuchName,
@@ -270,8 +281,8 @@ impl Index {
         }
     }
 
-    fn srv(&self, chosen: &[&Target], port: u16, service: &str, ttl: Duration) -> Answer {
-        if chosen.is_empty() {
+    fn answer_srv(&self, targets: &[&Target], port: u16, service: &str, ttl: Duration) -> Answer {
+        if targets.is_empty() {
             return Answer::NoData;
         }
 
@@ -282,12 +293,13 @@ impl Index {
                 format!("{service}.{}", self.zone)
             }
         };
-        let extra: Vec<_> = chosen.iter().map(|target| (name_of(target), target.address)).collect();
+        let extra: Vec<_> =
+            targets.iter().map(|target| (name_of(target), target.address)).collect();
         let data = extra.iter().map(|(target, _)| Data::Srv { port, target: target.clone() });
         Answer::Records { ttl, data: data.collect(), extra }
     }
 
-    fn host(&self, labels: &[&[u8]], kind: QueryType) -> Answer {
+    fn answer_host(&self, labels: &[&[u8]], kind: QueryType) -> Answer {
         let name = String::from_utf8_lossy(&labels.join(&b'.')).into_owned();
         let Ok(host) = HostName::parse(&name) else { return Answer::NoSuchName };
         match (self.hosts.by_name.get(&host).map(|host| host.address), kind) {
@@ -304,7 +316,7 @@ impl Index {
     }
 
     /// Answers a reverse lookup. For addresses outside of the cluster, an upstream server has to answer.
-    fn reverse(&self, address: IpAddr, kind: QueryType) -> Answer {
+    fn answer_reverse(&self, address: IpAddr, kind: QueryType) -> Answer {
         let mut data = Vec::new();
         if let IpAddr::V4(address) = address
             && let Some((service, task)) = self.tasks.get(&address)
@@ -345,18 +357,18 @@ impl Hosts {
 }
 
 /// The endpoints that an answer names, in its order.
-fn chosen(pool: &Pool, room: Room, draw: u64) -> Vec<&Target> {
+fn pick_targets(pool: &Pool, room: Room, draw: u64) -> Vec<&Target> {
     match room {
         Room::Packet => pool.draw(draw).iter().collect(),
         Room::Stream => pool.draw_all(draw),
     }
 }
 
-fn addresses(chosen: &[&Target], ttl: Duration) -> Answer {
-    if chosen.is_empty() {
+fn addresses(targets: &[&Target], ttl: Duration) -> Answer {
+    if targets.is_empty() {
         return Answer::NoData;
     }
-    records(ttl, chosen.iter().map(|target| Data::A(target.address)).collect())
+    records(ttl, targets.iter().map(|target| Data::A(target.address)).collect())
 }
 
 fn remove_tasks(

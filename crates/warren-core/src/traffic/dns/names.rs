@@ -13,29 +13,34 @@ use std::sync::Arc;
 pub(super) struct Names {
     pub(super) traffic: Arc<ServiceTraffic>,
     /// The tasks of this service that get no traffic, although the view says that they are ready.
-    pub(super) unready: Vec<TaskId>,
+    pub(super) unready: BTreeSet<TaskId>,
     all: Pool,
     virtual_address: Option<Pool>,
+    /// Sorted by revision.
     revisions: Vec<(RevisionNumber, Pool)>,
     empty: Pool,
 }
 
 impl Names {
-    pub(super) fn new(traffic: &Arc<ServiceTraffic>, unready: Vec<TaskId>) -> Self {
-        let ready =
-            |endpoint: &&Endpoint| endpoint.ready && unready.binary_search(&endpoint.task).is_err();
+    pub(super) fn new(traffic: &Arc<ServiceTraffic>, unready: BTreeSet<TaskId>) -> Self {
+        let is_ready = |endpoint: &&Endpoint| endpoint.ready && !unready.contains(&endpoint.task);
 
         // A known revision without ready tasks gets an empty pool, so that its name is NODATA rather than NXDOMAIN.
         let mut by_revision: BTreeMap<RevisionNumber, Vec<Target>> = BTreeMap::new();
-        let named = traffic.weights.iter().map(|(revision, _)| *revision);
-        for revision in named.chain(traffic.stable).chain(traffic.incoming).chain(traffic.outgoing)
-        {
+        let known_revisions = traffic
+            .weights
+            .iter()
+            .map(|(revision, _)| *revision)
+            .chain(traffic.stable)
+            .chain(traffic.incoming)
+            .chain(traffic.outgoing);
+        for revision in known_revisions {
             by_revision.entry(revision).or_default();
         }
         for endpoint in &traffic.endpoints {
             by_revision.entry(endpoint.revision).or_default();
         }
-        for endpoint in traffic.endpoints.iter().filter(ready) {
+        for endpoint in traffic.endpoints.iter().filter(is_ready) {
             let target = Target { task: endpoint.task, address: endpoint.address };
             by_revision.entry(endpoint.revision).or_default().push(target);
         }
@@ -43,12 +48,13 @@ impl Names {
         let all = if traffic.weights.is_empty() {
             Pool::even(by_revision.values().flatten().copied().collect())
         } else {
-            let track = |(revision, weight)| (weight, by_revision[&revision].as_slice());
-            Pool::weighted(traffic.weights.iter().copied().map(track))
+            let with_targets = |(revision, weight)| (weight, by_revision[&revision].as_slice());
+            Pool::weighted(traffic.weights.iter().copied().map(with_targets))
         };
-        let revisions =
-            by_revision.into_iter().map(|(number, targets)| (number, Pool::even(targets)));
-        let revisions = revisions.collect();
+        let revisions = by_revision
+            .into_iter()
+            .map(|(number, targets)| (number, Pool::even(targets)))
+            .collect();
 
         let virtual_address = if traffic.address_mode == AddressMode::Tasks {
             None
@@ -94,9 +100,7 @@ impl Names {
         match found {
             None => Answer::NoSuchName,
             Some(endpoint)
-                if kind == QueryType::A
-                    && endpoint.ready
-                    && self.unready.binary_search(&task).is_err() =>
+                if kind == QueryType::A && endpoint.ready && !self.unready.contains(&task) =>
             {
                 records(self.traffic.ttl, vec![Data::A(endpoint.address)])
             }
@@ -106,11 +110,11 @@ impl Names {
 
     pub(super) fn port(&self, port: &[u8], protocol: &[u8]) -> Option<u16> {
         let port = port.strip_prefix(b"_")?;
-        let named = |candidate: &&Port| {
+        let is_match = |candidate: &&Port| {
             label_of(candidate.protocol) == protocol
                 && candidate.name.as_ref().is_some_and(|name| name.as_str().as_bytes() == port)
         };
-        self.traffic.ports.iter().find(named).map(|port| port.container)
+        self.traffic.ports.iter().find(is_match).map(|port| port.container)
     }
 
     /// Whether `_PROTOCOL` has names below it. That makes it an empty non-terminal.
@@ -138,14 +142,12 @@ impl Names {
     }
 }
 
-pub(super) fn unready_of(traffic: &ServiceTraffic, unready: &BTreeSet<TaskId>) -> Vec<TaskId> {
+pub(super) fn unready_of(traffic: &ServiceTraffic, unready: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
     if unready.is_empty() {
-        return Vec::new();
+        return BTreeSet::new();
     }
     let tasks = traffic.endpoints.iter().map(|endpoint| endpoint.task);
-    let mut of_service: Vec<_> = tasks.filter(|task| unready.contains(task)).collect();
-    of_service.sort_unstable();
-    of_service
+    tasks.filter(|task| unready.contains(task)).collect()
 }
 
 fn label_of(protocol: Protocol) -> &'static [u8] {

@@ -135,14 +135,15 @@ impl Routes {
     #[must_use]
     pub fn new(view: &TrafficView, own: NodeId, unready: &BTreeSet<TaskId>) -> Self {
         let own_host = view.hosts.values().find(|host| host.node == own);
-        let reachable = view
+        let reachable_nodes: BTreeSet<NodeId> = view
             .hosts
             .values()
-            .filter(|host| own_host.is_some_and(|own_host| reaches(own_host, host)));
-        let reachable: BTreeSet<NodeId> = reachable.map(|host| host.node).collect();
+            .filter(|host| own_host.is_some_and(|own_host| reaches(own_host, host)))
+            .map(|host| host.node)
+            .collect();
         let is_usable = |endpoint: &Endpoint| {
             endpoint.ready
-                && reachable.contains(&endpoint.node)
+                && reachable_nodes.contains(&endpoint.node)
                 && !unready.contains(&endpoint.task)
         };
 
@@ -389,7 +390,7 @@ impl Origin<'_> {
             groups.push(WeightedGroup { weight: 1, is_new: false, backends });
         }
 
-        // A rule reaches the new revision even at a weight of 0.
+        // Keep the new revision even at a weight of 0, because a rule may still select it.
         groups.retain(|group| (group.weight > 0 || group.is_new) && !group.backends.is_empty());
         groups
     }
@@ -407,6 +408,7 @@ impl Route {
         let Origin { name, service, rules, insiders, .. } = origin;
         let by_revision = origin.backends(targets, offset);
 
+        // `asset_fallback` tries another revision, so it has no use for the tasks of a single one.
         let mut public = Vec::new();
         if by_revision.len() > 1 {
             for (revision, backends) in &by_revision {
