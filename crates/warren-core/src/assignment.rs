@@ -100,7 +100,8 @@ pub fn assignments(state: &State, node: &Node) -> Assignments {
 pub fn of(state: &State, task: &Task) -> Option<Assignment> {
     let service = state.service(task.service)?;
     let run = service.runs.of_task(task.id);
-    let once = || RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
+    let never_restart =
+        || RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
     let smoke = if task.slot.is_run() {
         SmokeTest::default()
     } else {
@@ -109,7 +110,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
 
     let template = service.template_of(task)?.into_owned();
     let watches_mounts = match run {
-        // A release starts its jobs in the name of its author.
+        // Watch runs that may belong to a release. Those have `Cause::Person` too, with the release's author.
         Some(run) => {
             matches!(run.cause, Cause::Person(_)) && service.app.is_some() && template.writes_data()
         }
@@ -123,7 +124,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         slot: task.slot,
         revision: task.revision,
         template,
-        restart: if run.is_some() { once() } else { service.spec.restart.clone() },
+        restart: if run.is_some() { never_restart() } else { service.spec.restart.clone() },
         healthy_deadline: service.spec.update.healthy_deadline,
         smoke,
         watches_mounts,

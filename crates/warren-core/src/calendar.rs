@@ -10,6 +10,8 @@ use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
 
 /// The names of the five fields.
 const FIELDS: [&str; 5] = ["minute", "hour", "day of month", "month", "day of week"];
+/// The maximum length of an expression.
+const EXPRESSION_BYTES_MAX: usize = 256;
 /// Where the search starts that checks whether an expression ever matches. It's a leap year, so 29 February is found.
 const PROBE: WallTime = WallTime(1_704_067_200_000);
 /// Seconds in a day, which is also the most that a zone's offset has ever changed at once.
@@ -45,7 +47,10 @@ impl Calendar {
             other => other,
         };
         let fields: Vec<&str> = expanded.split_ascii_whitespace().collect();
-        if fields.len() != FIELDS.len() || expanded.len() > 256 || !expanded.is_ascii() {
+        if fields.len() != FIELDS.len()
+            || expanded.len() > EXPRESSION_BYTES_MAX
+            || !expanded.is_ascii()
+        {
             return Err(format!(
                 "{expression:.80?} is not a cron expression: write MINUTE HOUR DAY MONTH WEEKDAY, as in \"0 3 * * *\", \
                  or @hourly, @daily, @weekly, @monthly or @yearly"
@@ -59,7 +64,8 @@ impl Calendar {
             crontab(&alone).map_err(|why| format!("{name} {value:?}: {why}"))?;
         }
 
-        let follows_real_time = fields[1].starts_with('*');
+        let hour_field = fields[1];
+        let follows_real_time = hour_field.starts_with('*');
         let calendar = Self { cron: crontab(&fields)?, zone: TimeZone::UTC, follows_real_time };
         match calendar.next(PROBE) {
             Some(_) => Ok(calendar),
@@ -85,20 +91,22 @@ impl Calendar {
 
         // Around a change of the offset, civil times and instants are in different orders, so look further both ways.
         let mut civil = after + self.offsets(after)?.min;
-        let mut best: Option<i64> = None;
+        let mut earliest: Option<i64> = None;
         loop {
-            let found = self.cron.find_next(MakeTimestamp::from_second(civil).ok()?);
-            let Ok(found) = found else { break };
-            civil = found.timestamp().as_second();
+            let civil_match = self.cron.find_next(MakeTimestamp::from_second(civil).ok()?);
+            let Ok(civil_match) = civil_match else { break };
+            civil = civil_match.timestamp().as_second();
 
             // Stop once no later civil time can be an earlier instant.
-            if let Some(best) = best
-                && self.offsets(best).is_none_or(|offsets| civil > best + offsets.max)
+            if let Some(earliest) = earliest
+                && self.offsets(earliest).is_none_or(|offsets| civil > earliest + offsets.max)
             {
                 break;
             }
 
-            let offsets = match self.zone.to_ambiguous_timestamp(found.datetime()).offset() {
+            // When clocks change, a civil time is skipped (a gap) or repeated (a fold). It still matches exactly once,
+            // unless the schedule follows real time.
+            let offsets = match self.zone.to_ambiguous_timestamp(civil_match.datetime()).offset() {
                 AmbiguousOffset::Unambiguous { offset } => vec![offset],
                 AmbiguousOffset::Gap { .. } if self.follows_real_time => vec![],
                 AmbiguousOffset::Fold { before, after } if self.follows_real_time => {
@@ -109,10 +117,10 @@ impl Calendar {
                 }
             };
             let instants = offsets.iter().map(|offset| civil - i64::from(offset.seconds()));
-            best = instants.filter(|at| *at > after).chain(best).min();
+            earliest = instants.filter(|at| *at > after).chain(earliest).min();
         }
 
-        u64::try_from(best?).ok().map(|seconds| WallTime(seconds * 1000))
+        u64::try_from(earliest?).ok().map(|seconds| WallTime(seconds * 1000))
     }
 
     /// All matching times later than `after`, in order.

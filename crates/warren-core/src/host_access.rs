@@ -241,7 +241,7 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
     }
     uses.extend(container_uses(container));
 
-    // A step has the template's other settings, which are listed already.
+    // Only report a step's `user`. It inherits the other settings from the template, so they're listed already.
     for (i, step) in pre_start.iter().enumerate() {
         for step_use in template_uses(&step.template(template), open) {
             if step_use.field == "user" {

@@ -10,7 +10,7 @@ use crate::time::ClusterTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const QUIET: Duration = Duration::from_secs(60);
+const EVENT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum number of incidents waiting to be written. Any more are dropped; they'd only push each other out of the
 /// events.
@@ -27,7 +27,7 @@ pub(crate) struct Incidents {
 struct LastEvents {
     unready: Option<ClusterTime>,
     /// Whether the last event says that the task isn't ready.
-    is_open: bool,
+    awaits_recovery: bool,
     out_of_memory: Option<ClusterTime>,
 }
 
@@ -42,29 +42,31 @@ impl Incidents {
     ) {
         let was_ready = old.ready_since.is_some();
         let is_ready = new.ready_since.is_some();
-        let is_killed = new.oom_kills > old.oom_kills;
-        let is_open = self.tasks.get(&task).is_some_and(|events| events.is_open);
-        let has_changed = is_killed || (was_ready && !is_ready) || (is_open && is_ready);
+        let has_new_oom_kill = new.oom_kills > old.oom_kills;
+        let awaits_recovery = self.tasks.get(&task).is_some_and(|events| events.awaits_recovery);
+        let has_changed =
+            has_new_oom_kill || (was_ready && !is_ready) || (awaits_recovery && is_ready);
         if !has_changed || self.waiting.len() >= WAITING_MAX {
             return;
         }
 
         let events = self.tasks.entry(task).or_default();
-        let is_due = |last: Option<ClusterTime>| last.is_none_or(|last| now.since(last) >= QUIET);
-        if is_killed && is_due(events.out_of_memory) {
+        let is_due =
+            |last: Option<ClusterTime>| last.is_none_or(|last| now.since(last) >= EVENT_INTERVAL);
+        if has_new_oom_kill && is_due(events.out_of_memory) {
             events.out_of_memory = Some(now);
             self.waiting.push((task, Incident::OutOfMemory { kills: new.oom_kills }));
         }
 
-        if is_open
+        if awaits_recovery
             && is_ready
             && let Some(since) = events.unready
         {
-            events.is_open = false;
+            events.awaits_recovery = false;
             self.waiting.push((task, Incident::Recovered { after: now.since(since) }));
         } else if was_ready && !is_ready && is_due(events.unready) {
             events.unready = Some(now);
-            events.is_open = true;
+            events.awaits_recovery = true;
             self.waiting.push((task, Incident::Unready { why: new.detail.clone() }));
         }
     }

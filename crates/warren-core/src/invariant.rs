@@ -53,39 +53,47 @@ fn check_services(state: &State) -> Result<(), Violation> {
 /// Checks the invariants of rollouts that depend on the state alone: I1, I7, I12, I18 and I20.
 fn check_rollouts(state: &State) -> Result<(), Violation> {
     for service in state.services() {
-        let ended = service.past.iter().all(|past| past.end.is_some());
-        ensure(ended, "I18: a kept rollout has its outcome", service.id)?;
-        let last = service.accepted.last().copied();
-        ensure(last == service.stable, "the last accepted revision is the stable one", service.id)?;
-
-        let kept = |number| service.revisions.contains_key(&number);
-        let known = service.accepted.iter().all(|number| kept(*number));
-        ensure(known, "accepted revisions are kept", service.id)?;
-        let weighted = service.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO);
-        let known = weighted.map(|(number, _)| *number).all(kept);
-        ensure(known, "a revision with a share is kept", service.id)?;
-
-        let Some(live) = &service.rollout else { continue };
-        ensure(live.end.is_none(), "I1: the current rollout has not ended", live.id)?;
-        let is_only_current = service.past.iter().all(|past| past.id != live.id);
-        ensure(is_only_current, "I1: a rollout is either current or ended", live.id)?;
-        let kept_both = live.from.is_none_or(kept) && kept(live.to);
-        ensure(kept_both, "I7: both revisions of a rollout are kept", live.id)?;
-
-        let is_rollback = live.phase.is_back();
-        ensure(is_rollback == live.abort.is_some(), "I20: a rollback has a reason", live.id)?;
-        ensure(!is_rollback || live.pauses.is_empty(), "I20: a rollback is never paused", live.id)?;
+        let all_ended = service.past.iter().all(|past| past.end.is_some());
+        ensure(all_ended, "I18: a kept rollout has its outcome", service.id)?;
+        let last_accepted = service.accepted.last().copied();
         ensure(
-            !is_rollback || live.from.is_some(),
-            "I20: a rollback has somewhere to go",
-            live.id,
+            last_accepted == service.stable,
+            "the last accepted revision is the stable one",
+            service.id,
         )?;
 
-        let is_in_step = live.steps.is_empty() || (live.step as usize) < live.steps.len();
-        ensure(is_in_step, "I12: a rollout is in one of its steps", live.id)?;
-        let target = if is_rollback { live.from } else { Some(live.to) };
-        let runs_target = live.phase.is_accepted() || target == Some(service.current);
-        ensure(runs_target, "tasks run the revision that the rollout targets", live.id)?;
+        let is_kept = |number| service.revisions.contains_key(&number);
+        let keeps_accepted = service.accepted.iter().all(|number| is_kept(*number));
+        ensure(keeps_accepted, "accepted revisions are kept", service.id)?;
+        let weighted = service.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO);
+        let keeps_weighted = weighted.map(|(number, _)| *number).all(is_kept);
+        ensure(keeps_weighted, "a revision with a share is kept", service.id)?;
+
+        let Some(rollout) = &service.rollout else { continue };
+        ensure(rollout.end.is_none(), "I1: the current rollout has not ended", rollout.id)?;
+        let is_only_current = service.past.iter().all(|past| past.id != rollout.id);
+        ensure(is_only_current, "I1: a rollout is either current or ended", rollout.id)?;
+        let keeps_both = rollout.from.is_none_or(is_kept) && is_kept(rollout.to);
+        ensure(keeps_both, "I7: both revisions of a rollout are kept", rollout.id)?;
+
+        let is_rollback = rollout.phase.is_back();
+        ensure(is_rollback == rollout.abort.is_some(), "I20: a rollback has a reason", rollout.id)?;
+        ensure(
+            !is_rollback || rollout.pauses.is_empty(),
+            "I20: a rollback is never paused",
+            rollout.id,
+        )?;
+        ensure(
+            !is_rollback || rollout.from.is_some(),
+            "I20: a rollback has somewhere to go",
+            rollout.id,
+        )?;
+
+        let is_in_step = rollout.steps.is_empty() || (rollout.step as usize) < rollout.steps.len();
+        ensure(is_in_step, "I12: a rollout is in one of its steps", rollout.id)?;
+        let target = if is_rollback { rollout.from } else { Some(rollout.to) };
+        let runs_target = rollout.phase.is_accepted() || target == Some(service.current);
+        ensure(runs_target, "tasks run the revision that the rollout targets", rollout.id)?;
     }
     Ok(())
 }

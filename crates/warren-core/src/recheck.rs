@@ -40,18 +40,20 @@ impl Recheck {
             .unwrap_or(Self::Unknown)
     }
 
+    /// The result of a task's worst page. `None` until there's a baseline, and the task has reported on all `pages` for
+    /// this recheck.
     fn of_task(service: &Service, pages: &[Page], observed: &TaskObserved) -> Option<Self> {
         let baseline = service.baseline.as_ref()?;
-        let before = baseline.pages.as_ref()?;
-        let report =
+        let old_report = baseline.pages.as_ref()?;
+        let new_report =
             observed.smoke.report.as_ref().filter(|report| report.asked_at == baseline.recheck)?;
         let has_check = observed.healthy.is_some() || service.spec.template.readiness.is_some();
         let is_healthy = has_check && observed.ready_since.is_some();
 
         let mut worst = Self::Passed;
         for page in pages {
-            let new = report.pages.get(&page.id())?;
-            let old = before.pages.get(&page.id());
+            let new = new_report.pages.get(&page.id())?;
+            let old = old_report.pages.get(&page.id());
             let request = format!("{}GET {} on {}", smoke::PREFIX, page.path, service.spec.name);
             if let Some(how) = smoke::slowdown(old, new) {
                 worst = worst.max(Self::Slow(format!("{request} {how}")));

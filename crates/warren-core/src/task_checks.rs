@@ -17,7 +17,8 @@ impl Service {
             return self.test_of_candidate(revision, rollout, timings);
         }
 
-        // Replicas may differ in which ports they open, and an accepted version must not stay down for that.
+        // Require only one port, because replicas may differ in which ones they open, and an accepted version must not
+        // stay down for that.
         let ports = one_of(self.main_ports(revision));
         let mut test = SmokeTest { ports, ..SmokeTest::default() };
         if let Some(baseline) = &self.baseline
@@ -30,9 +31,11 @@ impl Service {
             }
         }
 
-        if let Some(live) = self.lacks_baseline().filter(|live| live.from == Some(number)) {
-            test.rollout = Some(live.id);
-            if live.heeds_smoke_test() {
+        // Ask the old revision for the report that the rollout will compare the new one with.
+        if let Some(rollout) = self.lacks_baseline().filter(|rollout| rollout.from == Some(number))
+        {
+            test.rollout = Some(rollout.id);
+            if rollout.heeds_smoke_test() {
                 test.pages = pages(&self.spec, &revision.template);
             }
         }
@@ -96,41 +99,43 @@ impl Service {
         timings: Timings,
     ) -> SmokeTest {
         let old = rollout.from.and_then(|from| self.revisions.get(&from));
-        let served = served_ports(&self.spec, &revision.template);
-        let open_before = old.map(|old| open_ports(old)).unwrap_or_default();
-        let kept = &served & &open_before;
+        let client_ports = served_ports(&self.spec, &revision.template);
+        let old_ports = old.map(|old| open_ports(old)).unwrap_or_default();
+        let kept_ports = &client_ports & &old_ports;
 
         // Even an update that skips its checks shouldn't send users to a port that's still closed.
         if !rollout.heeds_smoke_test() {
             return SmokeTest {
                 rollout: Some(rollout.id),
-                ports: one_of(kept),
+                ports: one_of(kept_ports),
                 trial: Some(Trial { may_migrate: rollout.data.exists(), ..Trial::default() }),
                 ..SmokeTest::default()
             };
         }
 
-        let expected = &served - &old.map(|old| old.unused_ports.clone()).unwrap_or_default();
-        let ports = if !kept.is_empty() {
-            PortRule::All(kept)
-        } else if expected.is_empty() && !open_before.is_empty() && !self.spec.is_one_off() {
-            // Like PHP-FPM, it's only called by other services, on a port that nobody has declared.
+        let expected_ports =
+            &client_ports - &old.map(|old| old.unused_ports.clone()).unwrap_or_default();
+        let ports = if !kept_ports.is_empty() {
+            PortRule::All(kept_ports)
+        } else if expected_ports.is_empty() && !old_ports.is_empty() && !self.spec.is_one_off() {
+            // Accept any port: like PHP-FPM, it's only called by other services, on a port that nobody has declared.
             PortRule::Any
         } else {
-            one_of(expected.clone())
+            one_of(expected_ports.clone())
         };
 
         let report = old.and_then(|old| old.smoke.as_ref());
         let mut baseline = report.map(|report| report.pages.clone()).unwrap_or_default();
         let mut pages = pages(&self.spec, &revision.template);
         pages.retain(|page| !page.is_guess || baseline.get(&page.id()) != Some(&Outcome::NotHttp));
-        // That the old version didn't open a newly published port is no excuse for this one.
-        for page in pages.iter().filter(|page| expected.contains(&page.port)) {
+        // Drop `Closed` from the baseline of expected ports, or it would excuse leaving a newly published one closed.
+        for page in pages.iter().filter(|page| expected_ports.contains(&page.port)) {
             if baseline.get(&page.id()) == Some(&Outcome::Closed) {
                 baseline.remove(&page.id());
             }
         }
 
+        // Failing pages only keep traffic away if another version could take it.
         let replaces_all =
             self.spec.mode.replicas() == Some(1) || rollout.strategy == Strategy::Recreate;
         let is_only_choice =

@@ -62,14 +62,15 @@ impl ServiceSpec {
         self.checked()
     }
 
-    /// A task outside the cluster's network has no address at which Warren could reach or confine it.
+    /// Refuses the settings that conflict with `network_mode`. A task outside the cluster's network has no address at
+    /// which Warren could reach or confine it.
     fn check_network_mode(&self) -> Checked {
         let template = &self.template;
         let Some(mode) = &template.container.network_mode else { return Ok(()) };
         let owner = template.container.network_owner();
         require("network_mode", owner != Some(&self.name), || "name another service")?;
 
-        let connects =
+        let needs_address =
             |check: &HealthCheck| !matches!(check.probe, Probe::Exec { .. } | Probe::None);
 
         for (field, is_set) in [
@@ -81,8 +82,8 @@ impl ServiceSpec {
             ("dns", owner.is_some() && !template.container.dns.is_empty()),
             ("extra_hosts", owner.is_some() && !template.container.extra_hosts.is_empty()),
             ("internal", self.network.internal),
-            ("health", template.health.as_ref().is_some_and(connects)),
-            ("readiness", template.readiness.as_ref().is_some_and(connects)),
+            ("health", template.health.as_ref().is_some_and(needs_address)),
+            ("readiness", template.readiness.as_ref().is_some_and(needs_address)),
         ] {
             require(field, !is_set, || {
                 format!("doesn't work with `network_mode: {mode}`: remove one of them")
@@ -240,7 +241,7 @@ fn check_health(check: &HealthCheck) -> Checked {
     at_least("interval", check.interval, INTERVAL_MIN)?;
     at_least("timeout", check.timeout, NOT_ZERO)?;
 
-    // These end up in an HTTP request, where a line break would start another header.
+    // Only allow printable text in what goes into the request, because a line break would start another header.
     let check_printable = |field: &str, text: &str| {
         let fits = text.len() <= PATH_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
         require(field, fits, || {
@@ -272,6 +273,7 @@ fn check_health(check: &HealthCheck) -> Checked {
                 || "is empty: write an executable and its arguments",
             )?;
 
+            // Each argument ends with a NUL byte.
             let bytes = command.iter().map(|arg| arg.len() + 1).sum();
             at_most("exec.command", bytes, COMMAND_BYTES_MAX)?;
             check_no_nul("exec.command", command)

@@ -26,12 +26,12 @@ impl UpdateSettings {
         window: Option<Duration>,
         first: Option<Weight>,
     ) -> Result<(), FieldError> {
-        let given = [
+        let options = [
             ("canary.steps", !weights.is_empty()),
             ("canary.window", window.is_some()),
             ("canary.weight", first.is_some()),
         ];
-        let Some((field, _)) = given.into_iter().find(|(_, is_given)| *is_given) else {
+        let Some((field, _)) = options.into_iter().find(|(_, is_given)| *is_given) else {
             return Ok(());
         };
 
@@ -48,11 +48,11 @@ impl UpdateSettings {
         }
 
         if !weights.is_empty() {
-            let held = self.steps.iter().map(hold_of).find(|hold| !hold.is_zero());
-            let hold = held.unwrap_or(Self::CANARY_WINDOW);
+            let old_hold = self.steps.iter().map(hold_of).find(|hold| !hold.is_zero());
+            let hold = old_hold.unwrap_or(Self::CANARY_WINDOW);
             self.steps = weights.iter().map(|weight| Step::weight(*weight, hold)).collect();
         } else if self.steps.iter().all(Step::is_gate) {
-            // There are none, or only those that blue-green left behind.
+            // Use the default steps if there are none, or only the gates that blue-green left behind.
             self.steps = Self::default_steps(Self::CANARY_WINDOW);
         }
 

@@ -16,6 +16,8 @@ use strum::{Display, EnumString, VariantNames};
 const BYTES_MAX: usize = 32 * 1024;
 /// Docker's resolver tries at most three servers, and Warren's is the first.
 const DNS_SERVERS_MAX: usize = 2;
+/// Linux's limit for a hostname or domain name.
+const UTS_NAME_BYTES_MAX: usize = 64;
 
 /// The capabilities that a task has by default: Docker's, without `NET_RAW`.
 const DEFAULT_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE SETFCAP \
@@ -151,6 +153,7 @@ impl ContainerOptions {
     }
 
     pub(super) fn check(&self) -> Checked {
+        // The limit is for all options together, so the error names any one that is set.
         let bytes = serde_json::to_string(self).map_or(0, |text| text.len());
         at_most(&self.first_key().unwrap_or_default(), bytes, BYTES_MAX)?;
 
@@ -171,8 +174,8 @@ impl ContainerOptions {
                 })?;
             }
         }
-        at_most("hostname", self.hostname.as_ref().map_or(0, String::len), 64)?;
-        at_most("domainname", self.domainname.as_ref().map_or(0, String::len), 64)?;
+        at_most("hostname", self.hostname.as_ref().map_or(0, String::len), UTS_NAME_BYTES_MAX)?;
+        at_most("domainname", self.domainname.as_ref().map_or(0, String::len), UTS_NAME_BYTES_MAX)?;
 
         let has_valid_shares = self.cpu_shares.is_none_or(|shares| (2..=262_144).contains(&shares));
         require("cpu_shares", has_valid_shares, || "write 2 to 262144")?;

@@ -119,7 +119,7 @@ pub(super) fn check(files: &[FileRef], mounts: &[&String]) -> Result<(), FieldEr
     let mut targets: BTreeSet<&String> = mounts.iter().copied().collect();
     for (i, file) in files.iter().enumerate() {
         if !targets.insert(&file.target) {
-            // A manifest lists secrets and configs separately.
+            // Count only files of the same kind, because a manifest lists secrets and configs separately.
             let index = files[..i].iter().filter(|other| other.kind == file.kind).count();
             let problem = format!("{} is already used by another file or mount", file.target);
             return Err(FieldError::new(format!("{}s[{index}].target", file.kind), problem));

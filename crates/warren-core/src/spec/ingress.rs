@@ -385,8 +385,11 @@ impl FromStr for IngressRoute {
     /// published port, and `app=http2`.
     fn from_str(text: &str) -> Result<Self, String> {
         let mut parts = text.split(',');
-        let place = parts.next().unwrap_or_default();
-        let (host, path) = place.find('/').map_or((place, "/"), |slash| place.split_at(slash));
+        let location = parts.next().unwrap_or_default();
+        let (host, path) = match location.find('/') {
+            Some(slash) => location.split_at(slash),
+            None => (location, "/"),
+        };
         let mut route = Self::new(RouteHost::parse(host)?, path)?;
 
         for option in parts {

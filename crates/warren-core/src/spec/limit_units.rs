@@ -21,7 +21,7 @@ impl MetricCheck {
         Ok(())
     }
 
-    /// Does the same for one threshold.
+    /// Checks that one threshold has the unit of the metric, if that is known.
     ///
     /// # Errors
     /// What is wrong with it, and how to write it.
@@ -46,12 +46,12 @@ impl MetricCheck {
         if is_ratio || limit.unit() == unit || limit.value() == 0.0 {
             return Ok(());
         }
-        let how = match unit {
+        let advice = match unit {
             Unit::Percent => "is a percentage: write the threshold as in 1%",
             Unit::Time => "is a duration: write the threshold as in 500ms",
             Unit::Number => "is a number: write the threshold without a unit",
         };
-        Err(format!("{name} {how}"))
+        Err(format!("{name} {advice}"))
     }
 
     /// The unit of the metric. `None` if only the user knows it.

@@ -305,18 +305,18 @@ impl ServiceSpec {
     }
 
     fn check_ports(&self) -> Result<(), FieldError> {
-        let mut containers = BTreeSet::new();
-        let mut hosts = BTreeSet::new();
+        let mut container_ports = BTreeSet::new();
+        let mut host_ports = BTreeSet::new();
         let mut names = BTreeSet::new();
 
         for (i, port) in self.template.ports.iter().enumerate() {
             let field = |part: &str| format!("ports[{i}].{part}");
-            if !containers.insert((port.container, port.protocol)) {
+            if !container_ports.insert((port.container, port.protocol)) {
                 let problem = format!("{}/{} is listed twice", port.container, port.protocol);
                 return Err(FieldError::new(field("container"), problem));
             }
             if let Some(host) = port.host
-                && !hosts.insert((host, port.protocol))
+                && !host_ports.insert((host, port.protocol))
             {
                 let problem = format!("host port {host}/{} is published twice", port.protocol);
                 return Err(FieldError::new(field("host"), problem));
@@ -339,14 +339,15 @@ impl ServiceSpec {
             return Err(FieldError::new("publish", problem));
         }
 
-        let opened: Vec<_> = NodePorts::of(self, &self.template).collect();
-        let (published, others) = opened.split_at(self.publish.len());
+        // `NodePorts::of` starts with one item for each entry of `publish`, in order.
+        let node_ports: Vec<_> = NodePorts::of(self, &self.template).collect();
+        let (published, host_and_route_ports) = node_ports.split_at(self.publish.len());
         for (i, port) in self.publish.iter().enumerate() {
             let field = format!("publish[{i}]");
             port.check(&self.template).map_err(|error| error.within(&field))?;
 
             let conflict = |other: &NodePorts| Some((published[i].conflict(other)?, *other));
-            let mut others = published[..i].iter().chain(others);
+            let mut others = published[..i].iter().chain(host_and_route_ports);
             if let Some(((number, protocol), other)) = others.find_map(conflict) {
                 let problem = if other.is_for_routes() {
                     format!("the routes of the service need port {number}: publish another one")

@@ -269,7 +269,7 @@ fn gate(changed: &[(&str, &str)]) -> StepAnalysis {
     StepAnalysis::With(changed.collect())
 }
 
-/// A built-in metric.
+/// A built-in metric with its thresholds. An empty string means that there is none.
 fn metric(name: &str, warning: &str, critical: &str) -> MetricCheck {
     let known = MetricCheck::built_in(parse(name)).expect(PARSES);
     MetricCheck { limits: limits(warning, critical), ..known }

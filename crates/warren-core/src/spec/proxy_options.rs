@@ -108,10 +108,11 @@ impl ProxyOptions {
             check_header(name, value)?;
         }
 
-        let accepts = matches!(self.proxy_protocol, ProxyProtocol::Accept | ProxyProtocol::Both);
+        let accepts_proxy_protocol =
+            matches!(self.proxy_protocol, ProxyProtocol::Accept | ProxyProtocol::Both);
         require(
             "trusted_proxies",
-            !accepts || !self.trusted_proxies.is_empty(),
+            !accepts_proxy_protocol || !self.trusted_proxies.is_empty(),
             || "name the load balancers that speak the PROXY protocol, as in trusted-proxy=10.0.0.5",
         )?;
         let is_supported = app != AppProtocol::Udp || self.proxy_protocol == ProxyProtocol::Off;
@@ -121,7 +122,7 @@ impl ProxyOptions {
     /// Parses `OPTION[=VALUE]`. Returns whether there is such an option.
     pub(super) fn set(&mut self, option: &str) -> Result<bool, String> {
         let (key, value) = option.split_once('=').unwrap_or((option, ""));
-        let span = || {
+        let parse_duration = || {
             value
                 .parse::<Span>()
                 .map(|span| Some(span.0))
@@ -135,12 +136,12 @@ impl ProxyOptions {
             }
             "trusted-proxy" => self.trusted_proxies.push(value.parse::<Network>()?.0),
             "proxy-protocol" => self.proxy_protocol = value.parse()?,
-            "timeout" => self.timeout = span()?,
+            "timeout" => self.timeout = parse_duration()?,
             "affinity" => self.affinity = switch(key, value)?,
             "allow" => self.allow.push(value.parse::<Network>()?.0),
             "compress" => self.compress = switch(key, value)?,
             "hsts" if value.is_empty() => self.hsts = Some(seconds::<{ 365 * 86_400 }>()),
-            "hsts" => self.hsts = span()?,
+            "hsts" => self.hsts = parse_duration()?,
             "header" => {
                 let (name, value) = value.split_once(':').ok_or("write header=NAME:VALUE")?;
                 self.headers.insert(name.to_owned(), value.trim().to_owned());

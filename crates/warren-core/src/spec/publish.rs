@@ -100,7 +100,7 @@ impl PublishedPort {
         self.check_as(self.app_in(template), template)
     }
 
-    /// The same for a port on which clients speak `app`.
+    /// Checks the address, range, target and options of a port on which clients speak `app`.
     pub(super) fn check_as(&self, app: AppProtocol, template: &Template) -> Result<(), FieldError> {
         let refuse = |field: &str, problem: String| Err(FieldError::new(field, problem));
 
@@ -202,10 +202,11 @@ impl FromStr for PublishedPort {
             None => (None, listen),
         };
 
-        let ports = Self::between(ports.parse()?, target.parse()?)?;
-        let mut published = Self { address, app, ..ports };
+        let base = Self::between(ports.parse()?, target.parse()?)?;
+        let mut published = Self { address, app, ..base };
         for option in parts {
-            if !published.options.set(option)? {
+            let is_known = published.options.set(option)?;
+            if !is_known {
                 return Err(format!(
                     "{option:?} is not an option of a published port: write {OPTIONS}"
                 ));

@@ -41,6 +41,7 @@ impl UpdateSettings {
             self.analysis.mode = usual.analysis;
         }
 
+        // An unset `monitor` counts as 5m for blue-green, and as 1m otherwise.
         let default_monitor =
             Duration::from_secs(if self.strategy == Strategy::BlueGreen { 300 } else { 60 });
         if let Some(monitor) = self.monitor

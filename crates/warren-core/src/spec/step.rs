@@ -160,6 +160,7 @@ pub fn expand(steps: &[Step]) -> Vec<Step> {
             continue;
         };
 
+        // Stop one step past the limit, so that `check` still sees that there are too many.
         while reached < ramp.to && expanded.len() <= STEPS_MAX {
             reached = reached.plus(ramp.by).min(ramp.to);
             let mut next =
@@ -219,7 +220,8 @@ pub(super) fn check(steps: &[Step], metrics: &MetricSettings) -> Result<(), Fiel
         if let Some(rule) = &step.approve {
             rule.check().map_err(|error| error.within(&field("approve")))?;
         }
-        traffic_rule::check(&step.match_rules, 0)
+        let mirror_percent = 0;
+        traffic_rule::check(&step.match_rules, mirror_percent)
             .map_err(|error| error.within(&format!("steps[{i}]")))?;
         for (name, limits) in step.analyze.limits() {
             check_limits(name, limits, metrics).map_err(|error| error.within(&field("analyze")))?;

@@ -32,7 +32,8 @@ impl UpdateSettings {
         }
 
         self.analysis.metrics.check().map_err(|error| error.within("analysis"))?;
-        // The steps of a profile have thresholds for its metrics. The service may have replaced those.
+        // Check a profile's unchanged steps against its own metrics. Their thresholds name those, and the service may
+        // have replaced them.
         let preset = self.profile.map(profile).filter(|preset| preset.steps == self.steps);
         let analysis = preset.as_ref().map_or(&self.analysis, |preset| &preset.analysis);
         step::check(&self.steps, &analysis.metrics).map_err(|error| error.within("canary"))?;

@@ -52,17 +52,21 @@ pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
         })
     };
 
-    // A second proxy in front of the application may decode the path once more.
-    let once = fold(path);
-    let twice = fold(&once);
-    let segments = twice.split(['/', '\\']);
-    if twice != once && segments.clone().any(|segment| matches!(name_of(segment), "." | "..")) {
+    // A second proxy in front of the application may decode the path once more. Dot segments could then lead anywhere,
+    // so assume a match.
+    let decoded_once = fold(path);
+    let decoded_twice = fold(&decoded_once);
+    let segments = decoded_twice.split(['/', '\\']);
+    if decoded_twice != decoded_once
+        && segments.clone().any(|segment| matches!(name_of(segment), "." | ".."))
+    {
         return true;
     }
 
     let mut segments = segments.filter(|segment| !name_of(segment).chars().all(is_ignored));
     for name in fold(start).split(['/', '\\']).filter(|name| !name_of(name).chars().all(is_ignored))
     {
+        // Skip front controllers such as `index.php`.
         let next = segments.find(|segment| is_spelling(segment, name) || !segment.contains(".php"));
         if !next.is_some_and(|segment| is_spelling(segment, name)) {
             return false;

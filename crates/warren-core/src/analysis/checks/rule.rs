@@ -59,9 +59,9 @@ impl Rule {
             };
 
             // If the threshold is a minimum, all other requests are the bad ones.
-            let bad = if bound.is_max() { share } else { 1.0 - share };
-            let is_provable = bad > 0.0 && bad < 1.0;
-            is_provable.then(|| (*bound, *limit, min_sample_size(bad).max(min_requests)))
+            let bad_share = if bound.is_max() { share } else { 1.0 - share };
+            let is_provable = bad_share > 0.0 && bad_share < 1.0;
+            is_provable.then(|| (*bound, *limit, min_sample_size(bad_share).max(min_requests)))
         });
         proofs.collect()
     }
@@ -81,8 +81,11 @@ pub fn rules(metrics: &MetricSettings, analyze: &StepAnalysis) -> Vec<Rule> {
 
     let triggers = metrics.triggers.iter().filter_map(|trigger| {
         let name = &trigger.when.metric;
-        let known = metrics.named(name).cloned();
-        let mut check = known.or_else(|| MetricCheck::built_in(name.clone()).ok())?;
+        let mut check = match metrics.named(name) {
+            Some(check) => check.clone(),
+            // A trigger on an unknown metric gets no rule.
+            None => MetricCheck::built_in(name.clone()).ok()?,
+        };
         let critical = Limits::from([(trigger.when.bound, trigger.when.limit)]);
         check.limits = MetricLimits { critical, warning: Limits::new() };
 

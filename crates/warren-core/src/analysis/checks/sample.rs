@@ -110,7 +110,8 @@ impl Sample {
 
     /// How the value compares with `limit`, which is the highest good value if `is_max`, and otherwise the lowest.
     pub(crate) fn standing(&self, limit: f64, is_max: bool, measuring: &Measuring) -> Standing {
-        // A quantile is too high if too many requests take longer than the threshold.
+        // Reduce the sample to `part` of `all` events, to be compared with the `share` that the limit allows. For
+        // example, "p95 at most 200ms" means that at most 5% of the requests may take longer than 200ms.
         let (part, all, share) = match self {
             Self::Value(value) => {
                 let is_beyond = if is_max { *value > limit } else { *value < limit };
@@ -119,10 +120,14 @@ impl Sample {
             Self::Share { part, all } => (*part as f64, *all as f64, limit),
             Self::Latency { quantile, latencies, hanging } => {
                 let limit = Duration::try_from_secs_f64(limit).unwrap_or_default();
-                let last = Histogram::bucket(limit);
-                let slow = latencies.filled().filter(|(bucket, _)| *bucket > last);
-                let slow: u64 = slow.map(|(_, count)| u64::from(count)).sum();
-                ((slow + hanging) as f64, (latencies.total() + hanging) as f64, 1.0 - quantile)
+                let limit_bucket = Histogram::bucket(limit);
+                let slow_buckets = latencies.filled().filter(|(bucket, _)| *bucket > limit_bucket);
+                let slow_count: u64 = slow_buckets.map(|(_, count)| u64::from(count)).sum();
+                (
+                    (slow_count + hanging) as f64,
+                    (latencies.total() + hanging) as f64,
+                    1.0 - quantile,
+                )
             }
             Self::Quantile { quantile, buckets } => {
                 let all = events(buckets);
@@ -139,8 +144,8 @@ impl Sample {
 
         // A measurement that decides on its own needs the same significance as two in a row.
         let alpha = if measuring.failures == 1 { ALPHA * ALPHA } else { ALPHA };
-        let bad = if is_max { part } else { all - part };
-        if p_worse < alpha && bad >= BAD_MIN {
+        let bad_count = if is_max { part } else { all - part };
+        if p_worse < alpha && bad_count >= BAD_MIN {
             return Standing::Beyond;
         }
 

@@ -33,25 +33,27 @@ impl TaskQuery {
     #[must_use]
     pub fn of(service: &ServiceSpec, rules: &[Rule]) -> Option<Self> {
         let rules = rules.iter().filter(|rule| rule.is_measured(service));
-        Self::of_checks(service, rules.map(|rule| &rule.check), false)
+        let scales_on_usage = false;
+        Self::of_checks(service, rules.map(|rule| &rule.check), scales_on_usage)
     }
 
     /// Like [`Self::of`], plus what the service's autoscaler needs.
     #[must_use]
     pub fn with_autoscaling(service: &ServiceSpec, rules: &[Rule]) -> Option<Self> {
         let targets = service.autoscale.as_ref();
-        let container =
+        let scales_on_usage =
             targets.is_some_and(|targets| targets.cpu.is_some() || targets.memory.is_some());
         let scale_check = service.scale_check();
         let rules = rules.iter().filter(|rule| rule.is_measured(service));
-        Self::of_checks(service, rules.map(|rule| &rule.check).chain(&scale_check), container)
+        Self::of_checks(service, rules.map(|rule| &rule.check).chain(&scale_check), scales_on_usage)
     }
 
     fn of_checks<'c>(
         service: &ServiceSpec,
         checks: impl Iterator<Item = &'c MetricCheck>,
-        mut container: bool,
+        scales_on_usage: bool,
     ) -> Option<Self> {
+        let mut container = scales_on_usage;
         let mut gpu = false;
         let mut scrapes: BTreeMap<String, Scrape> = BTreeMap::new();
         for check in checks {

@@ -20,18 +20,18 @@ pub struct TaskWindow {
 }
 
 impl TaskWindow {
-    /// Adds what a node has read, at `now`. Values older than `longest` are dropped.
+    /// Adds what a node has read, at `now`. Values older than `retention` are dropped.
     pub fn add(
         &mut self,
         track: Track,
         reported: TaskMetrics,
         now: ClusterTime,
-        longest: Duration,
+        retention: Duration,
     ) {
         let is_new = !self.tasks.contains_key(&(track, reported.task));
         if is_new {
-            self.tasks.retain(|_, values| now.since(values.read_at) <= longest);
-            if self.tasks.keys().filter(|(of, _)| *of == track).count() >= TASKS_MAX {
+            self.tasks.retain(|_, values| now.since(values.read_at) <= retention);
+            if self.tasks.keys().filter(|(other, _)| *other == track).count() >= TASKS_MAX {
                 return;
             }
         }
@@ -47,10 +47,10 @@ impl TaskWindow {
 
         stored.series.retain(|_, values| {
             // One older value stays, because a counter may have risen since then.
-            while values.get(1).is_some_and(|(at, _)| now.since(*at) > longest) {
+            while values.get(1).is_some_and(|(at, _)| now.since(*at) > retention) {
                 values.pop_front();
             }
-            values.back().is_some_and(|(at, _)| now.since(*at) <= longest)
+            values.back().is_some_and(|(at, _)| now.since(*at) <= retention)
         });
     }
 
@@ -120,17 +120,19 @@ impl Source for TaskWindow {
         };
         if is_counter {
             let increases = self.tasks(track).filter_map(|task| task.increase(query, window));
-            let all = increases.reduce(|all, increase| all + increase);
-            return all.map_or_else(|| self.missing(query, track, window), Sample::of);
+            return match increases.reduce(|total, increase| total + increase) {
+                Some(total) => Sample::of(total),
+                None => self.missing(query, track, window),
+            };
         }
 
-        let values = self.tasks(track).flat_map(|task| task.named(query, window));
-        let values = values.filter(|(_, values)| !values.is_empty());
-        let averages = values.map(|(_, values)| {
-            let sum: f64 = values.iter().map(|(_, value)| value).sum();
-            sum / values.len() as f64
-        });
-        let averages: Vec<f64> = averages.collect();
+        let mut averages = Vec::new();
+        for (_, values) in self.tasks(track).flat_map(|task| task.named(query, window)) {
+            if !values.is_empty() {
+                let sum: f64 = values.iter().map(|(_, value)| value).sum();
+                averages.push(sum / values.len() as f64);
+            }
+        }
         if averages.is_empty() {
             return self.missing(query, track, window);
         }

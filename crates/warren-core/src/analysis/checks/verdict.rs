@@ -55,49 +55,51 @@ pub fn assess(
 ) -> Measurement {
     // A sample doesn't know its unit, so take that of an absolute threshold.
     let mut thresholds = limits.critical.iter().chain(&limits.warning);
-    let unit =
-        thresholds.clone().find(|(bound, _)| !bound.compares()).map(|(_, limit)| limit.unit());
-    let unit = unit.unwrap_or_default();
+    let unit = thresholds
+        .clone()
+        .find(|(bound, _)| !bound.compares())
+        .map(|(_, limit)| limit.unit())
+        .unwrap_or_default();
     let text = canary.text(unit);
 
-    let measured = |verdict, text: String| Measurement {
+    let measurement = |verdict, text: String| Measurement {
         verdict,
         text: text.chars().take(TEXT_CHARS_MAX).collect(),
         canary: canary.number(),
         stable: stable.and_then(Sample::number),
     };
     match canary {
-        Sample::NoData(_) => return measured(Verdict::NoData, text),
-        Sample::Error(_) => return measured(Verdict::Error, text),
+        Sample::NoData(_) => return measurement(Verdict::NoData, text),
+        Sample::Error(_) => return measurement(Verdict::Error, text),
         Sample::Value(_)
         | Sample::Share { .. }
         | Sample::Latency { .. }
         | Sample::Quantile { .. } => {}
     }
 
-    let compares = thresholds.any(|(bound, _)| bound.compares());
+    let has_comparison = thresholds.any(|(bound, _)| bound.compares());
     let text = match stable {
-        Some(stable) if compares => format!("{text} (stable version: {})", stable.text(unit)),
+        Some(stable) if has_comparison => format!("{text} (stable version: {})", stable.text(unit)),
         Some(_) | None => text,
     };
 
-    let worst = |limits: &Limits| {
+    let worst_standing = |limits: &Limits| {
         let standing = |(bound, limit): (&Bound, &Amount)| {
             (compare_with_limit(*bound, *limit, measuring, canary, stable), *bound, *limit)
         };
         limits.iter().map(standing).max_by_key(|(standing, ..)| *standing)
     };
-    match (worst(&limits.critical), worst(&limits.warning)) {
+    match (worst_standing(&limits.critical), worst_standing(&limits.warning)) {
         (Some((Standing::Beyond, bound, limit)), _) => {
-            measured(Verdict::Fail, format!("{text}, {}", bound.beyond(limit)))
+            measurement(Verdict::Fail, format!("{text}, {}", bound.beyond(limit)))
         }
         (Some((Standing::Unclear, ..)), _) => {
-            measured(Verdict::NoData, format!("{text}, not enough to tell"))
+            measurement(Verdict::NoData, format!("{text}, not enough to tell"))
         }
         (_, Some((Standing::Beyond, bound, limit))) => {
-            measured(Verdict::Warn, format!("{text}, {}", bound.beyond(limit)))
+            measurement(Verdict::Warn, format!("{text}, {}", bound.beyond(limit)))
         }
-        (Some((Standing::Within, ..)) | None, _) => measured(Verdict::Pass, text),
+        (Some((Standing::Within, ..)) | None, _) => measurement(Verdict::Pass, text),
     }
 }
 
@@ -114,22 +116,22 @@ fn compare_with_limit(
     }
 
     let Some(stable) = stable else { return Standing::Within };
-    let Some(base) = stable.baseline(bound.is_max(), measuring.min_requests) else {
+    let Some(baseline) = stable.baseline(bound.is_max(), measuring.min_requests) else {
         return Standing::Unclear;
     };
 
     // A ratio to a baseline of 0 is undefined, so a higher value is inconclusive.
-    if bound == Bound::RatioMax && base <= 0.0 {
-        let is_higher = canary.number().is_none_or(|value| value > base);
+    if bound == Bound::RatioMax && baseline <= 0.0 {
+        let is_higher = canary.number().is_none_or(|value| value > baseline);
         return if is_higher { Standing::Unclear } else { Standing::Within };
     }
 
-    let limit = match bound {
-        Bound::RatioMax | Bound::RatioMin => base * limit,
-        Bound::DeltaMax | Bound::DeltaMin => base + limit,
+    let absolute_limit = match bound {
+        Bound::RatioMax | Bound::RatioMin => baseline * limit,
+        Bound::DeltaMax | Bound::DeltaMin => baseline + limit,
         Bound::Max | Bound::Min => limit,
     };
-    canary.standing(limit, bound.is_max(), measuring)
+    canary.standing(absolute_limit, bound.is_max(), measuring)
 }
 
 #[cfg(test)]

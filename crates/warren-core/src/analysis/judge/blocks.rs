@@ -66,7 +66,7 @@ pub(super) fn ladder(metric: Metric, history: &[TaskRequests]) -> Option<Ladder>
         .max_by(|(_, a), (_, b)| a.total_cmp(b))
         .map(|(task, _)| task);
 
-    // Latency is tested at three quantiles, so it's more likely to look bad by chance.
+    // Latency is tested at three quantiles, so it's more likely to look bad by chance. Give it a stricter backtest.
     let threshold = match metric {
         Metric::Errors | Metric::Stalls | Metric::Unsuccessful => 10.0,
         Metric::Latency => 5.0,
@@ -84,15 +84,15 @@ pub(super) fn peak_evidence(
     metric: Metric,
     history: &[TaskRequests],
     tasks: &BTreeSet<TaskId>,
-    at_least: u64,
+    min_seconds: u64,
 ) -> BTreeMap<TaskId, f64> {
     let total_requests = history.iter().map(|cell| sum(cell).all).fold(0, u64::saturating_add);
     let total_seconds = history.len() as u64 * CELL_SECONDS;
-    let block_seconds = length(at_least, tasks.len() as u64, total_requests, total_seconds);
+    let block_seconds = length(min_seconds, tasks.len() as u64, total_requests, total_seconds);
     let cells_per_block =
         usize::try_from(block_seconds.div_ceil(CELL_SECONDS)).unwrap_or(usize::MAX);
 
-    let mut evidence: BTreeMap<TaskId, Evidence> =
+    let mut evidence_by_task: BTreeMap<TaskId, Evidence> =
         tasks.iter().map(|task| (*task, Evidence::new(metric.ways()))).collect();
     let mut peaks: BTreeMap<TaskId, f64> = BTreeMap::new();
     for cells in history.chunks(cells_per_block) {
@@ -100,12 +100,15 @@ pub(super) fn peak_evidence(
         for (task, requests) in cells.iter().flatten() {
             block.entry(*task).or_default().add(requests);
         }
-        let all = sum(&block);
+        let all_requests = sum(&block);
         let seconds = (cells.len() as u64 * CELL_SECONDS) as f64;
 
-        for (task, evidence) in &mut evidence {
-            let own = block.get(task).copied().unwrap_or_default();
-            let sides = Sides { new: own.new, stable: all.without(&own.stable) };
+        for (task, evidence) in &mut evidence_by_task {
+            let task_requests = block.get(task).copied().unwrap_or_default();
+            let sides = Sides {
+                new: task_requests.new,
+                stable: all_requests.without(&task_requests.stable),
+            };
             let amount = evidence.add(&[votes(metric, &[sides])], seconds);
             let peak = peaks.entry(*task).or_default();
             *peak = peak.max(amount);

@@ -27,6 +27,7 @@ impl fmt::Display for Finding {
         let took_over = |bucket| format!(" took over {}", latency(Histogram::upper_end(bucket)));
         let (new_outcome, stable_outcome) = match self.metric {
             Metric::Errors => (" failed".to_owned(), String::new()),
+            // The second way leaves out redirects.
             Metric::Unsuccessful if self.way > 0 => (" got a 4xx".to_owned(), String::new()),
             Metric::Unsuccessful => (" got a 4xx or a redirect".to_owned(), String::new()),
             Metric::Stalls => (took_over(stall_threshold(&self.slow)), String::new()),

@@ -73,7 +73,7 @@ impl Metric {
                 Sides { new: requests, stable: requests }
             }
             // The new version's errors are left to their own judge, whose blocks are long enough for the service's
-            // usual incidents. The stable version's count, because they may hide its 404s.
+            // usual incidents. The stable version's errors do count here, because they may hide its 404s.
             Self::Unsuccessful => {
                 // The second way leaves out redirects, which are all that a link shortener returns.
                 let rejected = counts.of(RequestOutcome::ClientError);

@@ -305,6 +305,7 @@ impl Judge {
             memory.requests = Sides::default();
         }
 
+        // Where both versions share a node, require evidence there too, or the node may be to blame.
         let may_be_bad_node = !same_node.is_empty() && same_node_evidence < NEEDED_ON_SAME_NODE;
         if evidence >= NEEDED && !may_be_bad_node { Some(self.finding()) } else { None }
     }
@@ -344,7 +345,10 @@ impl Block {
         Self {
             seconds: 0,
             tasks,
-            slow: memory.past.as_ref().map_or_else(|| past.slow(), |past| past.slow),
+            slow: match &memory.past {
+                Some(baseline) => baseline.slow,
+                None => past.slow(),
+            },
             requests: BTreeMap::new(),
             total: Sides::default(),
         }

@@ -16,7 +16,7 @@ impl Expression {
     #[must_use]
     pub fn evaluate(&self, tasks: &[&TaskValues], window: Window) -> Sample {
         let leaves = self.0.leaves();
-        // A task that has just started has no rate yet. It must not count as idle.
+        // Leave out tasks without values. One that has just started has no rate yet, and must not count as idle.
         let has_values = |task: &&TaskValues| {
             leaves.iter().any(|(selector, function)| {
                 let mut series = task.named(&selector.name, window);
@@ -27,7 +27,7 @@ impl Expression {
         let reports = Reports { tasks, window };
 
         if let Node::Quantile(quantile, selector, function) = &self.0 {
-            // The number of events determines the quantile's uncertainty.
+            // Return the buckets rather than a number, because their counts determine the quantile's uncertainty.
             return match reports.buckets(selector, *function) {
                 Ok(buckets) => Sample::Quantile { quantile: *quantile, buckets },
                 Err(sample) => sample,
@@ -90,9 +90,10 @@ impl<'a> Reports<'a> {
     ) -> Result<Vec<Point<'a>>, Sample> {
         let mut points = Vec::new();
         for (task, reported) in self.tasks.iter().copied().enumerate() {
-            let series = reported.named(&selector.name, self.window);
-            let series = series.filter(|(series, _)| selector.matches(&series.labels));
-            for (series, values) in series {
+            let matching_series = reported
+                .named(&selector.name, self.window)
+                .filter(|(series, _)| selector.matches(&series.labels));
+            for (series, values) in matching_series {
                 if let Some(value) = function.of(&values) {
                     points.push(Point { task, labels: &series.labels, value });
                 }
@@ -204,13 +205,14 @@ fn binary<'a>(
             map_values(points, &|right| operation(left, right))
         }
         (Value::Series(left), Value::Series(right)) => {
-            let right = right.into_iter().map(|point| ((point.task, point.labels), point.value));
-            let right: BTreeMap<_, f64> = right.collect();
-            let matched = left.into_iter().filter_map(|point| {
-                let right = right.get(&(point.task, point.labels))?;
-                Some(Point { value: operation(point.value, *right), ..point })
-            });
-            let matched: Vec<Point<'_>> = matched.collect();
+            let right_values: BTreeMap<_, f64> =
+                right.into_iter().map(|point| ((point.task, point.labels), point.value)).collect();
+            let mut matched = Vec::new();
+            for point in left {
+                if let Some(right_value) = right_values.get(&(point.task, point.labels)) {
+                    matched.push(Point { value: operation(point.value, *right_value), ..point });
+                }
+            }
 
             if matched.is_empty() {
                 let why = "the two metrics have different labels: write sum(…) around each of them";
@@ -224,15 +226,15 @@ fn binary<'a>(
 /// Adds up the buckets of all series. Buckets are cumulative, and the `le` label holds their upper bound.
 fn buckets_of(points: &[Point<'_>]) -> Result<Vec<(f64, f64)>, Sample> {
     let bound = |point: &Point<'_>| point.labels.get("le")?.parse::<f64>().ok();
-    let buckets = points.iter().filter_map(|point| Some((bound(point)?, point.value)));
-    let mut buckets: Vec<(f64, f64)> = buckets.collect();
+    let mut buckets: Vec<(f64, f64)> =
+        points.iter().filter_map(|point| Some((bound(point)?, point.value))).collect();
 
     // Merge the buckets that have the same upper bound.
-    buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
-    buckets.dedup_by(|next, kept| {
-        let is_same = next.0.total_cmp(&kept.0).is_eq();
+    buckets.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+    buckets.dedup_by(|(bound, count), (kept_bound, kept_count)| {
+        let is_same = bound.total_cmp(kept_bound).is_eq();
         if is_same {
-            kept.1 += next.1;
+            *kept_count += *count;
         }
         is_same
     });
@@ -244,6 +246,7 @@ fn buckets_of(points: &[Point<'_>]) -> Result<Vec<(f64, f64)>, Sample> {
         )));
     }
 
+    // A histogram has at least one finite bucket, and ends with `+Inf`, which counts all events.
     let last = buckets.last().filter(|(bound, _)| bound.is_infinite() && buckets.len() > 1);
     match last {
         None => {
