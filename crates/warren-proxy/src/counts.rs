@@ -30,7 +30,7 @@ impl Totals {
     /// `wanted`. Call this every [`CELL`](warren_core::analysis::judge::CELL).
     pub(crate) fn update(
         &mut self,
-        counted: Counted,
+        new_counts: Counted,
         mut endpoints: Endpoints,
         view: &TrafficView,
         wanted: &BTreeMap<ServiceName, u64>,
@@ -43,24 +43,25 @@ impl Totals {
         let mut deltas: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut repeats = std::mem::take(&mut endpoints.repeats);
         let zero = Usage::default();
-        for (name, tasks) in &counted {
-            let last = self.last.get(name);
+        for (name, tasks) in &new_counts {
+            let old_tasks = self.last.get(name);
             let mut endpoints = endpoints.take(name);
             let stable = view.services.get(name).and_then(|service| service.stable);
 
             for (&task, report) in tasks {
                 let revision = report.revision;
-                let before = last.and_then(|tasks| tasks.get(&task));
-                let delta = report.usage.since(before.map_or(&zero, |before| &before.usage));
+                let old_report = old_tasks.and_then(|tasks| tasks.get(&task));
+                let delta =
+                    report.usage.since(old_report.map_or(&zero, |old_report| &old_report.usage));
                 self.revisions.entry((name.clone(), revision)).or_default().add(&delta);
 
                 let counts = delta.counts();
                 let has_changed = counts != Counts::default();
                 let repeats = repeats.remove(&task).unwrap_or_default();
                 if has_changed {
-                    let mut judged = counts.clone();
-                    judged.subtract(&repeats);
-                    self.histories.add(name, task, &judged, stable == Some(revision));
+                    let mut without_repeats = counts.clone();
+                    without_repeats.subtract(&repeats);
+                    self.histories.add(name, task, &without_repeats, stable == Some(revision));
                 }
 
                 let in_flight = delta.in_flight;
@@ -74,7 +75,7 @@ impl Totals {
         }
 
         let has_tasks = |name: &ServiceName, revision: RevisionNumber| {
-            let tasks = counted.get(name);
+            let tasks = new_counts.get(name);
             tasks.is_some_and(|tasks| tasks.values().any(|task| task.revision == revision))
         };
         self.revisions.retain(|(name, revision), _| {
@@ -82,7 +83,7 @@ impl Totals {
         });
 
         self.histories.end_cell(view);
-        self.last = counted;
+        self.last = new_counts;
         deltas
     }
 

@@ -38,28 +38,28 @@ struct DepartedTask {
 impl Tasks {
     /// Updates the lists from new traffic data.
     pub(crate) fn update(&mut self, view: &Arc<TrafficView>, now: Instant) {
-        if self.view.as_ref().is_some_and(|known| known.epoch > view.epoch) {
+        if self.view.as_ref().is_some_and(|old_view| old_view.epoch > view.epoch) {
             // The epoch went backwards, so this view is from another cluster.
             *self = Self::default();
         }
 
         // A freshly started process doesn't know which answers its predecessor gave.
         let epoch = if self.view.is_some() { view.epoch } else { UNKNOWN };
-        let before = std::mem::take(&mut self.appeared);
+        let old_epochs = std::mem::take(&mut self.appeared);
         for endpoint in view.services.values().flat_map(|service| &service.endpoints) {
-            let known = before.get(&endpoint.task).copied();
-            self.appeared.insert(endpoint.task, known.unwrap_or(epoch));
+            let old_epoch = old_epochs.get(&endpoint.task).copied();
+            self.appeared.insert(endpoint.task, old_epoch.unwrap_or(epoch));
         }
 
-        if let Some(previous) = &self.view {
-            for (name, service) in &previous.services {
+        if let Some(old_view) = &self.view {
+            for (name, service) in &old_view.services {
                 for endpoint in &service.endpoints {
                     let task = endpoint.task;
                     if !self.appeared.contains_key(&task) {
                         self.departed.push_back(DepartedTask {
                             task,
                             service: name.clone(),
-                            appeared: before.get(&task).copied().unwrap_or(UNKNOWN),
+                            appeared: old_epochs.get(&task).copied().unwrap_or(UNKNOWN),
                             expires_at: now + service.drain + RETENTION,
                         });
                     }
@@ -69,7 +69,7 @@ impl Tasks {
 
         let appeared = &mut self.appeared;
         self.departed.retain(|departed| match appeared.get_mut(&departed.task) {
-            // The task is back, and clients may still have its address cached.
+            // The task is back. Restore its first epoch, because clients may still have its address cached.
             Some(epoch) => {
                 *epoch = departed.appeared;
                 false

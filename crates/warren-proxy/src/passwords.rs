@@ -97,7 +97,7 @@ impl Verifier {
         let Ok(Some(permits)) = timeout(QUEUE_TIMEOUT, acquire).await else {
             return Verification::Busy;
         };
-        // A browser sends many requests with the same password at once.
+        // Check again after the wait, because a browser sends many requests with the same password at once.
         if is_verified() {
             return Verification::Accepted;
         }

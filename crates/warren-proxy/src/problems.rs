@@ -55,7 +55,7 @@ impl Problems {
     pub(crate) fn update(&mut self, report: &Report, now: Instant) -> Vec<String> {
         self.count(report, now);
         if report.shed > self.shed {
-            self.overloaded = report.heaviest.map(|client| Overload { at: now, client });
+            self.overloaded = report.shed_client.map(|client| Overload { at: now, client });
         }
         self.shed = report.shed;
 
@@ -78,7 +78,7 @@ impl Problems {
     }
 
     fn count(&mut self, report: &Report, now: Instant) {
-        let before = std::mem::take(&mut self.counted);
+        let old_counts = std::mem::take(&mut self.counted);
         let mut deltas: BTreeMap<ServiceName, Outcomes> = BTreeMap::new();
         let mut add =
             |service: &ServiceName, task: Option<TaskId>, label: &'static str, count: u64| {
@@ -86,7 +86,7 @@ impl Problems {
                     return;
                 }
                 let key = (service.clone(), task, label);
-                let delta = count.saturating_sub(before.get(&key).copied().unwrap_or_default());
+                let delta = count.saturating_sub(old_counts.get(&key).copied().unwrap_or_default());
                 self.counted.insert(key, count);
                 if delta > 0
                     && let Some(label) = class(label)
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn overload_names_the_client() {
         let overloaded =
-            Report { shed: 1, heaviest: Some([192, 0, 2, 7].into()), ..Report::default() };
+            Report { shed: 1, shed_client: Some([192, 0, 2, 7].into()), ..Report::default() };
         let found = Problems::default().update(&overloaded, Instant::now());
         assert!(found[0].contains("overloaded") && found[0].ends_with("192.0.2.7"), "{found:?}");
     }

@@ -77,7 +77,7 @@ impl Reports {
     ///
     /// # Errors
     /// There are too many services, or a name is invalid.
-    pub(crate) fn count(
+    pub(crate) fn set_wanted(
         &mut self,
         wanted: &internal::CountRequests,
     ) -> Result<Vec<Message>, FieldError> {
@@ -99,6 +99,7 @@ impl Reports {
             let history = self.totals.history(service, &self.view);
             histories.push(Message::Counts(internal::RequestCounts {
                 service: service.to_string(),
+                // Only the history matters here, but the receiver rejects a span of 0.
                 span_ms: 1,
                 history: Some(history.map(request_counts::render_history).unwrap_or_default()),
                 ..internal::RequestCounts::default()
@@ -138,7 +139,7 @@ impl Reports {
 
     /// Reports the requests since the last call, for each wanted service that had some. If none had, there's an empty
     /// one, so that the leader can tell a quiet node from one that doesn't report.
-    pub(crate) fn counted(
+    pub(crate) fn report_counts(
         &mut self,
         report: Report,
         endpoints: Endpoints,
@@ -225,7 +226,7 @@ mod tests {
 
     fn asked_with(reports: &mut Reports, number: u64) -> Vec<u32> {
         let wanted = internal::CountRequests { services: [("web".to_owned(), number)].into() };
-        let messages = reports.count(&wanted).unwrap();
+        let messages = reports.set_wanted(&wanted).unwrap();
         let cells = messages.into_iter().flat_map(|message| match message {
             Message::Counts(counts) => counts.history.unwrap().cells,
             _ => panic!("{message:?}"),
@@ -240,7 +241,7 @@ mod tests {
         reports.use_view(view(None), now);
         for requests in [5, 7, 7] {
             assert!(
-                reports.counted(report(1, requests), Endpoints::default(), now).is_empty(),
+                reports.report_counts(report(1, requests), Endpoints::default(), now).is_empty(),
                 "nobody has asked"
             );
         }
@@ -248,17 +249,17 @@ mod tests {
         assert_eq!(asked_with(&mut reports, 9), [5, 2, 0]);
         assert_eq!(asked(&mut reports), [5, 2, 0], "a rollout starts while somebody watches");
         assert_eq!(asked(&mut reports), [0_u32; 0], "it has been sent");
-        let deltas = reports.counted(report(1, 10), Endpoints::default(), now);
+        let deltas = reports.report_counts(report(1, 10), Endpoints::default(), now);
         let [Message::Counts(counts)] = &deltas[..] else { panic!("{deltas:?}") };
         assert_eq!(counts.tasks[0].outcomes[0], 3, "no request is in both");
 
         let another_leader = |reports: &mut Reports| {
-            reports.count(&internal::CountRequests::default()).unwrap();
+            reports.set_wanted(&internal::CountRequests::default()).unwrap();
             asked(reports)
         };
         reports.use_view(view(Some(RevisionNumber(2))), now);
         assert_eq!(another_leader(&mut reports), [5, 2, 0, 3]);
-        reports.counted(report(2, 1), Endpoints::default(), now);
+        reports.report_counts(report(2, 1), Endpoints::default(), now);
         assert_eq!(another_leader(&mut reports), [0_u32; 0], "it went to an earlier leader");
     }
 }

@@ -175,7 +175,7 @@ impl DataPlane {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let flow = tokio::select! {
-                channel = listener.accept() => self.connected(channel),
+                channel = listener.accept() => self.greet(channel),
                 received = receive(self.connection.as_ref()) => self.received(received),
                 Ok(()) = self.applied_view.changed() => self.applied().await,
                 _ = ticks.tick() => self.tick().await,
@@ -190,7 +190,7 @@ impl DataPlane {
     }
 
     /// Greets a newly connected node process, which replaces the previous one.
-    fn connected(&mut self, channel: Channel) -> ControlFlow<()> {
+    fn greet(&mut self, channel: Channel) -> ControlFlow<()> {
         self.has_settings = false;
         self.traffic.reconnected();
         self.reports.reconnected();
@@ -278,7 +278,7 @@ impl DataPlane {
                 self.send([ToNode::CertificatesApplied(CertificatesApplied { digest })]);
             }
             Some(Message::CountRequests(wanted)) => {
-                let histories = self.reports.count(&wanted)?;
+                let histories = self.reports.set_wanted(&wanted)?;
                 self.send(histories);
             }
             Some(Message::Metrics(_)) => {
@@ -333,7 +333,7 @@ impl DataPlane {
         let (report, endpoints) = self.threads.report_with_endpoints().await;
         let applied = self.reports.applied(&report, |service| self.dns.last_named(service));
         let problems = self.reports.problems(&report, Instant::now());
-        let counted = self.reports.counted(report, endpoints, Instant::now());
+        let counted = self.reports.report_counts(report, endpoints, Instant::now());
         self.send(std::iter::once(applied).chain(problems).chain(counted));
 
         let data_dir = rustix::fs::fstat(&self.data_dir);

@@ -37,8 +37,9 @@ pub(super) async fn serve(
     }
 
     if socket_use == SocketUse::IngressHttp {
-        return http::serve(worker, slot, port, client, Either::Left(stream), false, socket_use)
-            .await;
+        let is_http2 = false;
+        let stream = Either::Left(stream);
+        return http::serve(worker, slot, port, client, stream, is_http2, socket_use).await;
     }
 
     let accepted = timeout(worker.limits.request_head, worker.shared.tls.accept(stream)).await;

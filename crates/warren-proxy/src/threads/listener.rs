@@ -65,7 +65,8 @@ fn spawn_connection(
     if is_full {
         worker.close_idle_clients();
     }
-    if is_full && !worker.clients.make_room(client.ip(), 0, worker.limits.long_wait) {
+    let own_requests = 0;
+    if is_full && !worker.clients.make_room(client.ip(), own_requests, worker.limits.long_wait) {
         return reject(worker, stream, client, address, socket_use);
     }
 
@@ -140,7 +141,7 @@ async fn serve(
     let app = route.app;
     let proxy_mode = route.port.options.proxy_protocol;
     let is_trusted = route.trusts(peer.ip());
-    // The connection may long outlive these routes.
+    // Release the routes now, because the connection may long outlive them.
     drop(routes);
 
     let mut client = peer;

@@ -42,10 +42,10 @@ async fn copy(
     client: impl AsyncRead + AsyncWrite,
     task: impl AsyncRead + AsyncWrite,
     timer: &IdleTimer,
-    half_closed: Duration,
+    half_close_timeout: Duration,
     on_read: impl Fn(Side, &[u8]),
 ) {
-    let has_responded = Notify::new();
+    let task_finished = Notify::new();
     let (from_client, to_client) = split(client);
     let (from_task, to_task) = split(task);
 
@@ -53,7 +53,7 @@ async fn copy(
     let response = async {
         let result = pump(from_task, to_client, timer, |bytes| on_read(Side::Task, bytes)).await;
         if result.is_ok() {
-            has_responded.notify_one();
+            task_finished.notify_one();
         }
         result
     };
@@ -61,8 +61,8 @@ async fn copy(
     tokio::select! {
         _ = async { tokio::try_join!(request, response) } => {}
         () = async {
-            has_responded.notified().await;
-            timer.expired(half_closed).await;
+            task_finished.notified().await;
+            timer.expired(half_close_timeout).await;
         } => {}
     }
 }

@@ -30,8 +30,8 @@ pub(crate) struct Report {
     pub(crate) refused: Refusals,
     /// The number of connections shed to make room for others.
     pub(crate) shed: u64,
-    /// The client whose connection was shed last.
-    pub(crate) heaviest: Option<IpAddr>,
+    /// The client whose connection was shed last, on the first thread that has ever shed one.
+    pub(crate) shed_client: Option<IpAddr>,
 }
 
 /// Every request outcome, as the `outcome` label in the metrics and as reported to the leader. Successful HTTP
@@ -198,26 +198,26 @@ impl Report {
     pub(super) fn add(&mut self, other: Self) {
         self.connections += other.connections;
         self.shed += other.shed;
-        self.heaviest = self.heaviest.or(other.heaviest);
+        self.shed_client = self.shed_client.or(other.shed_client);
 
-        for (service, more) in other.mirrored {
-            let known = self.mirrored.entry(service).or_default();
-            known.completed += more.completed;
-            known.failed += more.failed;
-            known.dropped += more.dropped;
+        for (service, addend) in other.mirrored {
+            let total = self.mirrored.entry(service).or_default();
+            total.completed += addend.completed;
+            total.failed += addend.failed;
+            total.dropped += addend.dropped;
         }
 
-        for (route, more) in other.routes {
-            self.routes.entry(route).or_default().add(&more);
+        for (route, addend) in other.routes {
+            self.routes.entry(route).or_default().add(&addend);
         }
         for (refusal, count) in other.refused {
             *self.refused.entry(refusal).or_default() += count;
         }
 
         for (service, tasks) in other.services {
-            let known = self.services.entry(service).or_default();
+            let total = self.services.entry(service).or_default();
             for (task, report) in tasks {
-                match known.entry(task) {
+                match total.entry(task) {
                     Entry::Vacant(entry) => {
                         entry.insert(report);
                     }

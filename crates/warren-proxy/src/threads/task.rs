@@ -223,14 +223,14 @@ impl Attempt {
     }
 
     /// Records that the task accepted a connection. The time to connect isn't comparable to that of a response.
-    pub(super) fn connected(&mut self) {
+    pub(super) fn record_connection(&mut self) {
         self.task.note_response();
         self.outcome = RequestOutcome::Connected;
     }
 
     /// Records that the task responded. `status` is the HTTP response status, and `uploaded` is when the last of the
     /// request body, if any, was passed to the task.
-    pub(super) fn responded(
+    pub(super) fn record_response(
         &mut self,
         outcome: RequestOutcome,
         status: Option<StatusCode>,
@@ -276,8 +276,8 @@ impl Attempt {
 
     /// Records that the client hung up while it waited for the task. A wait of at least `limits.give_up` counts as
     /// latency, and as a timeout if it reaches the `slow_threshold`. `uploaded` is the same as for
-    /// [`Self::responded`].
-    pub(super) fn client_hung_up(
+    /// [`Self::record_response`].
+    pub(super) fn record_client_hangup(
         &mut self,
         limits: &Limits,
         slow_threshold: impl FnOnce(&Self) -> Option<Duration>,
@@ -293,7 +293,7 @@ impl Attempt {
     }
 
     /// Records that a response body which was hanging has resumed after `waited`.
-    pub(super) fn resumed(&self, waited: Duration) {
+    pub(super) fn record_resumption(&self, waited: Duration) {
         if self.is_hanging() {
             self.record_latency(waited);
         }
@@ -323,10 +323,10 @@ impl Attempt {
         if self.is_repeat(filter, request) {
             return self.add_to(endpoints.repeats.entry(self.backend.task).or_default());
         }
-        if !self.task.has_rollout.get()
-            && !self.outcome.is_error()
-            && !self.is_lost_page(filter, request)
-        {
+        let is_relevant = self.task.has_rollout.get()
+            || self.outcome.is_error()
+            || self.is_lost_page(filter, request);
+        if !is_relevant {
             return;
         }
 

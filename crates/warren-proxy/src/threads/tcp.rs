@@ -27,11 +27,11 @@ pub(super) async fn serve(
     sends_header: bool,
 ) {
     let started = Instant::now();
-    let mut failed: Vec<Backend> = Vec::new();
+    let mut failed_backends: Vec<Backend> = Vec::new();
     let choice = worker.choose(port, &Caller::at(client.ip())).await;
-    let mut next = choice.map(|choice| choice.attempt);
+    let mut next_attempt = choice.map(|choice| choice.attempt);
 
-    while let Some(mut attempt) = next {
+    while let Some(mut attempt) = next_attempt {
         let address = attempt.backend.address;
         let source = worker.routes().transparent_source(client.ip(), &attempt.backend);
         let connected = match source {
@@ -42,28 +42,29 @@ pub(super) async fn serve(
             Some(_) | None => connect(address, worker.limits.connect).await,
         };
 
-        if let Ok(mut task) = connected {
-            attempt.connected();
+        if let Ok(mut task_stream) = connected {
+            attempt.record_connection();
             let header = sends_header.then(|| proxy_protocol::header(client, port.address));
-            if task.write_all(&header.unwrap_or_default()).await.is_ok() {
-                relay_with_tap(worker, &attempt, client, stream, task).await;
+            if task_stream.write_all(&header.unwrap_or_default()).await.is_ok() {
+                relay_with_tap(worker, &attempt, client, stream, task_stream).await;
             }
             return;
         }
 
         attempt.set_outcome(RequestOutcome::Connect);
-        worker.connection_failed(port, &attempt, true);
-        failed.push(attempt.backend);
-        next = worker.choose_again(port, &failed);
+        let is_connect = true;
+        worker.record_connection_failure(port, &attempt, is_connect);
+        failed_backends.push(attempt.backend);
+        next_attempt = worker.choose_again(port, &failed_backends);
     }
 
-    let reason = if failed.is_empty() { Reason::NoReadyTask } else { Reason::Connect };
-    if failed.is_empty() {
+    let reason = if failed_backends.is_empty() { Reason::NoReadyTask } else { Reason::Connect };
+    if failed_backends.is_empty() {
         worker.count_refusal(port, reason);
     }
     let entry = Entry {
-        backend: failed.last().copied(),
-        attempts: u32::try_from(failed.len()).unwrap_or(u32::MAX),
+        backend: failed_backends.last().copied(),
+        attempts: u32::try_from(failed_backends.len()).unwrap_or(u32::MAX),
         time: started.elapsed(),
         ..Entry::closed(client, reason)
     };

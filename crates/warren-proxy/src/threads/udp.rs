@@ -83,12 +83,12 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
     let published = Rc::new(Published { socket, buffer: RefCell::new(vec![0; PACKET_MAX]) });
 
     let mut sessions = Sessions::new();
-    let mut tasks = JoinSet::new();
+    let mut relays = JoinSet::new();
     let mut packet = vec![0; PACKET_MAX];
     loop {
         let (length, client) = tokio::select! {
-            Some(ended) = tasks.join_next_with_id() => {
-                // The client may have a newer session already.
+            Some(ended) = relays.join_next_with_id() => {
+                // Compare the IDs, so as not to remove a newer session of the same client.
                 if let Ok((id, client)) = ended
                     && sessions.get(&client).is_some_and(|running| running.relay.id() == id)
                 {
@@ -112,7 +112,7 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
                 let Some((session, attempt)) = open_session(&worker, &port, client) else {
                     continue;
                 };
-                let relay = tasks.spawn_local(run_session(
+                let relay = relays.spawn_local(run_session(
                     Rc::clone(&worker),
                     Rc::clone(&port),
                     Rc::clone(&published),
@@ -188,7 +188,7 @@ async fn run_session(
         _ = relay_replies(&published, &session, client) => {
             // Nothing is listening on the task's port.
             attempt.set_outcome(RequestOutcome::Connect);
-            worker.connection_failed(&port, &attempt, false);
+            worker.record_connection_failure(&port, &attempt, false);
         }
     }
     client

@@ -209,14 +209,16 @@ impl Worker {
             }
         }
 
-        let before = Rc::clone(&self.routes.borrow().normal);
+        let old_routes = Rc::clone(&self.routes.borrow().normal);
         let mut ports = self.ports_of_routes.borrow_mut();
-        // A deleted route's lookup may now match one with a shorter path, or the route may belong to another service.
+        // Keep a port only if it still finds the same route of the same service. After a deletion, its lookup may
+        // match a route with a shorter path.
         ports.retain(|(_, place), port| {
-            let known = port.route(&before).map(|route| &route.service);
-            let found = port.route(&tables.normal).filter(|route| Some(&route.service) == known);
-            let found = found.and_then(|route| route.ingress.as_ref());
-            found.is_some_and(|ingress| ingress.place() == *place)
+            let old_service = port.route(&old_routes).map(|route| &route.service);
+            let new_route =
+                port.route(&tables.normal).filter(|route| Some(&route.service) == old_service);
+            let ingress = new_route.and_then(|route| route.ingress.as_ref());
+            ingress.is_some_and(|ingress| ingress.place() == *place)
         });
 
         let local_copy = |routes: &Arc<Routes>| Rc::new(Routes::clone(routes));
@@ -289,8 +291,9 @@ impl Worker {
         let by_cookie =
             pinned.or_else(|| route.choose_for_browser(caller, draw.random, is_usable, load));
         let backend = by_cookie.or_else(|| route.choose(draw, caller, is_usable, load))?;
-        let bound = route.bound(caller).map(|(_, reason)| reason);
-        port.take_turn(bound.is_none() && by_cookie.is_none());
+        let routing_reason = route.bound(caller).map(|(_, reason)| reason);
+        let is_by_turn = routing_reason.is_none() && by_cookie.is_none();
+        port.take_turn(is_by_turn);
 
         let mut attempt = self.attempt(port, route, *backend);
         attempt.is_pinned = by_cookie.is_some();
@@ -300,7 +303,7 @@ impl Worker {
                 user: route.new_cookie(caller),
                 version: route.browser_cookie(caller, backend),
             },
-            is_by_rule: bound == Some(RoutingReason::Rule),
+            is_by_rule: routing_reason == Some(RoutingReason::Rule),
             is_pinned: pinned.is_some(),
             mirror: route.mirror(backend, self.random(), load).copied(),
         })
@@ -382,7 +385,7 @@ impl Worker {
 
     /// Records that a request has waited far too long. It counts against the task if that has been silent all the
     /// while, and another task of its revision has responded. If all are slow, ejecting one wouldn't help.
-    pub(super) fn no_response(&self, attempt: &Attempt) {
+    pub(super) fn record_silence(&self, attempt: &Attempt) {
         let responds = |task: &Task| task.responded.get().is_some_and(|at| at >= attempt.started);
         let is_sibling = |task: &Task| {
             task.service == attempt.task.service
@@ -402,7 +405,12 @@ impl Worker {
 
     /// Records that a task refused or reset a connection; a few of these get it ejected. `is_connect` means that the
     /// connection was never established.
-    pub(super) fn connection_failed(&self, port: &Port, attempt: &Attempt, is_connect: bool) {
+    pub(super) fn record_connection_failure(
+        &self,
+        port: &Port,
+        attempt: &Attempt,
+        is_connect: bool,
+    ) {
         let routes = self.routes();
         let Some(route) = port.route(&routes) else { return };
 
@@ -456,7 +464,7 @@ impl Worker {
             routes: self.usage_of_routes(),
             refused: self.refused.borrow().clone(),
             shed: shed.count,
-            heaviest: shed.last_client,
+            shed_client: shed.last_client,
         }
     }
 

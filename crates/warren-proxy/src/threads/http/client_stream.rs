@@ -34,7 +34,7 @@ pub(super) struct Signals {
 
 impl Signals {
     /// Records that hyper has accepted a request.
-    pub(super) fn accepted(&self) {
+    pub(super) fn record_request(&self) {
         self.owes_response.store(true, Ordering::Relaxed);
     }
 

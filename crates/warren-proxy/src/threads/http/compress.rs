@@ -42,7 +42,7 @@ pub(super) fn negotiate(headers: &mut HeaderMap, is_accepted: bool) -> bool {
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::ACCEPT_RANGES);
 
-    // A strong validator promises identical bytes (RFC 9110, section 8.8.1).
+    // Weaken the ETag, because a strong one promises identical bytes (RFC 9110, section 8.8.1).
     if let Some(tag) = headers.get(header::ETAG)
         && tag.as_bytes().starts_with(b"\"")
         && let Ok(weak) = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat())

@@ -86,7 +86,7 @@ impl Download {
         let worker = &self.exchange.client.worker;
         let limits = &worker.limits;
 
-        // Until it has the whole request, the task may be waiting for the client.
+        // Time a stall only once the task has the whole request. Until then, it may be waiting for the client.
         if self.owes_data && self.exchange.progress.is_taken() {
             let Stall { since, timer } = self.stall.get_or_insert_with(|| Stall {
                 since: Instant::now(),
@@ -129,7 +129,7 @@ impl Download {
         if let Some(stall) = self.stall.take()
             && let Some(attempt) = &self.exchange.attempt
         {
-            attempt.resumed(stall.since.elapsed());
+            attempt.record_resumption(stall.since.elapsed());
         }
         self.owes_data &= self.body.size_hint().exact().is_some();
 
@@ -147,11 +147,11 @@ impl Download {
                 self.is_complete = frame.is_trailers() || self.body.is_end_stream();
             }
             None => self.is_complete = true,
-            Some(Err(_)) => self.exchange.aborted(Reason::Reset),
+            Some(Err(_)) => self.exchange.record_abort(Reason::Reset),
         }
 
         if self.is_complete && self.awaits_status {
-            self.exchange.aborted(Reason::Reset);
+            self.exchange.record_abort(Reason::Reset);
         }
     }
 }
@@ -205,7 +205,7 @@ impl Drop for Download {
             && let Some(attempt) = attempt.as_mut()
         {
             let worker = &client.worker;
-            attempt.client_hung_up(
+            attempt.record_client_hangup(
                 &worker.limits,
                 |attempt| worker.slow_threshold(attempt),
                 Some(stall.since),

@@ -143,8 +143,8 @@ pub(super) struct Exchange {
 impl Exchange {
     pub(super) fn new(client: Rc<Client>, request: &Request<Incoming>) -> Self {
         client.requests.set(client.requests.get().saturating_add(1));
-        client.signals.accepted();
-        // Over HTTP/2, clients also send frames while they wait.
+        client.signals.record_request();
+        // An HTTP/2 client always counts as sending, because it also sends frames while it waits.
         let is_http2 = request.version() == Version::HTTP_2;
         client.signals.set_sending(is_http2 || !request.body().is_end_stream());
 
@@ -175,14 +175,14 @@ impl Exchange {
     }
 
     /// Records the task's response head. Returns whether it determines the outcome.
-    pub(super) fn responded(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
+    pub(super) fn record_response(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
         self.status = Some(status);
         self.time = Some(self.started.elapsed());
         let outcome = outcome::of_head(status, headers);
         if let Some(attempt) = &mut self.attempt {
             // A gRPC call that never gets a status was canceled by the client.
             let outcome = outcome.unwrap_or(RequestOutcome::Canceled);
-            attempt.responded(outcome, Some(status), self.progress.uploaded());
+            attempt.record_response(outcome, Some(status), self.progress.uploaded());
         }
         outcome.is_some()
     }
@@ -243,7 +243,7 @@ impl Exchange {
     }
 
     /// Records that the task aborted its response.
-    pub(super) fn aborted(&mut self, reason: Reason) {
+    pub(super) fn record_abort(&mut self, reason: Reason) {
         self.reason = Some(reason);
         if let Some(attempt) = &mut self.attempt {
             attempt.set_outcome(reason.outcome());
@@ -251,7 +251,7 @@ impl Exchange {
     }
 
     /// Records that the client gave up before the response head.
-    fn canceled(&mut self) {
+    fn record_cancellation(&mut self) {
         let client = &*self.client;
         client.canceled.set(client.canceled.get().saturating_add(1));
         if client.is_attacker() {
@@ -270,9 +270,9 @@ impl Exchange {
         if waited >= worker.limits.long_wait
             && worker.silence_threshold(attempt).is_none_or(|threshold| waited < threshold)
         {
-            worker.no_response(attempt);
+            worker.record_silence(attempt);
         }
-        attempt.client_hung_up(
+        attempt.record_client_hangup(
             &worker.limits,
             |attempt| worker.slow_threshold(attempt),
             self.progress.uploaded(),
@@ -282,10 +282,11 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
+        // Count the request bytes that have arrived since the last response frame.
         self.record_bytes(0);
         self.client.slot.end_request();
         if self.status.is_none() {
-            self.canceled();
+            self.record_cancellation();
         }
 
         let client = &*self.client;

@@ -71,7 +71,7 @@ impl Plan {
 
 /// A task's response, and what [`finish`] needs to know about its request.
 struct TaskResponse {
-    found: UpstreamResponse,
+    upstream: UpstreamResponse,
     /// The client side of a protocol upgrade.
     upgrade: Option<OnUpgrade>,
     cookies: Cookies,
@@ -124,7 +124,8 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
     let from_http2 = request.version() == Version::HTTP_2;
     // HTTP/2 forbids hop-by-hop headers except for `te: trailers`, which gRPC needs end to end.
     if !is_http2 || !from_http2 {
-        headers::remove_hop_by_hop(request.headers_mut(), !is_http2);
+        let may_upgrade = !is_http2;
+        headers::remove_hop_by_hop(request.headers_mut(), may_upgrade);
     }
     if !headers::is_unambiguous(request) {
         return Err(Reason::BadRequest);
@@ -207,10 +208,10 @@ fn set_forwarding_headers(
     let host = headers.get(header::HOST).cloned();
     headers::forward(headers, &client.name, scheme, host, is_trusted);
 
-    // A task's own reverse proxy decides about these, as it would without Warren in between.
+    // Leave these alone between tasks: a task's own reverse proxy sets them, as it would without Warren.
     if !is_internal {
         headers::forward_port(headers);
-        // Even a trusted proxy may pass on what its client has put here.
+        // Always overwrite this header, because even a trusted proxy may pass on its client's value.
         let real_ip = if is_trusted {
             HeaderValue::try_from(exchange.address.to_string()).ok()
         } else {
@@ -263,23 +264,25 @@ async fn forward(
     }
 
     let Choice { cookies, is_by_rule, is_pinned, .. } = choice;
-    let mut failed: Vec<Backend> = Vec::new();
+    let mut failed_backends: Vec<Backend> = Vec::new();
     let mut attempt = exchange.begin_attempt(choice.attempt);
     let mut is_fresh = false;
     loop {
         let target = plan.target(attempt.backend.address, is_fresh);
         let copy = plan.is_safe.then(|| clone_request(&request, &progress));
-        let sent =
+        let result =
             upstream::send(&worker, attempt, &target, request, &progress, login.take()).await;
-        let failure = match sent {
-            Ok(mut found) if is_expected(&found.response, wants_upgrade) => {
-                let asset = copy.filter(|copy| is_missing_asset(copy, &found.response));
-                let keeps_pin = asset.is_some() || (is_pinned && failed.is_empty());
-                if let Some(copy) = asset {
+        let failure = match result {
+            Ok(mut upstream) if is_expected(&upstream.response, wants_upgrade) => {
+                let asset_request = copy.filter(|copy| is_missing_asset(copy, &upstream.response));
+                let keeps_pin =
+                    asset_request.is_some() || (is_pinned && failed_backends.is_empty());
+                if let Some(copy) = asset_request {
                     // Boxed, because few requests need this large future.
-                    found = Box::pin(find_asset(exchange, &plan, &copy)).await.unwrap_or(found);
+                    upstream =
+                        Box::pin(find_asset(exchange, &plan, &copy)).await.unwrap_or(upstream);
                 }
-                return Ok(TaskResponse { found, upgrade, cookies, is_by_rule, keeps_pin });
+                return Ok(TaskResponse { upstream, upgrade, cookies, is_by_rule, keeps_pin });
             }
             Ok(_) => Failure::new(Reason::Reset),
             Err(failure) => failure,
@@ -298,18 +301,18 @@ async fn forward(
         }
 
         let reason = record_failure(&worker, &port, attempt, &progress, &failure);
-        failed.push(attempt.backend);
+        failed_backends.push(attempt.backend);
 
         // A task that Warren is stopping cuts off its long polls. That's no fault of theirs, so safe ones start over.
         let may_repeat = || reason == Reason::Drain || (plan.retries && port.may_retry());
         request = match (failure.unsent, copy) {
-            // After failing on a second connection, the request itself may be what crashes tasks.
+            // Don't resend for free after a second connection has failed: the request may be what crashes tasks.
             (Some(unsent), _) if !is_fresh => unsent,
             (_, Some(copy)) if may_repeat() => copy,
             _ => return Err(reason),
         };
         is_fresh = false;
-        let next = worker.choose_again(&port, &failed).ok_or(reason)?;
+        let next = worker.choose_again(&port, &failed_backends).ok_or(reason)?;
         attempt = exchange.begin_attempt(next);
     }
 }
@@ -336,7 +339,7 @@ fn record_failure(
     attempt.set_outcome(reason.outcome());
 
     if matches!(reason, Reason::Connect | Reason::Reset) && !failure.is_rejected {
-        worker.connection_failed(port, attempt, reason == Reason::Connect);
+        worker.record_connection_failure(port, attempt, reason == Reason::Connect);
     }
     reason
 }
@@ -363,9 +366,9 @@ async fn find_asset(
         let target = plan.target(attempt.backend.address, false);
         let copy = clone_request(request, &progress);
         match upstream::send(&worker, &attempt, &target, copy, &progress, None).await {
-            Ok(found) if has_asset(found.response.status()) => {
+            Ok(upstream) if has_asset(upstream.response.status()) => {
                 exchange.begin_attempt(attempt);
-                return Some(found);
+                return Some(upstream);
             }
             Ok(_) | Err(_) => lacking.push(attempt.backend.revision),
         }
@@ -422,13 +425,13 @@ fn is_expected<B>(response: &Response<B>, wants_upgrade: bool) -> bool {
 
 /// Turns a task's response into the response for the client.
 fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body> {
-    let TaskResponse { found, upgrade, cookies, is_by_rule, keeps_pin } = from_task;
-    let UpstreamResponse { mut response, connection } = found;
-    let has_status = exchange.responded(response.status(), response.headers());
+    let TaskResponse { upstream, upgrade, cookies, is_by_rule, keeps_pin } = from_task;
+    let UpstreamResponse { mut response, connection } = upstream;
+    let has_outcome = exchange.record_response(response.status(), response.headers());
 
     *response.version_mut() = Version::HTTP_11;
-    let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    headers::remove_hop_by_hop(response.headers_mut(), switches);
+    let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    headers::remove_hop_by_hop(response.headers_mut(), is_upgrade);
 
     let mut compresses = false;
     if let Some(response_options) = &exchange.response_options
@@ -452,7 +455,7 @@ fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body
         headers::make_private(response.headers_mut());
     }
 
-    if switches && let Some(client) = upgrade {
+    if is_upgrade && let Some(client) = upgrade {
         let task = hyper::upgrade::on(&mut response);
         let worker = Rc::clone(&exchange.client.worker);
         let slot = Rc::clone(&exchange.client.slot);
@@ -464,7 +467,7 @@ fn finish(mut exchange: Box<Exchange>, from_task: TaskResponse) -> Response<Body
     let is_event_stream = content_type
         .is_some_and(|content_type| content_type.as_bytes().starts_with(b"text/event-stream"));
     response.map(|body| {
-        let body = Download::new(body, !has_status, is_event_stream, exchange, connection);
+        let body = Download::new(body, !has_outcome, is_event_stream, exchange, connection);
         Either::Right(if compresses {
             Either::Right(Box::new(Gzip::new(body)))
         } else {

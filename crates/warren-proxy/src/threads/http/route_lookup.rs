@@ -38,8 +38,8 @@ pub(super) fn find_route<B>(
     if routes.is_ambiguous(&host, path) {
         return Some(exchange.refuse(Reason::AmbiguousPath));
     }
-    let found = routes.find_host(&host, path);
-    let Some((route, ingress)) = found.and_then(|route| Some((route, route.ingress.as_ref()?)))
+    let route = routes.find_host(&host, path);
+    let Some((route, ingress)) = route.and_then(|route| Some((route, route.ingress.as_ref()?)))
     else {
         let is_known = routes.knows_host(&host);
         return Some(exchange.refuse(if is_known { Reason::NoRoute } else { Reason::UnknownHost }));
@@ -70,7 +70,7 @@ pub(super) fn find_route<B>(
         }
     };
 
-    // `OPTIONS *` has no path.
+    // Redirect `OPTIONS *`, which has no path, to `/`.
     let rest = request.uri().path_and_query().map(PathAndQuery::as_str);
     let rest = rest.filter(|rest| rest.starts_with(['/', '?'])).unwrap_or("/");
     let Ok(location) = HeaderValue::try_from(format!("{scheme}://{target}{rest}")) else {

@@ -74,11 +74,11 @@ pub(super) async fn send(
     progress: &Progress,
     mut login: Option<Exclusive>,
 ) -> Result<UpstreamResponse, Failure> {
-    let mut tried = 0;
+    let mut reuse_count = 0;
     loop {
         let reused = match login.take() {
             Some(login) => Some(Connection::Http1(login)),
-            None if tried < REUSED_MAX => target.take_from(&worker.pool),
+            None if reuse_count < REUSED_MAX => target.take_from(&worker.pool),
             None => None,
         };
         let is_new = reused.is_none();
@@ -109,7 +109,7 @@ pub(super) async fn send(
                 return Err(Failure { is_stale, ..failure });
             }
         }
-        tried += 1;
+        reuse_count += 1;
     }
 }
 
@@ -122,7 +122,7 @@ async fn timed_out(worker: &Worker, attempt: &Attempt, progress: &Progress, limi
     {
         progress.stalled(silence).await;
         if progress.is_with_task() {
-            worker.no_response(attempt);
+            worker.record_silence(attempt);
         }
 
         progress.stalled(worker.limits.stall.clamp(silence, limit)).await;
@@ -232,7 +232,8 @@ impl Connection {
                 open.is_logged_in |= has_connection_login(request.headers());
                 let result = open.sender.try_send_request(*request).await;
 
-                // After an HTTP/1.0 response, hyper downgrades to HTTP/1.0 and drops request bodies of unknown length.
+                // Don't reuse a connection after an HTTP/1.0 response: hyper then downgrades to HTTP/1.0, and drops
+                // request bodies of unknown length.
                 let is_modern = |head: &Response<_>| head.version() == Version::HTTP_11;
                 open.is_shared &= result.as_ref().is_ok_and(is_modern);
 

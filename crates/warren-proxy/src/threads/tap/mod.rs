@@ -164,7 +164,7 @@ impl Pipeline<'_> {
             Some(Framing::Chunked | Framing::UntilClose) => return true,
         };
         if since.elapsed() >= threshold {
-            exchange.attempt.client_hung_up(
+            exchange.attempt.record_client_hangup(
                 &worker.limits,
                 |attempt| worker.slow_threshold(attempt),
                 Some(since),
@@ -241,7 +241,7 @@ impl Visitor for Responses<'_, '_> {
 
         // A slow upload is the client's doing, so a response that arrives during one took no time.
         let since = exchange.waiting_since.unwrap_or_else(Instant::now);
-        exchange.attempt.responded(of_status(status), Some(status), Some(since));
+        exchange.attempt.record_response(of_status(status), Some(status), Some(since));
         if is_upgrade {
             return Err(NotHttp);
         }

@@ -115,12 +115,14 @@ fn after_line(state: State, line: &[u8], visitor: &mut impl Visitor) -> Result<S
             Framing::Chunked => State::ChunkSize,
             Framing::UntilClose => State::UntilClose,
         },
+        // Chunked encoding overrides a later `Content-Length`.
         State::Header(Some(Framing::Chunked)) => state,
         State::Header(declared) => State::Header(framing(line)?.or(declared)),
         State::ChunkSize => {
             let size = line.split(|byte| *byte == b';').next().unwrap_or_default();
             match number(size, 16)? {
                 0 => State::Trailer,
+                // Also skip the CRLF after the data.
                 size => State::Chunk(size.saturating_add(2)),
             }
         }

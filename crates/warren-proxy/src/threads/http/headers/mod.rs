@@ -245,7 +245,7 @@ pub(super) fn forward(
     host: Option<HeaderValue>,
     is_trusted: bool,
 ) {
-    // No load balancer uses underscores in these names.
+    // Distrust names with underscores even from a trusted proxy, because no load balancer spells them that way.
     let may_be_spoofed = |name: &HeaderName| !is_trusted || name.as_str().contains('_');
     remove(headers, |name| may_be_spoofed(name) && is_about_client(name));
 
