@@ -171,7 +171,7 @@ impl Meter {
     ) -> Load {
         let now = view.now;
         self.tasks.retain(|_, reading| now.since(reading.at) <= STALE);
-        // A proxy leaves out the services that have had no requests.
+        // Expire a flow after two missed reports, because a proxy leaves out services that have had no requests.
         self.proxies.retain(|_, flow| now.since(flow.at) < CELL * 5 / 2);
 
         let mut load = Load::default();
@@ -321,7 +321,7 @@ fn measure_usage(
         }
     }
 
-    // While a new revision warms up, the old one shows what all of the traffic costs.
+    // Cap the need by what the warm tasks would use for all of the traffic, so that a warm-up doesn't add tasks.
     let need =
         if warm_weight > 0.0 { f64::min(total_need, warm_need / warm_weight) } else { total_need };
     if targets.cpu.is_some() && max_weight > 0.0 {

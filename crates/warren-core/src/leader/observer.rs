@@ -223,10 +223,10 @@ impl Observer {
         self.past_requests.add(state, service, node, history);
         self.judges.add_history(view, service, node, history);
 
-        if let Some(live) = service.analysed()
-            && self.judges.is_quiet(view, live.id)
+        if let Some(rollout) = service.analysed()
+            && self.judges.is_quiet(view, rollout.id)
         {
-            self.changed |= self.observed.quiet.insert(live.id).is_none();
+            self.changed |= self.observed.quiet.insert(rollout.id).is_none();
         }
     }
 
@@ -331,31 +331,30 @@ impl Observer {
             return false;
         };
 
-        let before = self.observed.tasks.get(id);
-        let was_ready = before.and_then(|before| before.ready_since);
+        let old = self.observed.tasks.get(id);
+        let old_ready_since = old.and_then(|old| old.ready_since);
         // Time during which the task's state was unknown does not count as unready.
-        let was_unready = before.filter(|before| !before.unseen);
-        let was_unready = was_unready.and_then(|before| before.unready_since);
+        let old_unready_since = old.filter(|old| !old.unseen).and_then(|old| old.unready_since);
         let is_ready = status.ready && status.phase == TaskPhase::Running;
-        let has_lapsed = was_ready.is_some() && !is_ready && !status.unseen;
-        let last_uptime = match was_ready {
+        let has_lapsed = old_ready_since.is_some() && !is_ready && !status.unseen;
+        let last_uptime = match old_ready_since {
             Some(since) if has_lapsed => now.since(since),
-            Some(_) | None => before.map(|before| before.last_uptime).unwrap_or_default(),
+            Some(_) | None => old.map(|old| old.last_uptime).unwrap_or_default(),
         };
 
-        let heard = TaskObserved {
+        let new = TaskObserved {
             last_uptime,
-            lapses: before.map_or(0, |before| before.lapses).saturating_add(has_lapsed.into()),
+            lapses: old.map_or(0, |old| old.lapses).saturating_add(has_lapsed.into()),
             phase: status.phase,
-            ready_since: is_ready.then(|| was_ready.unwrap_or(now)),
-            unready_since: (!is_ready).then(|| was_unready.unwrap_or(now)),
+            ready_since: is_ready.then(|| old_ready_since.unwrap_or(now)),
+            unready_since: (!is_ready).then(|| old_unready_since.unwrap_or(now)),
             is_suspect: status.is_suspect,
             oom_kills: status.oom_kills,
             healthy: status.healthy,
             smoke: status.smoke.clone(),
-            smoke_since: before
-                .filter(|before| before.smoke.is_equivalent(&status.smoke))
-                .map_or(now, |before| before.smoke_since),
+            smoke_since: old
+                .filter(|old| old.smoke.is_equivalent(&status.smoke))
+                .map_or(now, |old| old.smoke_since),
             has_changed_mounts: status.has_changed_mounts,
             restarts: status.restarts,
             crashes: status.crashes,
@@ -363,19 +362,19 @@ impl Observer {
             detail: status.detail.clone(),
         };
 
-        let has_restarted = before.is_some_and(|before| heard.restarts > before.restarts);
-        if before != Some(&heard) {
-            let was_suspect = before.is_some_and(|before| before.is_suspect);
-            if was_ready.is_some() != is_ready || was_suspect != heard.is_suspect {
+        let has_restarted = old.is_some_and(|old| new.restarts > old.restarts);
+        if old != Some(&new) {
+            let was_suspect = old.is_some_and(|old| old.is_suspect);
+            if old_ready_since.is_some() != is_ready || was_suspect != new.is_suspect {
                 self.touched.insert(task.service);
             }
             if task.serves()
                 && !status.phase.is_final()
-                && let Some(before) = before
+                && let Some(old) = old
             {
-                self.incidents.compare(*id, before, &heard, now);
+                self.incidents.compare(*id, old, &new, now);
             }
-            self.observed.tasks.insert(*id, heard);
+            self.observed.tasks.insert(*id, new);
             self.changed = true;
         }
 

@@ -81,49 +81,49 @@ pub fn check_leases(
 ) -> LeaseChanges {
     let down_after = leases.lease.saturating_mul(leases.grace.max(1));
     let mut changes = LeaseChanges::default();
-    let mut silent = Vec::new();
-    let mut drained = Vec::new();
-    let mut up = 0;
-    let mut recently_down = 0;
+    let mut silent_nodes = Vec::new();
+    let mut drained_nodes = Vec::new();
+    let mut up_count = 0;
+    let mut recently_down_count = 0;
 
     for node in state.nodes() {
-        let heard = last_heard(observed, node.id);
-        let silence = now.since(heard);
+        let heard_at = last_heard(observed, node.id);
+        let silence = now.since(heard_at);
 
         if !node.up {
             if is_back(observed, node.id, silence, leases) {
                 changes.commands.push(Command::SetNodeUp { node: node.id, up: true });
             } else if now.since(node.since) < AT_ONCE && counts_for_brake(node) {
-                recently_down += 1;
+                recently_down_count += 1;
             }
             continue;
         }
 
         if counts_for_brake(node) {
-            up += 1;
+            up_count += 1;
         }
 
-        let suspect = || Suspect::new(state, observed, node.id, heard, now, leases.lease);
+        let suspect = || Suspect::new(state, observed, node.id, heard_at, now, leases.lease);
         if silence < leases.lease {
-            wake(&mut changes, heard.after(leases.lease));
+            wake(&mut changes, heard_at.after(leases.lease));
         } else if silence < down_after {
             changes.suspects.push(suspect());
-            wake(&mut changes, heard.after(down_after));
+            wake(&mut changes, heard_at.after(down_after));
         } else if !counts_for_brake(node) {
-            drained.push(node.id);
+            drained_nodes.push(node.id);
         } else if let Some(until) = kept_until(state, observed, node.id, leases)
             && until > now
         {
             changes.suspects.push(suspect());
             wake(&mut changes, until);
         } else {
-            silent.push(suspect());
+            silent_nodes.push(suspect());
         }
     }
 
     // Drained nodes bypass the brake.
-    changes.take_down(drained);
-    changes.brake(silent, up, recently_down);
+    changes.take_down(drained_nodes);
+    changes.brake(silent_nodes, up_count, recently_down_count);
     changes
 }
 

@@ -23,7 +23,7 @@ pub(super) fn plan(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskVi
     }
 
     let serving = tasks.iter().filter(|task| task.is_serving());
-    let mut reports = serving.filter_map(|task| task.heard?.smoke.report.clone());
+    let mut reports = serving.filter_map(|task| task.status?.smoke.report.clone());
     if baseline.pages.is_none()
         && let Some(report) = reports.find(|report| report.asked_at == Some(baseline.since))
     {

@@ -9,21 +9,22 @@ use crate::state::State;
 pub(super) fn sees_change(
     state: &State,
     service: &Service,
-    live: &Rollout,
+    rollout: &Rollout,
     tasks: &[TaskView<'_>],
 ) -> bool {
-    if live.data.mounts != Mounts::Watched || live.is_final() {
+    if rollout.data.mounts != Mounts::Watched || rollout.is_final() {
         return false;
     }
 
-    let mut watched =
+    let mut watched_tasks =
         tasks.iter().filter(|task| task.is_live() && service.watches_mounts(task.revision));
-    if watched.any(|task| task.heard.is_some_and(|heard| heard.has_changed_mounts)) {
+    if watched_tasks.any(|task| task.status.is_some_and(|status| status.has_changed_mounts)) {
         return true;
     }
 
     // A sibling with the same new image may have converted a shared volume before this service's task first saw it.
-    let Some(new) = service.revisions.get(&live.to).map(|revision| &revision.template) else {
+    let Some(new_template) = service.revisions.get(&rollout.to).map(|revision| &revision.template)
+    else {
         return false;
     };
     let Some(app) = &service.app else { return false };
@@ -31,6 +32,8 @@ pub(super) fn sees_change(
         let template = &sibling.spec.template;
         let has_changed =
             sibling.latest_rollout().is_some_and(|latest| latest.data.mounts == Mounts::Changed);
-        has_changed && template.has_image_of(new) && template.shares_data_with(new)
+        has_changed
+            && template.has_image_of(new_template)
+            && template.shares_data_with(new_template)
     })
 }

@@ -71,14 +71,14 @@ impl Planner<'_> {
         limits: &ReplacementLimits,
         replicas: u32,
     ) -> u32 {
-        let live = count(tasks, |task| task.is_live());
+        let live_count = count(tasks, |task| task.is_live());
         if limits.order == Order::StopFirst {
-            return live;
+            return live_count;
         }
 
         let wanted = count(tasks, |task| task.is_wanted());
         let allowance = leaving_max(replicas);
-        if live - wanted <= allowance {
+        if live_count - wanted <= allowance {
             return wanted;
         }
 
@@ -86,7 +86,7 @@ impl Planner<'_> {
         let still_cached =
             |task: &TaskView<'_>| self.leaves_dns_at(task).is_some_and(|at| at > self.now);
         let cached = count(tasks, |task| task.is_live() && still_cached(task));
-        wanted + (live - wanted - cached).saturating_sub(allowance)
+        wanted + (live_count - wanted - cached).saturating_sub(allowance)
     }
 
     /// When a draining task may stop at the latest. `None` if it may stop now, because no client uses it.
@@ -112,7 +112,7 @@ impl Planner<'_> {
     fn leaves_dns_at(&self, task: &TaskView<'_>) -> Option<ClusterTime> {
         let Desired::Drain { since, epoch, .. } = task.desired else { return None };
         // A task without a report to the new leader may still have had traffic.
-        let known_unready = task.heard.is_some() && !task.is_ready();
+        let known_unready = task.status.is_some() && !task.is_ready();
         if task.phase < TaskPhase::Running || known_unready {
             return None;
         }
@@ -135,12 +135,13 @@ impl Planner<'_> {
         let ttl = self.state.timings().ttl;
         let at_rest = settled.after(ttl);
 
-        let live = self.state.service(service).and_then(|service| service.active_rollout());
-        let live = live.filter(|live| live.from.is_some());
-        let Some(live) = live else { return at_rest };
+        let rollout = self.state.service(service).and_then(|service| service.active_rollout());
+        let rollout = rollout.filter(|rollout| rollout.from.is_some());
+        let Some(rollout) = rollout else { return at_rest };
 
         // During a probation, answers have the long TTL again.
-        let short_ttl_since = live.revoked.unwrap_or(live.started).max(self.observed.told_from);
+        let short_ttl_since =
+            rollout.revoked.unwrap_or(rollout.started).max(self.observed.told_from);
         let cut_off = SilenceDeadlines::of(self.state).cut_off;
         let long_ttl_expired = short_ttl_since.after(cut_off + ttl);
         at_rest.min(long_ttl_expired.max(settled.after(TTL_LIVE)))

@@ -26,25 +26,25 @@ pub(super) struct Health {
 pub(super) fn health(
     planner: &Planner<'_>,
     service: &Service,
-    live: &Rollout,
+    rollout: &Rollout,
     tasks: &[TaskView<'_>],
 ) -> Health {
-    // A command that fails has still run. Rolling it back would run the previous one a second time.
+    // Don't count a failed one-off command: rolling it back would run the previous one a second time.
     let has_run =
         |task: &TaskView<'_>| task.phase == TaskPhase::Failed && service.spec.is_one_off();
     let lapses = |task: &TaskView<'_>| {
         let is_recent =
-            task.is_wanted() && task.ready_since().is_none_or(|at| at > live.attempt_at);
-        if is_recent { task.heard.map_or(0, |heard| heard.lapses) } else { 0 }
+            task.is_wanted() && task.ready_since().is_none_or(|at| at > rollout.attempt_at);
+        if is_recent { task.status.map_or(0, |status| status.lapses) } else { 0 }
     };
 
     let flaps = |task: &TaskView<'_>| lapses(task) >= LAPSES_MAX;
-    // If old tasks flap too, the cause is probably a dependency.
-    let old_tasks_flap = tasks.iter().any(|task| task.revision != live.to && lapses(task) > 0);
+    // Ignore flapping if old tasks flap too, because the cause is then probably a dependency.
+    let old_tasks_flap = tasks.iter().any(|task| task.revision != rollout.to && lapses(task) > 0);
 
     let mut health = Health::default();
-    for task in tasks.iter().filter(|task| task.revision == live.to && !has_run(task)) {
-        let deadline = match task_health(planner, live, task) {
+    for task in tasks.iter().filter(|task| task.revision == rollout.to && !has_run(task)) {
+        let deadline = match task_health(planner, rollout, task) {
             TaskHealth::Failed(why) => {
                 health.failing.push((task.slot, why));
                 continue;
@@ -63,13 +63,13 @@ pub(super) fn health(
             health.until = Some(deadline);
         }
 
-        let within = live.settings.healthy_deadline.as_secs();
+        let within = rollout.settings.healthy_deadline.as_secs();
         let detail = with_detail(&format!("not ready within {within}s"), &task.detail());
         let is_starting = task.serves()
-            && live.smoke_summary.is_none()
-            && !live.failed_slots.contains_key(&task.slot);
-        if is_starting && live.data.forbids_interruption() {
-            // The oldest task comes first.
+            && rollout.smoke_summary.is_none()
+            && !rollout.failed_slots.contains_key(&task.slot);
+        if is_starting && rollout.data.forbids_interruption() {
+            // Keep the migration of the oldest task, which comes first in `tasks`.
             health.migration.get_or_insert(Migration { detail, is_overdue });
         } else if is_overdue {
             health.failing.push((task.slot, detail));
@@ -88,50 +88,54 @@ enum TaskHealth {
 
 /// Whether a task of the new revision counts as failed: it exited on its own, was restarted in place, or failed its
 /// smoke test. Lost nodes and failures from before this attempt do not count.
-fn task_health(planner: &Planner<'_>, live: &Rollout, task: &TaskView<'_>) -> TaskHealth {
-    let ended = matches!(task.phase, TaskPhase::Failed | TaskPhase::Rejected);
-    if ended && task.changed >= live.attempt_at && task.created >= live.started {
+fn task_health(planner: &Planner<'_>, rollout: &Rollout, task: &TaskView<'_>) -> TaskHealth {
+    let has_failed = matches!(task.phase, TaskPhase::Failed | TaskPhase::Rejected);
+    if has_failed && task.changed >= rollout.attempt_at && task.created >= rollout.started {
         let message = task.end.as_ref().map(|end| end.message.as_str()).unwrap_or_default();
-        let rejected = task.phase == TaskPhase::Rejected;
-        let what = if rejected { "its task could not be started" } else { "its task failed" };
+        let was_rejected = task.phase == TaskPhase::Rejected;
+        let what = if was_rejected { "its task could not be started" } else { "its task failed" };
         return TaskHealth::Failed(with_detail(what, message));
     }
     if !task.is_wanted() || !planner.node(task.node).is_some_and(|node| node.up) {
         return TaskHealth::Healthy;
     }
     // An unresponsive runtime does not count either. The task may be healthy.
-    if task.heard.is_some_and(|heard| heard.unseen) {
+    if task.status.is_some_and(|status| status.unseen) {
         return TaskHealth::Healthy;
     }
 
-    let smoke =
-        task.heard.map(|heard| &heard.smoke).filter(|smoke| smoke.report_for(live.id).is_some());
-    if smoke.is_some_and(|smoke| smoke.verdict == Verdict::Failed) && live.heeds_smoke_test() {
+    let smoke = task
+        .status
+        .map(|status| &status.smoke)
+        .filter(|smoke| smoke.report_for(rollout.id).is_some());
+    if smoke.is_some_and(|smoke| smoke.verdict == Verdict::Failed) && rollout.heeds_smoke_test() {
         return TaskHealth::Failed(task.detail());
     }
 
     let has_restarted = task.restarts() > 0;
     match task.proven_since() {
-        Some(since) if has_restarted && since >= live.attempt_at => {
+        Some(since) if has_restarted && since >= rollout.attempt_at => {
             TaskHealth::Failed(restarted(task))
         }
         Some(_) => TaskHealth::Healthy,
-        None if has_restarted && failed_before_retry(live, task) => TaskHealth::Healthy,
+        None if has_restarted && failed_before_retry(rollout, task) => TaskHealth::Healthy,
         None if has_restarted => TaskHealth::Failed(restarted(task)),
         None => {
-            let heard = task.heard.and_then(|heard| heard.unready_since);
-            let since =
-                heard.unwrap_or(planner.observed.since).max(task.created).max(live.attempt_at);
-            TaskHealth::Until(since.after(live.settings.healthy_deadline))
+            let unready_since = task.status.and_then(|status| status.unready_since);
+            let since = unready_since
+                .unwrap_or(planner.observed.since)
+                .max(task.created)
+                .max(rollout.attempt_at);
+            TaskHealth::Until(since.after(rollout.settings.healthy_deadline))
         }
     }
 }
 
 /// Whether a task of an earlier attempt or rollout was restarted and is still not ready.
-pub(super) fn failed_before_retry(live: &Rollout, task: &TaskView<'_>) -> bool {
-    let before = task.revision == live.to && task.created < live.attempt_at;
+pub(super) fn failed_before_retry(rollout: &Rollout, task: &TaskView<'_>) -> bool {
+    let before = task.revision == rollout.to && task.created < rollout.attempt_at;
     before
-        && (live.attempt > 1 || live.kind != Kind::Rollback)
+        && (rollout.attempt > 1 || rollout.kind != Kind::Rollback)
         && task.restarts() > 0
         && !task.is_ready()
 }

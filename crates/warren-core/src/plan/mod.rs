@@ -86,8 +86,8 @@ fn node_commands(state: &State, now: ClusterTime) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes() {
         if !node.up {
-            let live = state.tasks_on(node.id).filter(|task| task.is_live());
-            let gone = live.filter(|task| ends_at(state, node, task) <= now);
+            let live_tasks = state.tasks_on(node.id).filter(|task| task.is_live());
+            let gone = live_tasks.filter(|task| ends_at(state, node, task) <= now);
             let tasks: Vec<_> = gone.map(|task| task.id).collect();
             if !tasks.is_empty() {
                 commands.push(Command::LoseTasks { node: node.id, runtime_down: false, tasks });

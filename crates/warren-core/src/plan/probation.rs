@@ -18,20 +18,20 @@ pub(super) fn plan(
     tasks: &[TaskView<'_>],
     report: &mut ServiceReport,
 ) {
-    let Some(live) = &service.rollout else { return };
+    let Some(rollout) = &service.rollout else { return };
 
-    // This decides whether a failure may roll back, so it comes first.
-    let next = if data::sees_change(planner.state, service, live, tasks) {
+    // Record changed mounts before handling any failure, because they rule out an automatic rollback.
+    let next = if data::sees_change(planner.state, service, rollout, tasks) {
         Next::one(Transition::MountsChanged)
     } else {
         let facts = ProbationFacts {
-            page_problem: recheck_pages(planner, service, live),
+            page_problem: recheck_pages(planner, service, rollout),
             now: planner.now,
             is_releasing: planner.state.is_releasing(service),
             timings: planner.state.timings(),
-            standing: planner.observed.standings.get(&live.id),
+            standing: planner.observed.standings.get(&rollout.id),
         };
-        probation::step(live, facts)
+        probation::step(rollout, facts)
     };
 
     if let Some(at) = next.wake_at {
@@ -42,14 +42,14 @@ pub(super) fn plan(
         report.wait(Wait {
             slot: None,
             reason: WaitReason::Rollout(wait),
-            since: Some(live.since),
+            since: Some(rollout.since),
             until,
         });
     }
-    for (seq, to) in (live.seq..).zip(next.transitions) {
+    for (seq, to) in (rollout.seq..).zip(next.transitions) {
         planner.plan.commands.push(Command::MoveRollout {
             service: service.id,
-            rollout: live.id,
+            rollout: rollout.id,
             seq,
             to,
         });
@@ -57,10 +57,14 @@ pub(super) fn plan(
 }
 
 /// Rechecks the pages that count against this rollout, and returns the first problem.
-fn recheck_pages(planner: &mut Planner<'_>, service: &Service, live: &Rollout) -> Option<String> {
+fn recheck_pages(
+    planner: &mut Planner<'_>,
+    service: &Service,
+    rollout: &Rollout,
+) -> Option<String> {
     let mut problem = None;
     for front in planner.state.fronts_of(service) {
-        let recheck = match baseline::recheck(planner, front, live.since) {
+        let recheck = match baseline::recheck(planner, front, rollout.since) {
             Some(_) => Recheck::of(planner.view(), front),
             None => Recheck::Unknown,
         };
@@ -70,10 +74,13 @@ fn recheck_pages(planner: &mut Planner<'_>, service: &Service, live: &Rollout) -
 }
 
 /// Whether the old revision keeps crashing, and the rollout doesn't know that yet.
-pub(super) fn sees_old_crashes(live: &Rollout, tasks: &[TaskView<'_>]) -> bool {
-    let mut old = tasks.iter().filter(|task| Some(task.revision) == live.from && task.is_live());
+pub(super) fn sees_old_crashes(rollout: &Rollout, tasks: &[TaskView<'_>]) -> bool {
+    let mut old = tasks.iter().filter(|task| Some(task.revision) == rollout.from && task.is_live());
     let crashes = |task: &TaskView<'_>| {
-        task.heard.is_some_and(|heard| heard.crashes.min(heard.restarts) >= OLD_CRASHES_MIN)
+        task.status.is_some_and(|status| status.crashes.min(status.restarts) >= OLD_CRASHES_MIN)
     };
-    !live.old_tasks_crash && !live.phase.is_back() && live.has_probation() && old.any(crashes)
+    !rollout.old_tasks_crash
+        && !rollout.phase.is_back()
+        && rollout.has_probation()
+        && old.any(crashes)
 }

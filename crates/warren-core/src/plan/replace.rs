@@ -36,19 +36,19 @@ impl<'a> SlotPlanner<'_, 'a> {
             return;
         }
 
-        let old = self.next_to_replace();
+        let old_tasks = self.next_to_replace();
         let (useful, idle): (Vec<_>, Vec<_>) =
-            old.iter().partition(|task| self.has_traffic(task) || self.may_recover(task));
+            old_tasks.iter().partition(|task| self.has_traffic(task) || self.may_recover(task));
 
-        let stopping = match self.limits.order {
+        let tasks_to_drain = match self.limits.order {
             Order::StartFirst => {
-                let starts = rolling::starts(&self.limits, &self.counts).min(self.goal.room);
-                let starts = starts.saturating_sub(to_u32(self.place.len()));
-                self.place.extend(old.iter().take(starts as usize).map(|task| task.slot));
+                let starts_max = rolling::starts(&self.limits, &self.counts).min(self.goal.room);
+                let starts = starts_max.saturating_sub(to_u32(self.place.len()));
+                self.place.extend(old_tasks.iter().take(starts as usize).map(|task| task.slot));
 
                 // If there is no room to start new tasks first, idle ones make room.
-                let full = self.counts.live >= self.counts.replicas + self.limits.surge;
-                if full { idle } else { Vec::new() }
+                let is_full = self.counts.live >= self.counts.replicas + self.limits.surge;
+                if is_full { idle } else { Vec::new() }
             }
             Order::StopFirst => {
                 let stops = rolling::stops(&self.limits, &self.counts_to_stop(&useful)) as usize;
@@ -56,7 +56,7 @@ impl<'a> SlotPlanner<'_, 'a> {
             }
         };
 
-        for task in stopping {
+        for task in tasks_to_drain {
             self.drain_task(task, self.why_replaced(task));
         }
     }
@@ -81,8 +81,8 @@ impl<'a> SlotPlanner<'_, 'a> {
             return false;
         }
 
-        let unready_since = match task.heard {
-            Some(heard) => heard.unready_since,
+        let unready_since = match task.status {
+            Some(status) => status.unready_since,
             None => Some(self.planner.observed.since),
         };
         let Some(since) = unready_since else { return false };
@@ -130,9 +130,11 @@ impl<'a> SlotPlanner<'_, 'a> {
 
     /// Whether the new revision must not spread, because its rollout is paused.
     fn is_paused(&self) -> bool {
-        let live = self.service.rollout.as_ref();
-        live.is_some_and(|live| {
-            live.to == self.goal.revision && !live.pauses.is_empty() && !live.phase.is_accepted()
+        let rollout = self.service.rollout.as_ref();
+        rollout.is_some_and(|rollout| {
+            rollout.to == self.goal.revision
+                && !rollout.pauses.is_empty()
+                && !rollout.phase.is_accepted()
         })
     }
 

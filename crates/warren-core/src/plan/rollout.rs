@@ -27,21 +27,21 @@ use std::collections::BTreeSet;
 pub(super) fn plan<'a>(
     planner: &mut Planner<'a>,
     service: &'a Service,
-    live: &'a Rollout,
+    rollout: &'a Rollout,
     tasks: &[TaskView<'a>],
 ) -> ServiceReport {
     let wanted = planner.wanted(service);
-    let facts = facts(planner, service, live, tasks, &wanted);
+    let facts = facts(planner, service, rollout, tasks, &wanted);
 
-    let mut next = if data::sees_change(planner.state, service, live, tasks) {
-        // This decides whether a failure may roll back, so it comes first.
+    let mut next = if data::sees_change(planner.state, service, rollout, tasks) {
+        // Record changed mounts before handling any failure, because they rule out an automatic rollback.
         Next::one(Transition::MountsChanged)
-    } else if probation::sees_old_crashes(live, tasks) {
+    } else if probation::sees_old_crashes(rollout, tasks) {
         Next::one(Transition::OldTasksCrash)
     } else {
-        rollout::step(live, &facts)
+        rollout::step(rollout, &facts)
     };
-    if let Some(report) = smoke::new_report(service, live, tasks) {
+    if let Some(report) = smoke::new_report(service, rollout, tasks) {
         next.transitions.insert(0, report);
     }
 
@@ -54,7 +54,7 @@ pub(super) fn plan<'a>(
         report.wait(Wait {
             slot: None,
             reason: WaitReason::Rollout(wait),
-            since: Some(live.since),
+            since: Some(rollout.since),
             until,
         });
     }
@@ -62,39 +62,41 @@ pub(super) fn plan<'a>(
     // Storing the latest evidence first lets the status show the requests that led to the verdict.
     let is_verdict = |to: &Transition| matches!(to, Transition::Abort { .. } | Transition::Accept);
     if next.transitions.iter().any(is_verdict)
-        && let Some(evidence) = current_evidence(planner, service, live)
+        && let Some(evidence) = current_evidence(planner, service, rollout)
     {
         next.transitions.insert(0, Transition::Learn(Box::new(evidence)));
     }
 
     if next.transitions.is_empty() {
-        store_findings(planner, service, live);
-        let goal = rollout::task_goal(live, &facts);
-        report = RolloutPlanner { planner, service, live, tasks, wanted }.reconcile(goal, report);
+        store_findings(planner, service, rollout);
+        let goal = rollout::task_goal(rollout, &facts);
+        report =
+            RolloutPlanner { planner, service, rollout, tasks, wanted }.reconcile(goal, report);
     } else {
-        propose(planner, service, live, next.transitions);
+        propose(planner, service, rollout, next.transitions);
     }
     planner.stop_drained(tasks, &mut report);
     report
 }
 
 /// Stores what is known about the new revision, so that a new leader continues from there.
-fn store_findings(planner: &mut Planner<'_>, service: &Service, live: &Rollout) {
-    let findings = [newest_evidence(planner, service, live), newest_measurements(planner, live)];
-    propose(planner, service, live, findings.into_iter().flatten());
+fn store_findings(planner: &mut Planner<'_>, service: &Service, rollout: &Rollout) {
+    let findings =
+        [newest_evidence(planner, service, rollout), newest_measurements(planner, rollout)];
+    propose(planner, service, rollout, findings.into_iter().flatten());
 }
 
 /// Proposes transitions in order, each guarded by the sequence number that the one before it leaves.
 fn propose(
     planner: &mut Planner<'_>,
     service: &Service,
-    live: &Rollout,
+    rollout: &Rollout,
     transitions: impl IntoIterator<Item = Transition>,
 ) {
-    for (seq, to) in (live.seq..).zip(transitions) {
+    for (seq, to) in (rollout.seq..).zip(transitions) {
         planner.plan.commands.push(Command::MoveRollout {
             service: service.id,
-            rollout: live.id,
+            rollout: rollout.id,
             seq,
             to,
         });
@@ -106,10 +108,10 @@ fn propose(
 fn newest_evidence(
     planner: &mut Planner<'_>,
     service: &Service,
-    live: &Rollout,
+    rollout: &Rollout,
 ) -> Option<Transition> {
-    let evidence = current_evidence(planner, service, live)?;
-    let due = live.evidence.as_ref().map(|stored| stored.at.after(EVIDENCE_EVERY));
+    let evidence = current_evidence(planner, service, rollout)?;
+    let due = rollout.evidence.as_ref().map(|stored| stored.at.after(EVIDENCE_EVERY));
     if let Some(due) = due.filter(|due| *due > planner.now) {
         planner.wake(due);
         return None;
@@ -118,12 +120,12 @@ fn newest_evidence(
 }
 
 /// The measurements that are not part of the state yet.
-fn newest_measurements(planner: &Planner<'_>, live: &Rollout) -> Option<Transition> {
-    let measured = planner.observed.measurements.get(&live.id);
+fn newest_measurements(planner: &Planner<'_>, rollout: &Rollout) -> Option<Transition> {
+    let measured = planner.observed.measurements.get(&rollout.id);
     // Those from before the current phase may belong to another step.
-    let measured = measured.filter(|measured| measured.at >= live.since)?;
+    let measured = measured.filter(|measured| measured.at >= rollout.since)?;
 
-    let stored = live.tallies().map(|tallies| &tallies.metrics[..]);
+    let stored = rollout.tallies().map(|tallies| &tallies.metrics[..]);
     let is_new = |position: &u32| {
         let tally = stored.unwrap_or_default().get(*position as usize);
         tally.is_none_or(|tally| {
@@ -135,9 +137,13 @@ fn newest_measurements(planner: &Planner<'_>, live: &Rollout) -> Option<Transiti
 }
 
 /// The current evidence about the new revision, if its requests are analysed.
-fn current_evidence(planner: &Planner<'_>, service: &Service, live: &Rollout) -> Option<Evidence> {
+fn current_evidence(
+    planner: &Planner<'_>,
+    service: &Service,
+    rollout: &Rollout,
+) -> Option<Evidence> {
     service.analysed()?;
-    let judgement = planner.observed.judgements.get(&live.id)?;
+    let judgement = planner.observed.judgements.get(&rollout.id)?;
     Some(judgement.evidence.clone())
 }
 
@@ -145,7 +151,7 @@ fn current_evidence(planner: &Planner<'_>, service: &Service, live: &Rollout) ->
 struct RolloutPlanner<'p, 'a> {
     planner: &'p mut Planner<'a>,
     service: &'a Service,
-    live: &'a Rollout,
+    rollout: &'a Rollout,
     tasks: &'p [TaskView<'a>],
     wanted: WantedSlots,
 }
@@ -155,7 +161,9 @@ impl<'a> RolloutPlanner<'_, 'a> {
     fn reconcile(mut self, goal: TaskGoal, report: ServiceReport) -> ServiceReport {
         // A new attempt replaces tasks of the last attempt that did not become ready.
         self.drain(
-            self.tasks.iter().filter(|task| task.is_live() && failed_before_retry(self.live, task)),
+            self.tasks
+                .iter()
+                .filter(|task| task.is_live() && failed_before_retry(self.rollout, task)),
         );
 
         match goal {
@@ -166,8 +174,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 self.reconcile_slots(goal, &tasks, None, report)
             }
             TaskGoal::Recreate { revision } => {
-                let old = |task: &&TaskView<'_>| task.revision != revision;
-                self.drain(self.tasks.iter().filter(old));
+                let is_old = |task: &&TaskView<'_>| task.revision != revision;
+                self.drain(self.tasks.iter().filter(is_old));
                 if self.tasks.iter().any(|task| task.revision != revision && task.is_live()) {
                     return report;
                 }
@@ -207,33 +215,33 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let tasks_of = |revision| -> Vec<_> {
             self.tasks.iter().filter(|task| task.revision == revision).copied().collect()
         };
-        let old = tasks_of(from);
-        let new = tasks_of(to);
+        let old_tasks = tasks_of(from);
+        let new_tasks = tasks_of(to);
 
         // The revisions share one surge, and the stable one takes its part first.
         let room = self.room();
         let goal = Goal { fresh: self.fresh_tasks(count), ..self.goal(from, room) };
-        let planned = self.planner.plan.commands.len();
-        let report = self.reconcile_slots(goal, &old, None, report);
-        let room = room.saturating_sub(placed(&self.planner.plan.commands[planned..]));
+        let first_command = self.planner.plan.commands.len();
+        let report = self.reconcile_slots(goal, &old_tasks, None, report);
+        let room = room.saturating_sub(placed(&self.planner.plan.commands[first_command..]));
 
         let Some(count) = count else { return self.trim(from, report) };
-        let others = |task: &&TaskView<'_>| task.revision != from && task.revision != to;
-        self.drain(self.tasks.iter().filter(others));
+        let is_leftover = |task: &&TaskView<'_>| task.revision != from && task.revision != to;
+        self.drain(self.tasks.iter().filter(is_leftover));
 
         let goal = self.goal(to, room);
-        self.reconcile_slots(goal, &new, Some(count.max(self.head_start())), report)
+        self.reconcile_slots(goal, &new_tasks, Some(count.max(self.head_start())), report)
     }
 
     /// A rolling update normally tries one new task alone, so that it gets enough requests to warm up and be judged.
     /// For a quiet service, that would only cost a round, so the whole first batch starts with it. The step still needs
     /// just one task, and the others stop again if requests turn up after all.
     fn head_start(&self) -> u32 {
-        let Self { planner, service, live, .. } = self;
+        let Self { planner, service, rollout, .. } = self;
         let replicas = self.wanted.count();
-        let limits = ReplacementLimits::new(&live.settings, &service.spec.template, replicas);
-        let is_quiet = live.strategy == Strategy::Rolling
-            && planner.observed.quiet.contains(&live.id)
+        let limits = ReplacementLimits::new(&rollout.settings, &service.spec.template, replicas);
+        let is_quiet = rollout.strategy == Strategy::Rolling
+            && planner.observed.quiet.contains(&rollout.id)
             && service.analysed().is_some()
             && service.measured().is_none();
         if is_quiet { limits.parallelism.min(limits.surge).min(replicas) } else { 0 }
@@ -241,8 +249,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
 
     /// How many tasks of the stable revision have to be as young as the new ones, to be compared with them.
     fn fresh_tasks(&self, count: Option<u32>) -> u32 {
-        let analysis = &self.live.settings.analysis;
-        let compares = self.service.measured().is_some() && self.live.weight < Weight::FULL;
+        let analysis = &self.rollout.settings.analysis;
+        let compares = self.service.measured().is_some() && self.rollout.weight < Weight::FULL;
         let is_fresh = analysis.metrics.baseline == Baseline::Fresh;
         if compares && is_fresh { count.unwrap_or_default() } else { 0 }
     }
@@ -266,8 +274,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
     fn room(&self) -> u32 {
         let replicas = self.wanted.count();
         let limits =
-            ReplacementLimits::new(&self.live.settings, &self.service.spec.template, replicas);
-        let is_split = self.live.is_beside() || !self.service.split.weights.is_empty();
+            ReplacementLimits::new(&self.rollout.settings, &self.service.spec.template, replicas);
+        let is_split = self.rollout.is_beside() || !self.service.split.weights.is_empty();
         let sets = if is_split { replicas.saturating_mul(2) } else { replicas };
         let occupied = self.planner.occupied(self.tasks, &limits, replicas);
         sets.saturating_add(limits.surge).saturating_sub(occupied)
@@ -277,10 +285,10 @@ impl<'a> RolloutPlanner<'_, 'a> {
     fn goal(&self, revision: RevisionNumber, room: u32) -> Goal<'a> {
         Goal {
             revision,
-            settings: &self.live.settings,
-            min_ready: self.live.min_ready(),
+            settings: &self.rollout.settings,
+            min_ready: self.rollout.min_ready(),
             fast: true,
-            since: self.live.started,
+            since: self.rollout.started,
             fresh: 0,
             room,
         }
@@ -295,7 +303,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
         report: ServiceReport,
     ) -> ServiceReport {
         // Every task of a rollout is planned here, so no phase can start the old image on changed data.
-        if self.live.data.mounts == Mounts::Changed && Some(goal.revision) == self.live.from {
+        if self.rollout.data.mounts == Mounts::Changed && Some(goal.revision) == self.rollout.from {
             return report;
         }
 
@@ -330,43 +338,43 @@ fn placed(commands: &[Command]) -> u32 {
 pub(super) fn facts<'a>(
     planner: &Planner<'a>,
     service: &'a Service,
-    live: &Rollout,
+    rollout: &Rollout,
     tasks: &[TaskView<'a>],
     wanted: &WantedSlots,
 ) -> Facts<'a> {
     let observed = planner.observed;
 
-    let counter = Counter { service, live, now: planner.now, wanted };
+    let counter = Counter { service, rollout, now: planner.now, wanted };
     let count = |which: &dyn Fn(RevisionNumber) -> bool, revision| {
         counter.count(tasks.iter().filter(|task| which(task.revision)), revision)
     };
-    let is_from = |revision| live.from == Some(revision) && revision != live.to;
-    let is_advancing = !live.phase.is_accepted() && !live.phase.is_back();
+    let is_from = |revision| rollout.from == Some(revision) && revision != rollout.to;
+    let is_advancing = !rollout.phase.is_accepted() && !rollout.phase.is_back();
     let health =
-        if is_advancing { health(planner, service, live, tasks) } else { Health::default() };
+        if is_advancing { health(planner, service, rollout, tasks) } else { Health::default() };
 
     let split = &service.split;
     let settled_at = planner.settled_at(split.epoch, split.since);
     let others_have_traffic = split.weights.iter().any(|(revision, weight)| {
-        *weight > Weight::ZERO && Some(*revision) != live.from && *revision != live.to
+        *weight > Weight::ZERO && Some(*revision) != rollout.from && *revision != rollout.to
     });
 
     let analysed = service.analysed();
-    let judgement = if analysed.is_some() { observed.judgements.get(&live.id) } else { None };
+    let judgement = if analysed.is_some() { observed.judgements.get(&rollout.id) } else { None };
     // A new leader has no judgement yet, but knows what the last one has stored.
-    let evidence = judgement.map(|judgement| &judgement.evidence).or(live.evidence.as_ref());
+    let evidence = judgement.map(|judgement| &judgement.evidence).or(rollout.evidence.as_ref());
     let is_quiet = match judgement {
         Some(judgement) => judgement.is_quiet,
-        None => live.phase == Phase::Preparing && observed.quiet.contains(&live.id),
+        None => rollout.phase == Phase::Preparing && observed.quiet.contains(&rollout.id),
     };
 
     // The judges' finding takes precedence over that of a metric.
-    let tallies = if service.measured().is_some() { live.tallies() } else { None };
-    let metrics = MetricFacts::of(live, &service.spec, tallies);
+    let tallies = if service.measured().is_some() { rollout.tallies() } else { None };
+    let metrics = MetricFacts::of(rollout, &service.spec, tallies);
     let mut finding = judgement.and_then(|judgement| judgement.finding.clone());
     let mut is_gradual = false;
     if finding.is_none()
-        && let Some(failed) = metrics.finding(live)
+        && let Some(failed) = metrics.finding(rollout)
     {
         is_gradual = failed.action == TriggerAction::Gradual;
         finding = Some((failed.trigger, failed.reason));
@@ -375,16 +383,16 @@ pub(super) fn facts<'a>(
     Facts {
         now: planner.now,
         replicas: wanted.count(),
-        from: count(&is_from, live.from.unwrap_or(live.to)),
-        to: count(&|revision| revision == live.to, live.to),
-        others: count(&|revision| revision != live.to && !is_from(revision), live.to),
-        share: split.weight_of(live.to),
+        from: count(&is_from, rollout.from.unwrap_or(rollout.to)),
+        to: count(&|revision| revision == rollout.to, rollout.to),
+        others: count(&|revision| revision != rollout.to && !is_from(revision), rollout.to),
+        share: split.weight_of(rollout.to),
         others_have_traffic,
         split_since: split.since,
         settled_at,
         unacked: unacked_nodes(planner, split.epoch, settled_at),
-        pre_start: super::runs::pre_start(service, live),
-        baseline_until: baseline_until(planner, service, live, tasks),
+        pre_start: super::runs::pre_start(service, rollout),
+        baseline_until: baseline_until(planner, service, rollout, tasks),
         advance: service.spec.advance,
         frozen: planner.state.freeze_of(service.id),
         is_analysed: analysed.is_some(),
@@ -394,7 +402,9 @@ pub(super) fn facts<'a>(
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding,
         metrics,
-        is_quiet: is_quiet && service.spec.update.monitor.is_none() && !live.has_user_thresholds(),
+        is_quiet: is_quiet
+            && service.spec.update.monitor.is_none()
+            && !rollout.has_user_thresholds(),
         failing: health.failing,
         migration: health.migration,
         unready_until: health.until,
@@ -413,18 +423,18 @@ fn unacked_nodes(planner: &Planner<'_>, epoch: u64, settled_at: ClusterTime) -> 
 fn baseline_until(
     planner: &Planner<'_>,
     service: &Service,
-    live: &Rollout,
+    rollout: &Rollout,
     tasks: &[TaskView<'_>],
 ) -> Option<ClusterTime> {
     let own = smoke::baseline_deadline(service, tasks).filter(|until| *until > planner.now);
-    let is_new = live.kind == Kind::Update && live.since == live.started;
+    let is_new = rollout.kind == Kind::Update && rollout.since == rollout.started;
     if is_new { own.max(baseline::awaited_until(planner, service)) } else { own }
 }
 
 /// Counts the tasks of one revision.
 struct Counter<'c, 'a> {
     service: &'a Service,
-    live: &'c Rollout,
+    rollout: &'c Rollout,
     now: ClusterTime,
     wanted: &'c WantedSlots,
 }
@@ -436,15 +446,17 @@ impl Counter<'_, '_> {
         revision: RevisionNumber,
     ) -> RevisionTasks {
         let mut counts = RevisionTasks::default();
-        let mut done = BTreeSet::new();
+        let mut done_slots = BTreeSet::new();
         for task in tasks {
             let slot = self.wanted.index(task.slot);
             if !task.is_live() {
-                // Overruling a failure releases a version that runs, not one that has exited for good.
-                let is_dead =
-                    self.live.is_overruled && revision == self.live.to && task.end_was_failure();
+                // A task that has failed for good doesn't complete its slot after an overrule: that only accepts a
+                // version that runs.
+                let is_dead = self.rollout.is_overruled
+                    && revision == self.rollout.to
+                    && task.end_was_failure();
                 if is_done(self.service, revision, task) && !is_dead {
-                    done.extend(slot);
+                    done_slots.extend(slot);
                 }
                 continue;
             }
@@ -456,16 +468,17 @@ impl Counter<'_, '_> {
             }
 
             counts.ready += 1;
-            let at = task.proven_since().map(|since| since.after(self.live.min_ready()));
-            if at.is_some_and(|at| at <= self.now) {
+            let available_at =
+                task.proven_since().map(|since| since.after(self.rollout.min_ready()));
+            if available_at.is_some_and(|available_at| available_at <= self.now) {
                 counts.available += 1;
-                done.extend(slot);
-            } else if let Some(at) = at {
-                counts.next = Some(counts.next.map_or(at, |next| next.min(at)));
+                done_slots.extend(slot);
+            } else if let Some(available_at) = available_at {
+                counts.next = Some(counts.next.map_or(available_at, |next| next.min(available_at)));
             }
         }
 
-        counts.done = to_u32(done.len());
+        counts.done = to_u32(done_slots.len());
         counts
     }
 }

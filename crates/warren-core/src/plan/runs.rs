@@ -32,8 +32,9 @@ pub(super) fn plan<'a>(
 
 /// Whether the run is no longer wanted. A migration that has begun is left to finish, even after its rollout has ended.
 fn is_obsolete(service: &Service, run: &Run) -> bool {
-    let is_awaited =
-        |id| service.rollout.as_ref().is_some_and(|live| live.id == id && !live.phase.is_back());
+    let is_awaited = |id| {
+        service.rollout.as_ref().is_some_and(|rollout| rollout.id == id && !rollout.phase.is_back())
+    };
     service.deleting
         || (run.task.is_none() && run.cause.rollout().is_some_and(|id| !is_awaited(id)))
 }
@@ -93,9 +94,9 @@ fn choose_node<'a>(
         return Some(chosen.first().copied().ok_or(WaitReason::NoNode { missing: 1, explain }));
     };
 
-    let node = state.host(home);
+    let hostname = state.host(home);
     if let Some((missing, _)) = volumes.iter().find(|(volume, _)| state.is_missing(volume)) {
-        return Some(Err(WaitReason::MissingVolume { name: missing.name.clone(), node }));
+        return Some(Err(WaitReason::MissingVolume { name: missing.name.clone(), node: hostname }));
     }
 
     let fits = match (volumes.iter().find(|(_, node)| *node != home), planner.node(home)) {
@@ -104,7 +105,10 @@ fn choose_node<'a>(
         (None, Some(node)) => scheduler::place_on(&group, node, planner.nodes(), presence),
     };
     let name = first.name.clone();
-    Some(fits.map(|()| home).map_err(|obstacle| WaitReason::Volume { name, node, obstacle }))
+    Some(match fits {
+        Ok(()) => Ok(home),
+        Err(obstacle) => Err(WaitReason::Volume { name, node: hostname, obstacle }),
+    })
 }
 
 /// Stops the task of a run if it shouldn't go on, and returns what the run waits for.
@@ -114,19 +118,22 @@ fn watch(
     run: &Run,
     task: &Task,
 ) -> Option<WaitReason> {
-    let host = planner.node(task.node)?;
-    let heard = planner.observed.tasks.get(&task.id);
-    let phase = heard.map_or(task.phase, |heard| heard.phase.max(task.phase));
+    let node = planner.node(task.node)?;
+    let status = planner.observed.tasks.get(&task.id);
+    let phase = status.map_or(task.phase, |status| status.phase.max(task.phase));
     let deadline = task.created.after(run.timeout().unwrap_or(RUN_TIMEOUT));
-    // Once it's running, its node enforces the timeout. A silent node may have started it without saying so.
-    let is_starting = phase < TaskPhase::Running && host.up && heard.is_some();
+    // Enforce the deadline only for a task that's reported as still starting. Nodes time out running tasks
+    // themselves, and a silent node may have started this one.
+    let is_starting = phase < TaskPhase::Running && node.up && status.is_some();
 
     let stop = if is_obsolete(service, run) {
         Some(StopReason::Deleted)
-    } else if host.is_overdue(planner.now) {
+    } else if node.is_overdue(planner.now) {
         Some(StopReason::Overdue)
+    } else if is_starting && deadline <= planner.now {
+        Some(StopReason::NotStarted)
     } else {
-        (is_starting && deadline <= planner.now).then_some(StopReason::NotStarted)
+        None
     };
     if task.is_wanted()
         && let Some(reason) = stop
@@ -134,32 +141,32 @@ fn watch(
         planner.plan.commands.push(Command::StopTasks { tasks: vec![task.id], reason });
     }
 
-    let node = planner.state.host(task.node);
-    if !host.up {
-        return Some(WaitReason::RunLost { node });
+    let hostname = planner.state.host(task.node);
+    if !node.up {
+        return Some(WaitReason::RunLost { node: hostname });
     }
     if !is_starting {
         return None;
     }
 
-    let detail = heard?.detail.clone();
+    let detail = status.map(|status| status.detail.clone()).unwrap_or_default();
     planner.wake(deadline);
-    Some(WaitReason::Starting { task: task.id, node, phase, detail })
+    Some(WaitReason::Starting { task: task.id, node: hostname, phase, detail })
 }
 
 /// The progress of a rollout's `pre_start` steps.
-pub(super) fn pre_start(service: &Service, live: &Rollout) -> PreStart {
-    if !live.awaits_pre_start {
+pub(super) fn pre_start(service: &Service, rollout: &Rollout) -> PreStart {
+    if !rollout.awaits_pre_start {
         return PreStart::Done;
     }
-    let Some((step, _)) = service.next_step(live.to) else { return PreStart::Done };
+    let Some((step, _)) = service.next_step(rollout.to) else { return PreStart::Done };
 
     // Two migrations must never run at once, even if one belongs to a rollout that was replaced.
     if let Some(run) = service.runs.live().find(|run| run.cause.rollout().is_some()) {
         return PreStart::Running(run.number);
     }
 
-    let cause = Cause::PreStart { rollout: live.id, attempt: live.attempt, step };
+    let cause = Cause::PreStart { rollout: rollout.id, attempt: rollout.attempt, step };
     let tried = service.runs.kept.iter().find(|run| run.cause == cause);
     match tried.and_then(|run| Some((run.number, run.end.as_ref()?))) {
         Some((number, end)) => PreStart::Failed(format!(

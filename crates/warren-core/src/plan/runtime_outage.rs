@@ -22,8 +22,8 @@ const RUNTIME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// When the leader stops waiting for a node's runtime. `None` while that works.
 pub(super) fn given_up_at(view: LeaderView<'_>, node: NodeId) -> Option<ClusterTime> {
-    let heard = view.observed.nodes.get(&node).filter(|heard| heard.runtime_down)?;
-    Some(heard.runtime_since.after(RUNTIME_TIMEOUT))
+    let status = view.observed.nodes.get(&node).filter(|status| status.runtime_down)?;
+    Some(status.runtime_since.after(RUNTIME_TIMEOUT))
 }
 
 /// Moves the tasks of a service without a rollout off such nodes, as far as they fit elsewhere.

@@ -31,11 +31,11 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
         stop(planner, service, tasks)
     } else if let Some(until) = awaits_reports_until(planner, tasks) {
         await_reports(planner, service, tasks, until)
-    } else if let Some(live) = service.active_rollout() {
-        if service.queued.is_some() && live.is_stuck() {
+    } else if let Some(rollout) = service.active_rollout() {
+        if service.queued.is_some() && rollout.is_stuck() {
             start_queued(planner, service);
         }
-        rollout::plan(planner, service, live, tasks)
+        rollout::plan(planner, service, rollout, tasks)
     } else if service.stable.is_none() && service.next_step(service.current).is_some() {
         unprepared(planner, service)
     } else {
@@ -80,13 +80,13 @@ fn complete_report(
     report: &mut ServiceReport,
 ) {
     if let Some(queued) = &service.queued
-        && let Some(live) = &service.rollout
+        && let Some(rollout) = &service.rollout
     {
         let reason = WaitReason::Queued {
             rollout: queued.id,
             by: queued.by.clone(),
             image: queued.spec.template.image.clone(),
-            behind: live.id,
+            behind: rollout.id,
         };
         report.wait(Wait { slot: None, reason, since: Some(queued.since), until: None });
     }
@@ -117,8 +117,9 @@ fn awaits_reports_until(planner: &Planner<'_>, tasks: &[TaskView<'_>]) -> Option
     let timeout = REPORT_TIMEOUT.max(planner.state.timings().leases.down_after());
     let until = planner.observed.since.after(timeout);
     let up = |node| planner.node(node).is_some_and(|node| node.up);
-    let unheard = |task: &TaskView<'_>| task.serves() && task.heard.is_none() && up(task.node);
-    (until > planner.now && tasks.iter().any(unheard)).then_some(until)
+    let is_unreported =
+        |task: &TaskView<'_>| task.serves() && task.status.is_none() && up(task.node);
+    (until > planner.now && tasks.iter().any(is_unreported)).then_some(until)
 }
 
 fn await_reports(
@@ -128,11 +129,13 @@ fn await_reports(
     until: ClusterTime,
 ) -> ServiceReport {
     // It's unknown whether the hold's conditions are met now, so stop its clock.
-    if let Some(live) = service.rollout.as_ref().filter(|live| live.eligible_since.is_some()) {
+    if let Some(rollout) =
+        service.rollout.as_ref().filter(|rollout| rollout.eligible_since.is_some())
+    {
         planner.plan.commands.push(Command::MoveRollout {
             service: service.id,
-            rollout: live.id,
-            seq: live.seq,
+            rollout: rollout.id,
+            seq: rollout.seq,
             to: Transition::Clock { running: false },
         });
     }
@@ -240,11 +243,11 @@ fn recovers_at(service: &Service, tasks: &[TaskView<'_>]) -> Option<ClusterTime>
 }
 
 fn recovery_after_restarts(service: &Service, task: &TaskView<'_>) -> Option<ClusterTime> {
-    let heard = task.heard.filter(|heard| heard.restarts >= CRASH_LOOP_RESTARTS)?;
+    let status = task.status.filter(|status| status.restarts >= CRASH_LOOP_RESTARTS)?;
 
     // Some workers exit with 0 after each batch, to be restarted.
-    let uptime = if heard.crashes > 0 { heard.last_uptime } else { Duration::ZERO };
-    Some(heard.ready_since?.after(service.spec.update.min_ready.max(uptime * RECOVERY_FACTOR)))
+    let uptime = if status.crashes > 0 { status.last_uptime } else { Duration::ZERO };
+    Some(status.ready_since?.after(service.spec.update.min_ready.max(uptime * RECOVERY_FACTOR)))
 }
 
 /// A task that's replaced after a crash has used up its restarts within the window, which bounds its average uptime.
@@ -271,24 +274,24 @@ fn status(
     report: &ServiceReport,
     is_recovering: bool,
 ) -> ServiceStatus {
-    let crashing = |task: &TaskView<'_>| {
+    let is_crashing = |task: &TaskView<'_>| {
         task.is_wanted() && task.restarts() >= CRASH_LOOP_RESTARTS && task.ready_since().is_none()
     };
-    let old = |task: &TaskView<'_>| {
+    let is_outdated = |task: &TaskView<'_>| {
         task.is_wanted() && (task.revision != service.current || task.round != service.round)
     };
-    let updating = service.active_rollout().is_some_and(|live| live.from.is_some());
+    let is_updating = service.active_rollout().is_some_and(|rollout| rollout.from.is_some());
 
-    let done = report.completed + report.failed;
-    let proven = count(tasks, |task| task.serves() && task.proven_since().is_some());
-    let lacks_tasks = proven + done < report.desired;
+    let done_count = report.completed + report.failed;
+    let proven_count = count(tasks, |task| task.serves() && task.proven_since().is_some());
+    let lacks_tasks = proven_count + done_count < report.desired;
     let has_no_node = report.desired == 0 && service.spec.mode == Mode::Global;
 
-    // A slot keeps its failures after it has recovered, and they don't explain why another one is empty.
+    // Count only the failures of slots that are still down, because a slot keeps them after it has recovered.
     let is_down =
         |(_, slot): &(_, _)| !tasks.iter().any(|task| task.slot == *slot && task.is_serving());
     let is_failing =
-        lacks_tasks && (tasks.iter().any(crashing) || service.failures.keys().any(is_down));
+        lacks_tasks && (tasks.iter().any(is_crashing) || service.failures.keys().any(is_down));
 
     if service.deleting {
         ServiceStatus::Deleting
@@ -296,13 +299,13 @@ fn status(
         ServiceStatus::Stopped
     } else if is_failing || is_recovering {
         ServiceStatus::CrashLooping
-    } else if updating || tasks.iter().any(old) {
+    } else if is_updating || tasks.iter().any(is_outdated) {
         ServiceStatus::Updating
     } else if lacks_tasks || has_no_node {
         ServiceStatus::Pending
     } else if report.failed > 0 {
         ServiceStatus::Failed
-    } else if done > 0 && done == report.desired {
+    } else if done_count > 0 && done_count == report.desired {
         ServiceStatus::Completed
     } else {
         ServiceStatus::Running

@@ -151,16 +151,17 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
             };
 
             let is_up_to_date = self.is_up_to_date(task);
-            let filled = &mut self.slots[index];
+            let slot_tasks = &mut self.slots[index];
             if !task.is_live() {
                 let is_older =
                     |ended: TaskView<'_>| (ended.changed, ended.id) < (task.changed, task.id);
-                if filled.ended.is_none_or(is_older) {
-                    filled.ended = Some(*task);
+                if slot_tasks.ended.is_none_or(is_older) {
+                    slot_tasks.ended = Some(*task);
                 }
             } else if task.is_wanted() {
-                let place = if is_up_to_date { &mut filled.new } else { &mut filled.old };
-                if let Some(duplicate) = keep_best(place, *task) {
+                let occupant =
+                    if is_up_to_date { &mut slot_tasks.new } else { &mut slot_tasks.old };
+                if let Some(duplicate) = keep_best(occupant, *task) {
                     surplus.push(Surplus { task: duplicate, reason: StopReason::Replaced });
                 }
             }
@@ -285,23 +286,25 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
     }
 
     fn report_unready(&mut self) {
-        let settled = self.service.stable == Some(self.goal.revision)
+        let is_settled = self.service.stable == Some(self.goal.revision)
             && self.slots.iter().all(|slot| slot.old.is_none());
 
         for index in 0..self.slots.len() {
-            let filled = self.slots[index];
-            let Some(view) = filled.new.or(filled.old) else { continue };
-            let slot = Some(filled.slot);
+            let slot_tasks = self.slots[index];
+            let Some(view) = slot_tasks.new.or(slot_tasks.old) else { continue };
+            let slot = Some(slot_tasks.slot);
             let task = view.id;
             let since = Some(view.changed);
 
             if self.is_cut_off(&view) {
-                let ends = self.planner.node(view.node);
-                let ends = ends.map(|node| super::ends_at(self.planner.state, node, &view));
+                let ends_at = self
+                    .planner
+                    .node(view.node)
+                    .map(|node| super::ends_at(self.planner.state, node, &view));
                 let node = self.planner.state.host(view.node);
-                self.wait(slot, WaitReason::CutOff { task, node }, None, ends);
+                self.wait(slot, WaitReason::CutOff { task, node }, None, ends_at);
             } else if view.phase < TaskPhase::Running {
-                let phase = view.heard.map_or(view.phase, |heard| heard.phase.max(view.phase));
+                let phase = view.status.map_or(view.phase, |status| status.phase.max(view.phase));
                 let node = self.planner.state.host(view.node);
                 let detail = view.detail();
                 let reason = WaitReason::Starting { task, node, phase, detail };
@@ -310,7 +313,7 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
                 let restarts = view.restarts();
                 let detail = view.detail();
                 self.wait(slot, WaitReason::NotReady { task, restarts, detail }, since, None);
-            } else if !settled
+            } else if !is_settled
                 && let Some(due) = self.available_at(&view).filter(|at| *at > self.planner.now)
             {
                 self.wait(slot, WaitReason::MinReady { task }, None, Some(due));
@@ -355,7 +358,7 @@ fn limits(service: &Service, goal: &Goal<'_>, replicas: u32) -> ReplacementLimit
         return limits;
     }
 
-    let is_back = service.rollout.as_ref().is_some_and(|live| live.is_rollback());
+    let is_back = service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback());
     // Users are getting the bad version, so all replacements start at once, as far as the nodes have room.
     let surge = if is_back && limits.order == Order::StartFirst {
         limits.surge.max(replicas)

@@ -39,29 +39,29 @@ impl SlotPlanner<'_, '_> {
         };
         let live_max = self.counts.replicas.saturating_add(surge);
         let mut room = live_max.saturating_sub(self.counts.live).min(self.goal.room);
-        let has_writer = self.slots_with_writer();
+        let slots_with_writer = self.slots_with_writer();
 
         for index in 0..self.slots.len() {
-            let filled = self.slots[index];
-            if filled.new.is_some() || filled.old.is_some() {
+            let slot_tasks = self.slots[index];
+            if slot_tasks.new.is_some() || slot_tasks.old.is_some() {
                 continue;
             }
 
-            if self.is_done(filled.ended) {
-                if filled.ended.is_some_and(|task| task.end_was_failure()) {
+            if self.is_done(slot_tasks.ended) {
+                if slot_tasks.ended.is_some_and(|task| task.end_was_failure()) {
                     self.report.failed += 1;
                 } else {
                     self.report.completed += 1;
                 }
-            } else if let Some(due) = self.backoff_until(filled.slot) {
-                let record = self.service.failures.get(&(self.goal.revision, filled.slot));
+            } else if let Some(due) = self.backoff_until(slot_tasks.slot) {
+                let record = self.service.failures.get(&(self.goal.revision, slot_tasks.slot));
                 let failures = record.map_or(0, |record| record.count);
-                let reason = WaitReason::BackOff { failures, last: exit_message(filled.ended) };
-                let since = filled.ended.map(|task| task.changed);
-                self.wait(Some(filled.slot), reason, since, Some(due));
-            } else if room > 0 && !has_writer.contains(&filled.slot) {
+                let reason = WaitReason::BackOff { failures, last: exit_message(slot_tasks.ended) };
+                let since = slot_tasks.ended.map(|task| task.changed);
+                self.wait(Some(slot_tasks.slot), reason, since, Some(due));
+            } else if room > 0 && !slots_with_writer.contains(&slot_tasks.slot) {
                 room -= 1;
-                self.place.push(filled.slot);
+                self.place.push(slot_tasks.slot);
             }
         }
     }
@@ -144,8 +144,8 @@ impl<'a> SlotPlanner<'_, 'a> {
     /// The nodes that run a stable task, if the requests to the new revision are analysed. If a node is to blame for
     /// errors, both tasks have them.
     fn nodes_to_compare(&self) -> BTreeSet<NodeId> {
-        let live = self.service.analysed().filter(|live| live.to == self.goal.revision);
-        let Some(from) = live.and_then(|live| live.from) else { return BTreeSet::new() };
+        let rollout = self.service.analysed().filter(|rollout| rollout.to == self.goal.revision);
+        let Some(from) = rollout.and_then(|rollout| rollout.from) else { return BTreeSet::new() };
         let tasks = self.planner.tasks.get(&self.service.id).into_iter().flatten();
         let tasks = tasks.filter(|task| task.revision == from && task.is_wanted());
         tasks.map(|task| task.node).collect()
@@ -222,7 +222,7 @@ impl<'a> SlotPlanner<'_, 'a> {
     ) -> Vec<Choice> {
         // Tasks that must run on a specific node come first: where their volumes are, or where an operator moves them.
         let mut choices = Vec::new();
-        let mut anywhere = Vec::new();
+        let mut unpinned_slots = Vec::new();
         for slot in slots {
             let volumes = self.volumes(group.template, slot);
             if let Some((first, others)) = volumes.split_first() {
@@ -239,21 +239,24 @@ impl<'a> SlotPlanner<'_, 'a> {
                     Err(obstacle) if self.tasks.iter().any(can_wait) => {
                         self.report_obstacle(slot, obstacle);
                     }
-                    Err(_) => anywhere.push(slot),
+                    Err(_) => unpinned_slots.push(slot),
                 }
             } else {
-                anywhere.push(slot);
+                unpinned_slots.push(slot);
             }
         }
 
-        let wanted = to_u32(anywhere.len());
-        let (chosen, explain) = scheduler::place(group, wanted, self.planner.nodes(), presence);
-        let missing = wanted - to_u32(chosen.len());
+        let wanted_count = to_u32(unpinned_slots.len());
+        let (chosen_nodes, explain) =
+            scheduler::place(group, wanted_count, self.planner.nodes(), presence);
+        let missing = wanted_count - to_u32(chosen_nodes.len());
         if missing > 0 {
             self.wait(None, WaitReason::NoNode { missing, explain }, None, None);
         }
 
-        choices.extend(anywhere.into_iter().zip(chosen).map(|(slot, node)| Choice { slot, node }));
+        choices.extend(
+            unpinned_slots.into_iter().zip(chosen_nodes).map(|(slot, node)| Choice { slot, node }),
+        );
         choices
     }
 

@@ -12,7 +12,7 @@ use std::ops::Deref;
 #[derive(Clone, Copy)]
 pub(super) struct TaskView<'a> {
     pub(super) task: &'a Task,
-    pub(super) heard: Option<&'a TaskObserved>,
+    pub(super) status: Option<&'a TaskObserved>,
 }
 
 impl Deref for TaskView<'_> {
@@ -26,12 +26,12 @@ impl Deref for TaskView<'_> {
 impl TaskView<'_> {
     /// Since when the task has been ready without interruption.
     pub(super) fn ready_since(&self) -> Option<ClusterTime> {
-        self.heard.and_then(|heard| heard.ready_since)
+        self.status.and_then(|status| status.ready_since)
     }
 
     /// Like [`Self::ready_since`], but absent for a task that only gets traffic because no other could take it.
     pub(super) fn proven_since(&self) -> Option<ClusterTime> {
-        self.heard.filter(|heard| heard.smoke.is_clear())?.ready_since
+        self.status.filter(|status| status.smoke.is_clear())?.ready_since
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -45,12 +45,12 @@ impl TaskView<'_> {
 
     /// The node's description of the task.
     pub(super) fn detail(&self) -> String {
-        self.heard.map(|heard| heard.detail.clone()).unwrap_or_default()
+        self.status.map(|status| status.detail.clone()).unwrap_or_default()
     }
 
     /// How often the node has restarted the task in place.
     pub(super) fn restarts(&self) -> u32 {
-        self.heard.map_or(0, |heard| heard.restarts)
+        self.status.map_or(0, |status| status.restarts)
     }
 }
 
@@ -69,8 +69,8 @@ pub(super) fn by_service<'a>(
         let report = reports.next_if(|(id, _): &(&TaskId, _)| **id == task.id);
 
         let is_down = down.contains(&task.node);
-        let heard = if is_down { None } else { report.map(|(_, heard)| heard) };
-        services.entry(task.service).or_default().push(TaskView { task, heard });
+        let status = if is_down { None } else { report.map(|(_, status)| status) };
+        services.entry(task.service).or_default().push(TaskView { task, status });
     }
     services
 }

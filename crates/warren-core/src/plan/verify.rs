@@ -73,28 +73,24 @@ fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option
         return None;
     }
 
-    // A rollback wouldn't open a port that the old release has too.
-    let mut added = step.member.spec.clone();
+    // Check only the ports that this release adds, because a rollback wouldn't open the others.
+    let mut added_spec = step.member.spec.clone();
     if let Some(old) = &step.before {
-        added.publish.retain(|port| !old.publish.contains(port));
-        added.routes.retain(|route| !old.routes.contains(route));
+        added_spec.publish.retain(|port| !old.publish.contains(port));
+        added_spec.routes.retain(|route| !old.routes.contains(route));
     }
 
     // Nothing is wrong with a release behind a firewall: it works as soon as the operator opens the port.
-    let mut closed = closed_ports(planner.state, planner.observed, &added);
-    closed.retain(|problem| !problem.contains(FIREWALLED));
+    let mut port_problems = closed_ports(planner.state, planner.observed, &added_spec);
+    port_problems.retain(|problem| !problem.contains(FIREWALLED));
 
     let entry_points =
         planner.observed.nodes.values().filter(|node| node.connected && node.ingress);
-    if closed.len() < entry_points.count() {
+    if port_problems.len() < entry_points.count() {
         return None;
     }
-    Some(Problem {
-        why: closed.into_iter().next()?,
-        suspect: index,
-        deadline: planner.now,
-        rolls_back: true,
-    })
+    let why = port_problems.into_iter().next()?;
+    Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: true })
 }
 
 /// A one-off service whose command has failed. A rollback would run the previous command a second time.
@@ -131,9 +127,10 @@ fn broken_page(
 ) -> Option<Problem> {
     let front = services[index].as_ref().filter(|front| front.baseline.is_some())?;
 
-    // A release without changes repeats one that has failed.
-    let changed = release.suspect_for(&front.spec.name, |step| step.progress == Progress::Done);
-    let suspect = changed.unwrap_or(index);
+    // Blame this member if no step has changed anything, as when a failed release is repeated.
+    let changed_step =
+        release.suspect_for(&front.spec.name, |step| step.progress == Progress::Done);
+    let suspect = changed_step.unwrap_or(index);
 
     let step = &release.steps[suspect];
     let settings =
@@ -160,7 +157,7 @@ fn broken_page(
     let timeout = planner.state.timings().smoke;
     let mut deadline = since.after(settings.healthy_deadline.max(timeout));
     if is_failing {
-        // A backend that was starting may return a 502 or two on its way up.
+        // Tolerate failures for `timeout`, because a backend may return a 502 or two on its way up.
         let tasks = planner.state.tasks_of(front.id);
         let reports = tasks.filter_map(|task| planner.observed.tasks.get(&task.id));
         let failing_since = reports.map(|report| report.smoke_since).fold(since, ClusterTime::max);
@@ -173,6 +170,6 @@ fn broken_page(
         deadline,
         rolls_back: settings.failure_action == FailureAction::Rollback
             && !may_migrate
-            && changed.is_some(),
+            && changed_step.is_some(),
     })
 }

@@ -104,6 +104,9 @@ impl Evidence {
     /// It says so if there were too few requests to compare.
     #[must_use]
     pub fn summary(&self) -> String {
+        /// The smallest change in the share of 4xx responses and redirects that is worth mentioning.
+        const NOTABLE_CHANGE: f64 = 0.05;
+
         let Comparison { new, stable, .. } = self.comparison;
 
         if new.requests + stable.requests == 0 {
@@ -130,7 +133,7 @@ impl Evidence {
 
         let before = stable.rejected as f64 / stable.requests as f64;
         let after = new.rejected as f64 / new.requests as f64;
-        if (after - before).abs() >= 0.05 {
+        if (after - before).abs() >= NOTABLE_CHANGE {
             summary += &format!(", 4xx and redirects {} → {}", percent(before), percent(after));
         }
 

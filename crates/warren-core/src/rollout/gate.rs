@@ -147,9 +147,9 @@ fn approval(rollout: &Rollout, step: u32, rule: Option<&ApprovalRule>) -> Option
 /// Calls the hooks of each point in order, and waits for their responses before the next point.
 fn hooks(rollout: &Rollout, points: &[HookPoint]) -> Gate {
     let has_hooks = |point: &&HookPoint| {
-        let named = rollout.settings.hooks.iter().any(|hook| hook.on == **point);
-        let own = rollout.current_step().is_some_and(|step| step.run.is_some());
-        named || (**point == HookPoint::PerStep && own)
+        let has_rollout_hook = rollout.settings.hooks.iter().any(|hook| hook.on == **point);
+        let has_step_hook = rollout.current_step().is_some_and(|step| step.run.is_some());
+        has_rollout_hook || (**point == HookPoint::PerStep && has_step_hook)
     };
     let mut remaining = points;
 

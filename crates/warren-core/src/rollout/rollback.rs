@@ -142,7 +142,7 @@ pub(super) fn stable_carries_all(rollout: &Rollout, facts: &Facts<'_>) -> bool {
 /// Moves traffic from the failed revision to the stable one. The stable revision gets what its ready tasks can carry,
 /// plus one task's share.
 fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
-    let carried = match facts.from.ready {
+    let stable_capacity = match facts.from.ready {
         // A service without tasks cannot lose traffic.
         _ if facts.replicas == 0 => Weight::FULL,
         0 => Weight::ZERO,
@@ -151,25 +151,25 @@ fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
         }
         ready => Weight::carried_by(ready + 1, facts.replicas),
     };
-    let least = carried.rest();
+    let share_min = stable_capacity.rest();
 
     // A rollback only stays gradual while the failed revision has enough ready tasks for its weight.
     let back = rollout.abort.as_ref().map(|abort| abort.back).unwrap_or_default();
     let has_capacity = facts.to.ready >= share.ceil_of(facts.replicas).max(1);
-    let goal = match back {
+    let new_share = match back {
         Back::Gradual if has_capacity => {
             let due = facts.split_since.after(CUT_EVERY);
             if !is_first_cut(rollout, facts, share) && due > facts.now {
                 return Next::default().wait(RolloutWait::NextCut { until: due });
             }
             let step = Weight::from_per_mille(CUT).unwrap_or_default();
-            share.minus(step).max(least)
+            share.minus(step).max(share_min)
         }
-        Back::Gradual | Back::Immediate => least,
+        Back::Gradual | Back::Immediate => share_min,
     };
 
-    if goal < share {
-        return Next::one(Transition::Shift { weight: goal, next: rollout.phase });
+    if new_share < share {
+        return Next::one(Transition::Shift { weight: new_share, next: rollout.phase });
     }
     waits_for_stable(rollout, facts)
 }

@@ -68,23 +68,25 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     let mut wake_at = None;
     let mut ignored_failure = None;
     if !rollout.phase.is_accepted() && rollout.phase != Phase::Queued {
-        let failed = failure::new_failures(rollout, facts);
-        if !failed.is_empty() {
-            return Next { transitions: failed, ..Next::default() };
+        let slot_failures = failure::new_failures(rollout, facts);
+        if !slot_failures.is_empty() {
+            return Next { transitions: slot_failures, ..Next::default() };
         }
 
-        let found = failure::detect(rollout, facts);
-        if let Some(to) = await_migration(rollout, facts, found.as_ref()) {
-            return Next::one(to);
+        let failure = failure::detect(rollout, facts);
+        if let Some(transition) = await_migration(rollout, facts, failure.as_ref()) {
+            return Next::one(transition);
         }
-        if let Some(to) = found.as_ref().and_then(|found| respond(rollout, facts, found)) {
-            return Next::one(to);
+        if let Some(transition) =
+            failure.as_ref().and_then(|failure| respond(rollout, facts, failure))
+        {
+            return Next::one(transition);
         }
-        if let Some(to) = failure::new_suspicion(rollout, facts, found.as_ref()) {
-            return Next::one(to);
+        if let Some(transition) = failure::new_suspicion(rollout, facts, failure.as_ref()) {
+            return Next::one(transition);
         }
 
-        ignored_failure = found.as_ref().and_then(|found| continues(rollout, found));
+        ignored_failure = failure.as_ref().and_then(|failure| continues(rollout, failure));
         let deadline = failure::deadline(rollout, facts.frozen.is_some());
         wake_at = [deadline, facts.unready_until].into_iter().flatten().min();
     }
@@ -175,7 +177,7 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return to_stable(rollout, facts, from);
     }
 
-    // This comes before `pre_start` steps, whose migrations may break the old revision.
+    // Wait for the baseline before `pre_start` steps run, because their migrations may break the old revision.
     if let (Some(revision), Some(until)) = (rollout.from, facts.baseline_until) {
         return Next::default().wait(RolloutWait::Baseline { revision, until });
     }
@@ -186,7 +188,7 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         (Phase::Preparing, Some(_)) => Next::one(Transition::Enter(Phase::Queued)),
         (Phase::Preparing, None) => prepare(rollout, facts),
         (Phase::Finalizing, _) => finalize(rollout, facts),
-        // It needs none of these facts, so it's planned separately.
+        // Probation needs none of these facts, so `probation::step` plans it.
         (Phase::Probation, _) => Next::default(),
         (
             Phase::Updating

@@ -27,10 +27,10 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     let to = rollout.to;
     let Some(from) = rollout.from else { return TaskGoal::Only { revision: to, fast: false } };
 
-    let full = TaskGoal::Beside { from, to, count: Some(facts.replicas) };
+    let both_at_full_size = TaskGoal::Beside { from, to, count: Some(facts.replicas) };
     match rollout.phase {
-        Phase::Standby => full,
-        Phase::Finalizing if kept_until(rollout, facts).is_some() => full,
+        Phase::Standby => both_at_full_size,
+        Phase::Finalizing if kept_until(rollout, facts).is_some() => both_at_full_size,
         Phase::Finalizing | Phase::Probation => TaskGoal::Only { revision: to, fast: true },
         Phase::Queued
         | Phase::Preparing
@@ -44,8 +44,12 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
         | Phase::RollingBack
         | Phase::RollbackStalled => {
             // After a retreat the new tasks stay, so that the traffic can return at once.
-            let kept = rollout.retreated_from.ceil_of(facts.replicas);
-            TaskGoal::Beside { from, to, count: Some(needed(rollout, facts.replicas).max(kept)) }
+            let kept_count = rollout.retreated_from.ceil_of(facts.replicas);
+            TaskGoal::Beside {
+                from,
+                to,
+                count: Some(needed(rollout, facts.replicas).max(kept_count)),
+            }
         }
     }
 }
@@ -138,14 +142,14 @@ fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         next = next.wait(RolloutWait::NewTasks { revision: rollout.to, have, need });
     }
 
-    // A stable revision without a ready task serves no traffic that could be lost. A rolling update may replace tasks
-    // that are broken, and leaves the others nearly all of the traffic.
-    let stable = rollout.weight.rest().ceil_of(facts.replicas);
+    // Wait for enough stable tasks too. Not if none is ready, because they then serve no traffic that could be lost.
+    // Nor in a rolling update, which may replace broken tasks, and leaves the others nearly all of the traffic.
+    let stable_need = rollout.weight.rest().ceil_of(facts.replicas);
     let is_rolling = rollout.strategy == Strategy::Rolling;
-    if facts.from.ready < stable && facts.from.ready > 0 && !is_rolling {
+    if facts.from.ready < stable_need && facts.from.ready > 0 && !is_rolling {
         let revision = rollout.from.unwrap_or(rollout.to);
         let have = facts.from.ready;
-        next = next.wait(RolloutWait::StableTasks { revision, have, need: stable });
+        next = next.wait(RolloutWait::StableTasks { revision, have, need: stable_need });
     }
 
     if !next.waits.is_empty() {
@@ -187,8 +191,8 @@ fn after_gate(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     }
 
     let needs_time = facts.pending.is_some() || rollout.has_user_thresholds();
-    let is_open = needs_time && rollout.heeds_analysis() && rollout.skip == Skip::None;
-    if comparison_follows(rollout) && is_open {
+    let needs_comparison = needs_time && rollout.heeds_analysis() && rollout.skip == Skip::None;
+    if comparison_follows(rollout) && needs_comparison {
         return vec![Transition::Step(rollout.step + 1)];
     }
 

@@ -145,8 +145,8 @@ pub(crate) fn place<'a>(
         }
     }
 
-    let mut chosen = Vec::new();
-    while chosen.len() < wanted as usize {
+    let mut chosen_nodes = Vec::new();
+    while chosen_nodes.len() < wanted as usize {
         let Some(candidate) = heap.pop() else { break };
         let index = candidate.index();
         if let Some(obstacle) = filter::obstacle(group, nodes.at(index), presence) {
@@ -155,21 +155,22 @@ pub(crate) fn place<'a>(
         }
 
         // Placing a task elsewhere in the node's failure domain makes its score stale. If so, it queues again.
-        let current = score::Candidate::new(group, nodes.at(index), index, presence);
-        if current != candidate {
-            heap.push(current);
+        let rescored_candidate = score::Candidate::new(group, nodes.at(index), index, presence);
+        if rescored_candidate != candidate {
+            heap.push(rescored_candidate);
             continue;
         }
 
         let node = nodes.at(index).node;
         nodes.reserve(index, group.template);
-        presence.count(group, node, true);
-        chosen.push(node.id);
+        let same_revision = true;
+        presence.count(group, node, same_revision);
+        chosen_nodes.push(node.id);
         heap.push(score::Candidate::new(group, nodes.at(index), index, presence));
     }
 
     explain.fitting(heap.len());
-    (chosen, explain)
+    (chosen_nodes, explain)
 }
 
 /// Reserves the resources of one task of `group` on one node.
@@ -187,7 +188,8 @@ pub(crate) fn place_on<'a>(
         return Err(obstacle);
     }
     nodes.reserve(index, group.template);
-    presence.count(group, node, true);
+    let same_revision = true;
+    presence.count(group, node, same_revision);
     Ok(())
 }
 

@@ -231,7 +231,7 @@ impl<'a> Movable<'a> {
         Some(Self { group, presence, tasks })
     }
 
-    fn effect(&self, from: &Node, to: &Node) -> Effect {
+    fn effect_of_move(&self, from: &Node, to: &Node) -> Effect {
         let spread = self.group.placement.spread.iter().zip(&self.presence.domains);
         for (label, counts) in spread {
             let value = |node: &Node| node.labels.get(label).cloned().unwrap_or_default();
@@ -255,12 +255,14 @@ impl<'a> Movable<'a> {
             });
         }
 
-        let from = self.presence.on(from.id).all;
-        let to = self.presence.on(to.id).all;
-        match from.checked_sub(to) {
+        let source_tasks = self.presence.on(from.id).all;
+        let target_tasks = self.presence.on(to.id).all;
+        match source_tasks.checked_sub(target_tasks) {
             None | Some(0) => Effect::Worse,
             Some(1) => Effect::Same,
-            Some(_) => Effect::Better(Improvement::Service { from, to }),
+            Some(_) => {
+                Effect::Better(Improvement::Service { from: source_tasks, to: target_tasks })
+            }
         }
     }
 
@@ -325,23 +327,24 @@ impl<'a> Balance<'a> {
         // Without failure domains, a node with one task of the service is never too full. Most services need no further
         // work.
         let has_domains = !service.group.placement.spread.is_empty();
-        sources.retain(|node| has_domains || service.presence.on(*node).all > 1);
-        sources.sort_by_key(|node| std::cmp::Reverse(service.presence.on(*node).all));
+        let task_count = |node: &NodeId| service.presence.on(*node).all;
+        sources.retain(|node| has_domains || task_count(node) > 1);
+        sources.sort_by_key(|node| std::cmp::Reverse(task_count(node)));
 
         let targets: Vec<_> = self.loads.keys().copied().collect();
         for from in sources {
             let Some(source) = self.node(from) else { continue };
             let service = &self.services[index];
-            let better = targets.iter().filter_map(|to| {
-                let Effect::Better(why) = service.effect(source, self.node(*to)?) else {
+            let improving_moves = targets.iter().filter_map(|to| {
+                let Effect::Better(why) = service.effect_of_move(source, self.node(*to)?) else {
                     return None;
                 };
-                let candidate = self.candidate(service, *to)?;
-                Some((candidate, *to, why))
+                let score = self.score(service, *to)?;
+                Some((score, *to, why))
             });
 
-            let best = better.max_by(|(one, ..), (other, ..)| one.cmp(other));
-            if let Some((_, to, why)) = best {
+            let best_move = improving_moves.max_by(|(one, ..), (other, ..)| one.cmp(other));
+            if let Some((_, to, why)) = best_move {
                 self.relocate(index, from, to, why);
                 return true;
             }
@@ -386,8 +389,8 @@ impl<'a> Balance<'a> {
     fn may_balance(&self, index: usize, from: NodeId, to: NodeId) -> bool {
         let service = &self.services[index];
         let (Some(source), Some(target)) = (self.node(from), self.node(to)) else { return false };
-        let same = matches!(service.effect(source, target), Effect::Same);
-        if !same || self.candidate(service, to).is_none() {
+        let same = matches!(service.effect_of_move(source, target), Effect::Same);
+        if !same || self.score(service, to).is_none() {
             return false;
         }
 
@@ -403,7 +406,7 @@ impl<'a> Balance<'a> {
 
     /// The score of a node for a task of a service. Absent if the node does not fit, or if the revision last failed
     /// there.
-    fn candidate(&self, service: &Movable<'a>, to: NodeId) -> Option<Candidate> {
+    fn score(&self, service: &Movable<'a>, to: NodeId) -> Option<Candidate> {
         let index = self.nodes.index_of(to)?;
         let info = self.nodes.at(index);
         let fits = filter::obstacle(&service.group, info, &service.presence).is_none();
@@ -420,7 +423,8 @@ impl<'a> Balance<'a> {
         let Some(task) = service.youngest_on(from) else { return };
 
         service.presence.uncount(&service.group, source);
-        service.presence.count(&service.group, target, true);
+        let same_revision = true;
+        service.presence.count(&service.group, target, same_revision);
         service.tasks.insert(task, to);
 
         let template = service.group.template;

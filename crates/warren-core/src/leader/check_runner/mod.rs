@@ -66,15 +66,15 @@ impl Measurer {
         service: &Service,
         counts: &ServiceCounts,
     ) {
-        let Some(live) = service.measured() else { return };
-        let longest = longest(live, |source| *source == MetricSource::Proxy);
+        let Some(rollout) = service.measured() else { return };
+        let longest = longest(rollout, |source| *source == MetricSource::Proxy);
         if longest.is_zero() {
             return;
         }
 
-        let samples = self.samples.entry(live.id).or_default();
+        let samples = self.samples.entry(rollout.id).or_default();
         for counted in &counts.tasks {
-            if let Some(track) = track_of(view.state, live, counted.task) {
+            if let Some(track) = track_of(view.state, rollout, counted.task) {
                 samples.requests.add(track, &counted.counts, view.now, longest);
             }
         }
@@ -86,28 +86,28 @@ impl Measurer {
         &mut self,
         view: LeaderView<'_>,
         service: &Service,
-        mut read: TaskMetrics,
+        mut metrics: TaskMetrics,
     ) {
         let LeaderView { state, observed, now } = view;
-        if !observed.is_ready(read.task) {
+        if !observed.is_ready(metrics.task) {
             return;
         }
-        let Some(live) = service.measured() else { return };
-        let Some(track) = track_of(state, live, read.task) else { return };
+        let Some(rollout) = service.measured() else { return };
+        let Some(track) = track_of(state, rollout, metrics.task) else { return };
 
-        let samples = self.samples.entry(live.id).or_default();
-        let last = samples.tasks.last_read(track, read.task);
-        if last.is_some_and(|last| now.since(last) < READ_INTERVAL_MIN) {
+        let samples = self.samples.entry(rollout.id).or_default();
+        let last_read = samples.tasks.last_read(track, metrics.task);
+        if last_read.is_some_and(|last_read| now.since(last_read) < READ_INTERVAL_MIN) {
             return;
         }
 
-        if self.series >= SERIES_ALL_MAX && !samples.tasks.has_values(track, read.task) {
-            read.values.clear();
+        if self.series >= SERIES_ALL_MAX && !samples.tasks.has_values(track, metrics.task) {
+            metrics.values.clear();
             let why = "the tasks of all rollouts together have too many series".to_owned();
-            read.problems =
+            metrics.problems =
                 SourceProblems { container: why.clone(), gpu: why.clone(), scrape: why };
         }
-        samples.tasks.add(track, read, now, longest(live, |source| !source.is_server()));
+        samples.tasks.add(track, metrics, now, longest(rollout, |source| !source.is_server()));
     }
 
     /// Adds a server's response. It's ignored if the rollout or its traffic split has changed since the query, because
@@ -137,18 +137,20 @@ impl Measurer {
         open.into_iter().map(|open| open.query).collect()
     }
 
-    /// The same for one service.
+    /// The queries of one service that are due and have no response yet.
     fn open_queries(&self, view: LeaderView<'_>, service: &Service) -> Vec<OpenQuery> {
-        let Some(live) = service.measured() else { return Vec::new() };
-        let checks = &live.settings.analysis.metrics.checks;
+        let Some(rollout) = service.measured() else { return Vec::new() };
+        let checks = &rollout.settings.analysis.metrics.checks;
         if !checks.iter().any(|check| check.source.is_server()) {
             return Vec::new();
         }
 
-        let samples = self.samples.get(&live.id);
-        let mut open = Vec::new();
-        for due in due(view, service, live).into_iter().filter(Due::needs_query) {
-            for (track, revision) in [(Track::Canary, Some(live.to)), (Track::Stable, live.from)] {
+        let samples = self.samples.get(&rollout.id);
+        let mut queries = Vec::new();
+        for due in due(view, service, rollout).into_iter().filter(Due::needs_query) {
+            for (track, revision) in
+                [(Track::Canary, Some(rollout.to)), (Track::Stable, rollout.from)]
+            {
                 let Some(revision) = revision else { continue };
                 if samples.is_some_and(|samples| due.has_response(samples, track, view.now)) {
                     continue;
@@ -156,20 +158,20 @@ impl Measurer {
 
                 let Rule { check, measuring, .. } = &due.rule;
                 let query = MetricQuery {
-                    rollout: live.id,
+                    rollout: rollout.id,
                     service: service.spec.name.clone(),
                     revision,
                     track,
-                    weight: live.weight,
+                    weight: rollout.weight,
                     source: check.source.clone(),
                     query: check.query.clone(),
                     secret: check.secret.clone(),
                     window: measuring.window,
                 };
-                open.push(OpenQuery { query, last_measured: due.last });
+                queries.push(OpenQuery { query, last_measured: due.last });
             }
         }
-        open
+        queries
     }
 
     /// Measures all metrics that are due. Their results count when they are part of the state.
@@ -177,14 +179,14 @@ impl Measurer {
         let mut before = std::mem::take(&mut self.samples);
         let mut measured = OrdMap::new();
         for service in view.state.services() {
-            let Some(live) = service.measured() else { continue };
-            let mut samples = before.remove(&live.id).unwrap_or_default();
-            samples.add_restarts(view, service, live);
-            let found = samples.measure(view, service, live);
+            let Some(rollout) = service.measured() else { continue };
+            let mut samples = before.remove(&rollout.id).unwrap_or_default();
+            samples.add_restarts(view, service, rollout);
+            let found = samples.measure(view, service, rollout);
             if !found.is_empty() {
-                measured.insert(live.id, Measurements { at: view.now, found });
+                measured.insert(rollout.id, Measurements { at: view.now, found });
             }
-            self.samples.insert(live.id, samples);
+            self.samples.insert(rollout.id, samples);
         }
         self.series = self.samples.values().map(|samples| samples.tasks.series()).sum();
         measured
@@ -192,20 +194,20 @@ impl Measurer {
 }
 
 impl Samples {
-    fn add_restarts(&mut self, view: LeaderView<'_>, service: &Service, live: &Rollout) {
+    fn add_restarts(&mut self, view: LeaderView<'_>, service: &Service, rollout: &Rollout) {
         let LeaderView { state, observed, now } = view;
         if now.since(self.restarts_at) < READ_EVERY {
             return;
         }
         self.restarts_at = now;
-        if !live.rules().iter().any(|rule| counts_restarts(&rule.check)) {
+        if !rollout.rules().iter().any(|rule| counts_restarts(&rule.check)) {
             return;
         }
 
-        let longest = longest(live, |source| *source == MetricSource::Container);
+        let longest = longest(rollout, |source| *source == MetricSource::Container);
         let heard = state.tasks_of(service.id).filter(|task| observed.tasks.contains_key(&task.id));
         for task in heard {
-            let Some(track) = track_of(state, live, task.id) else { continue };
+            let Some(track) = track_of(state, rollout, task.id) else { continue };
             let name = ContainerMetric::Restarts.to_string();
             let restarts = observed.runs.get(&task.id).map_or(0, |run| run.restarts);
             let values = vec![(Series { name, ..Series::default() }, restarts.into())];
@@ -218,29 +220,29 @@ impl Samples {
         &self,
         view: LeaderView<'_>,
         service: &Service,
-        live: &Rollout,
+        rollout: &Rollout,
     ) -> BTreeMap<u32, Measurement> {
         // A metric from a server has to wait for the responses about both revisions.
-        let mut ready = due(view, service, live);
-        ready.retain(|due| {
+        let mut due_rules = due(view, service, rollout);
+        due_rules.retain(|due| {
             !due.needs_query() || Track::iter().all(|track| due.has_response(self, track, view.now))
         });
-        if ready.is_empty() || !has_task(view, service, live, Track::Canary) {
+        if due_rules.is_empty() || !has_task(view, service, rollout, Track::Canary) {
             return BTreeMap::new();
         }
 
         // While the stable revision has a nonzero traffic weight, a missing value does not count as a good one.
-        let compares = match live.from.and_then(|from| service.split.weight_of(from)) {
+        let has_control = match rollout.from.and_then(|from| service.split.weight_of(from)) {
             Some(weight) => weight > Weight::ZERO,
-            None => has_task(view, service, live, Track::Stable),
+            None => has_task(view, service, rollout, Track::Stable),
         };
 
         let mut measurements = BTreeMap::new();
-        for due in ready {
+        for due in due_rules {
             let Rule { check, measuring, .. } = &due.rule;
             let window = Window { until: view.now, length: measuring.window };
             let sample = |track| self.source(check).measure(&check.query, track, window);
-            let stable = compares.then(|| sample(Track::Stable));
+            let stable = has_control.then(|| sample(Track::Stable));
             let canary = sample(Track::Canary);
             let measurement = assess(&check.limits, measuring, &canary, stable.as_ref());
             measurements.insert(due.position, measurement);
@@ -294,15 +296,15 @@ impl Due {
 
 /// The metrics that have to be measured now. Each window begins after the traffic split has changed, except those of
 /// triggers. These watch the new revision as long as it gets requests, whatever its weight.
-fn due(view: LeaderView<'_>, service: &Service, live: &Rollout) -> Vec<Due> {
+fn due(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> Vec<Due> {
     let LeaderView { observed, now, .. } = view;
-    let attempt = live.attempt_at.max(observed.since);
+    let attempt = rollout.attempt_at.max(observed.since);
     // A gradual rollback changes the split every minute.
-    let split = if live.phase.is_back() { attempt } else { attempt.max(service.split.since) };
-    let tallies = live.tallies();
+    let split = if rollout.phase.is_back() { attempt } else { attempt.max(service.split.since) };
+    let tallies = rollout.tallies();
 
     let mut due = Vec::new();
-    for (rule, position) in live.rules().into_iter().zip(0_u32..) {
+    for (rule, position) in rollout.rules().into_iter().zip(0_u32..) {
         let tally = tallies.and_then(|tallies| tallies.metrics.get(position as usize));
         let last = tally.filter(|tally| tally.last.is_some());
         let is_due = last.is_none_or(|tally| now.since(tally.at) >= interval(&rule, tally));
@@ -327,27 +329,27 @@ fn interval(rule: &Rule, tally: &Tally) -> Duration {
 }
 
 /// The longest window of the rollout's metrics from some sources. Zero if there are none.
-fn longest(live: &Rollout, includes: impl Fn(&MetricSource) -> bool) -> Duration {
-    live.settings.analysis.metrics.longest_window(includes)
+fn longest(rollout: &Rollout, includes: impl Fn(&MetricSource) -> bool) -> Duration {
+    rollout.settings.analysis.metrics.longest_window(includes)
 }
 
 /// The revision that the values of a task are about. `None` if they do not count.
-fn track_of(state: &State, live: &Rollout, task: TaskId) -> Option<Track> {
+fn track_of(state: &State, rollout: &Rollout, task: TaskId) -> Option<Track> {
     let task = state.task(task)?;
-    if task.revision == live.to {
+    if task.revision == rollout.to {
         return Some(Track::Canary);
     }
-    let is_fresh = task.created >= live.started;
-    let counts = is_fresh || live.settings.analysis.metrics.baseline == Baseline::Stable;
-    (counts && Some(task.revision) == live.from).then_some(Track::Stable)
+    let is_fresh = task.created >= rollout.started;
+    let counts = is_fresh || rollout.settings.analysis.metrics.baseline == Baseline::Stable;
+    (counts && Some(task.revision) == rollout.from).then_some(Track::Stable)
 }
 
 /// Whether a revision has a task that is ready.
-fn has_task(view: LeaderView<'_>, service: &Service, live: &Rollout, track: Track) -> bool {
+fn has_task(view: LeaderView<'_>, service: &Service, rollout: &Rollout, track: Track) -> bool {
     let mut tasks = view.state.tasks_of(service.id);
     tasks.any(|task| {
         let is_ready = task.serves() && view.observed.is_ready(task.id);
-        is_ready && track_of(view.state, live, task.id) == Some(track)
+        is_ready && track_of(view.state, rollout, task.id) == Some(track)
     })
 }
 

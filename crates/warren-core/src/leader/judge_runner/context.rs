@@ -17,7 +17,7 @@ const COLD_MIN: Duration = Duration::from_secs(10);
 /// What the analysis needs to know about a rollout at the end of a cell.
 pub(super) struct Context<'a> {
     pub(super) service: &'a Service,
-    pub(super) live: &'a Rollout,
+    pub(super) rollout: &'a Rollout,
     /// The tasks of both revisions that get requests.
     pub(super) tasks: &'a BTreeMap<TaskId, JudgedTask>,
     pub(super) now: ClusterTime,
@@ -31,7 +31,7 @@ pub(super) struct Context<'a> {
 impl<'a> Context<'a> {
     /// How long the latency of a new task is ignored altogether.
     pub(super) fn cold_start(&self) -> Duration {
-        self.live.settings.min_ready.max(COLD_MIN)
+        self.rollout.settings.min_ready.max(COLD_MIN)
     }
 
     pub(super) fn has_control(&self) -> bool {
@@ -42,7 +42,8 @@ impl<'a> Context<'a> {
     /// the requests to both revisions cannot be compared.
     pub(super) fn has_selection_bias(&self) -> bool {
         let update = &self.service.spec.update;
-        let has_rules = self.live.current_step().is_some_and(|step| !step.match_rules.is_empty());
+        let has_rules =
+            self.rollout.current_step().is_some_and(|step| !step.match_rules.is_empty());
         let chooses = has_rules || !update.match_rules.is_empty() || update.sticky != Sticky::Off;
 
         // If the new version is the only one left, all users get it.
@@ -50,15 +51,17 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn traffic(&self) -> Traffic<'a> {
-        let Self { service, live, tasks, .. } = *self;
+        let Self { service, rollout, tasks, .. } = *self;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let new = tasks.values().filter(|judged| judged.is_new).count();
         let equal = || Weight::carried_by(count(new), count(tasks.len()));
         Traffic {
             epoch: service.split.epoch,
-            new_share: service.split.weight_of(live.to).unwrap_or_else(equal),
+            new_share: service.split.weight_of(rollout.to).unwrap_or_else(equal),
             tasks,
-            is_trial: live.strategy == Strategy::Rolling && live.step == 0 && !live.is_last_step(),
+            is_trial: rollout.strategy == Strategy::Rolling
+                && rollout.step == 0
+                && !rollout.is_last_step(),
         }
     }
 }

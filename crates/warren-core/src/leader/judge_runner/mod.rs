@@ -120,17 +120,18 @@ impl Judges {
         node: NodeId,
         history: &History,
     ) {
-        let Some(live) = service.analysed() else { return };
-        let analysis = self.analyses.get(&live.id);
-        let is_late = live.evidence.is_some() || analysis.is_some_and(RolloutAnalysis::has_begun);
-        let is_known = self.histories.contains_key(&live.id);
-        let tasks = stable_tasks(view, service, live);
+        let Some(rollout) = service.analysed() else { return };
+        let analysis = self.analyses.get(&rollout.id);
+        let is_late =
+            rollout.evidence.is_some() || analysis.is_some_and(RolloutAnalysis::has_begun);
+        let is_known = self.histories.contains_key(&rollout.id);
+        let tasks = stable_tasks(view, service, rollout);
         if is_late || tasks.is_empty() || (!is_known && self.histories.len() >= HISTORIES_MAX) {
             return;
         }
 
-        self.rates.entry(live.id).or_default().add_history(node, history);
-        let collected = self.histories.entry(live.id).or_default();
+        self.rates.entry(rollout.id).or_default().add_history(node, history);
+        let collected = self.histories.entry(rollout.id).or_default();
         if collected.nodes.insert(node) {
             collected.history.merge(history, &tasks);
         }
@@ -141,17 +142,17 @@ impl Judges {
         let mut previous = std::mem::take(&mut self.probations);
         let mut standings = OrdMap::new();
         for service in view.state.services() {
-            let Some(live) = service.on_probation() else { continue };
+            let Some(rollout) = service.on_probation() else { continue };
             let earlier = || {
                 self.analyses
-                    .get(&live.id)
+                    .get(&rollout.id)
                     .map(|analysis| analysis.errors.clone())
                     .unwrap_or_default()
             };
             let mut probation =
-                previous.remove(&live.id).unwrap_or_else(|| Probation::new(earlier()));
-            standings.insert(live.id, probation.end_cell(view, service, live, &self.reports));
-            self.probations.insert(live.id, probation);
+                previous.remove(&rollout.id).unwrap_or_else(|| Probation::new(earlier()));
+            standings.insert(rollout.id, probation.end_cell(view, service, rollout, &self.reports));
+            self.probations.insert(rollout.id, probation);
         }
         standings
     }
@@ -180,60 +181,60 @@ impl Judges {
         self.counts = 0;
 
         // Only the rollouts that are still analysed get their entries back.
-        let mut previous = std::mem::take(&mut self.analyses);
-        let mut histories = std::mem::take(&mut self.histories);
-        let mut rates = std::mem::take(&mut self.rates);
+        let mut old_analyses = std::mem::take(&mut self.analyses);
+        let mut old_histories = std::mem::take(&mut self.histories);
+        let mut old_rates = std::mem::take(&mut self.rates);
 
         let silent = self.silent_node(view);
         let mut history_budget = HISTORIES_AT_ONCE;
         let mut judgements = OrdMap::new();
         for service in view.state.services() {
-            let Some(live) = service.analysed() else { continue };
-            if let Some(collected) = histories.remove(&live.id) {
-                self.histories.insert(live.id, collected);
+            let Some(rollout) = service.analysed() else { continue };
+            if let Some(collected) = old_histories.remove(&rollout.id) {
+                self.histories.insert(rollout.id, collected);
             }
-            let tasks = tasks_in_traffic(view, service, live);
+            let tasks = tasks_in_traffic(view, service, rollout);
             let mut reports = reports.remove(&service.spec.name).unwrap_or_default();
 
-            // Without a ready task, requests are rejected rather than counted.
+            // The count is incomplete without a ready task, because requests are then rejected rather than counted.
             let is_complete = silent.is_none() && !tasks.is_empty();
-            let mut rate = rates.remove(&live.id).unwrap_or_default();
+            let mut rate = old_rates.remove(&rollout.id).unwrap_or_default();
             rate.add(total_requests(&reports), is_complete);
             let is_quiet = rate.is_quiet(view.state);
-            self.rates.insert(live.id, rate);
+            self.rates.insert(rollout.id, rate);
 
             let context = Context {
                 service,
-                live,
+                rollout,
                 tasks: &tasks,
                 now: view.now,
                 timings: view.state.timings(),
                 silent: silent.as_deref(),
                 is_quiet,
             };
-            let mut analysis = match previous.remove(&live.id) {
-                Some(analysis) if analysis.attempt == live.attempt => analysis,
+            let mut analysis = match old_analyses.remove(&rollout.id) {
+                Some(analysis) if analysis.attempt == rollout.attempt => analysis,
                 _ if knows_readiness(view, service) => RolloutAnalysis::new(&context),
-                // A new leader does not know yet which tasks are ready. It would seem that no stable one is left.
+                // Wait until a new leader knows which tasks are ready, or it would seem that no stable one is left.
                 _ => continue,
             };
 
             if history_budget > 0
                 && tasks.values().any(|judged| judged.is_new)
-                && let Some(collected) = self.histories.remove(&live.id)
+                && let Some(collected) = self.histories.remove(&rollout.id)
             {
                 history_budget -= 1;
-                analysis.add_history(&collected.history, is_history_warm(view, service, live));
+                analysis.add_history(&collected.history, is_history_warm(view, service, rollout));
             }
 
-            if redirects_on_purpose(service, live) {
+            if redirects_on_purpose(service, rollout) {
                 accept_redirects(&mut reports);
             }
             analysis.end_cell(&context, &reports);
-            if live.evidence.is_some() || analysis.has_begun() {
-                judgements.insert(live.id, analysis.judgement(&context));
+            if rollout.evidence.is_some() || analysis.has_begun() {
+                judgements.insert(rollout.id, analysis.judgement(&context));
             }
-            self.analyses.insert(live.id, analysis);
+            self.analyses.insert(rollout.id, analysis);
         }
         judgements
     }
@@ -253,8 +254,8 @@ fn total_requests(reports: &[Report]) -> u64 {
 }
 
 /// Whether the stable tasks are older than their history, so that it doesn't include their start.
-fn is_history_warm(view: LeaderView<'_>, service: &Service, live: &Rollout) -> bool {
-    stable_tasks(view, service, live)
+fn is_history_warm(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> bool {
+    stable_tasks(view, service, rollout)
         .into_iter()
         .filter_map(|id| view.state.task(id))
         .all(|task| task.created.after(HISTORY_SPAN) <= view.now)
@@ -265,17 +266,17 @@ fn is_history_warm(view: LeaderView<'_>, service: &Service, live: &Rollout) -> b
 fn tasks_in_traffic(
     view: LeaderView<'_>,
     service: &Service,
-    live: &Rollout,
+    rollout: &Rollout,
 ) -> BTreeMap<TaskId, JudgedTask> {
     let gets_requests = |task: &&Arc<Task>| {
-        let is_compared = task.revision == live.to || Some(task.revision) == live.from;
+        let is_compared = task.revision == rollout.to || Some(task.revision) == rollout.from;
         let has_share = service.split.weight_of(task.revision) != Some(Weight::ZERO);
         let is_up = view.state.node(task.node).is_some_and(|node| node.up);
         let is_reachable = is_up && !is_suspect(view, task.node);
         is_compared && has_share && is_reachable && task.serves() && view.observed.is_ready(task.id)
     };
     let judged =
-        |task: &Arc<Task>| JudgedTask { node: task.node, is_new: task.revision == live.to };
+        |task: &Arc<Task>| JudgedTask { node: task.node, is_new: task.revision == rollout.to };
 
     let tasks = view.state.tasks_of(service.id).filter(gets_requests);
     tasks.map(|task| (task.id, judged(task))).collect()
@@ -283,8 +284,8 @@ fn tasks_in_traffic(
 
 /// The tasks of the stable revision whose history is read: those that have run for as long as proxies remember, or all
 /// of them if none has. If there are many, only the first ones.
-fn stable_tasks(view: LeaderView<'_>, service: &Service, live: &Rollout) -> BTreeSet<TaskId> {
-    let is_stable = |task: &&Arc<Task>| Some(task.revision) == live.from && task.serves();
+fn stable_tasks(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> BTreeSet<TaskId> {
+    let is_stable = |task: &&Arc<Task>| Some(task.revision) == rollout.from && task.serves();
     let tasks = view.state.tasks_of(service.id).filter(is_stable);
     let (old, young): (Vec<_>, Vec<_>) =
         tasks.partition(|task| task.created.after(HISTORY_SPAN) <= view.now);
@@ -304,10 +305,10 @@ fn knows_readiness(view: LeaderView<'_>, service: &Service) -> bool {
 
 /// Whether the smoke test has followed the new revision's redirects to a page, as from `/` to `/en/`. Counts alone
 /// can't tell that from a redirect loop.
-fn redirects_on_purpose(service: &Service, live: &Rollout) -> bool {
+fn redirects_on_purpose(service: &Service, rollout: &Rollout) -> bool {
     let report = |number| service.revisions.get(&number)?.smoke.as_ref();
-    let Some(new) = report(live.to) else { return false };
-    live.from.and_then(report).is_some_and(|old| new.adds_redirects(old))
+    let Some(new) = report(rollout.to) else { return false };
+    rollout.from.and_then(report).is_some_and(|old| new.adds_redirects(old))
 }
 
 fn accept_redirects(reports: &mut [Report]) {

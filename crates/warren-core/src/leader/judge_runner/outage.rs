@@ -47,7 +47,9 @@ impl Outage {
 
         let sample = std::mem::take(&mut self.sample);
         let stable = metric.read(stable, &slow).stable;
-        if sample.share(0) <= stable.share(0) + EXCESS {
+        // Only the metric's main criterion counts.
+        let way = 0;
+        if sample.share(way) <= stable.share(way) + EXCESS {
             self.ongoing = None;
             return None;
         }
@@ -61,7 +63,7 @@ impl Outage {
         }
 
         let requests = Sides { new: streak.requests, stable };
-        Some(Finding { metric, requests, way: 0, slow, past_limit: None })
+        Some(Finding { metric, requests, way, slow, past_limit: None })
     }
 
     /// Whether the latest requests were bad, so recently that the rollout should wait for the next ones.

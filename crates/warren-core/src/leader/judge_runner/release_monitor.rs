@@ -32,9 +32,9 @@ impl ReleaseMonitor {
         view: LeaderView<'_>,
         service: &Service,
         release: &Rollout,
-        counted: impl Iterator<Item = &'r TaskCounts>,
+        task_counts: impl Iterator<Item = &'r TaskCounts>,
     ) -> Option<String> {
-        for task in counted.filter(|task| task.revision == release.to) {
+        for task in task_counts.filter(|task| task.revision == release.to) {
             self.requests.merge(&task.counts);
         }
 

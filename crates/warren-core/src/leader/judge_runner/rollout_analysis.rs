@@ -85,20 +85,20 @@ pub(super) struct RolloutAnalysis {
 impl RolloutAnalysis {
     /// Starts from the state that an earlier leader stored.
     pub(super) fn new(context: &Context<'_>) -> Self {
-        let stored = context.live.evidence.as_ref();
+        let stored = context.rollout.evidence.as_ref();
         let judge = |metric| {
             let memory = stored.and_then(|stored| stored.judges.get(&metric)).cloned();
             (metric, Judge::new(metric, memory, &context.traffic()))
         };
         let was_slow = stored.is_some_and(|stored| stored.pending == Some(Pending::WarmUp));
 
-        // The tasks may have had requests for long. All that's certain is that they aren't in their first seconds.
-        let cold_ago =
+        // Backdate the new tasks by one cold start. They may have had requests for longer, but only that is certain.
+        let assumed_start =
             ClusterTime::from_ms(context.now.as_ms().saturating_sub(millis(context.cold_start())));
         let mut in_traffic_since = BTreeMap::new();
         if stored.is_some() {
             for (task, _) in context.tasks.iter().filter(|(_, judged)| judged.is_new) {
-                in_traffic_since.insert(*task, cold_ago);
+                in_traffic_since.insert(*task, assumed_start);
             }
         }
 
@@ -106,7 +106,7 @@ impl RolloutAnalysis {
             began: in_traffic_since.values().next().copied(),
             in_traffic_since,
             stored_stable: stored.map(|stored| stored.comparison.stable).unwrap_or_default(),
-            attempt: context.live.attempt,
+            attempt: context.rollout.attempt,
             judges: Metric::iter().map(judge).collect(),
             requests: stored.map(|stored| stored.requests).unwrap_or_default(),
             warm_up: if was_slow { WarmUp::resume(context.now) } else { WarmUp::default() },
@@ -316,21 +316,21 @@ impl RolloutAnalysis {
     /// The tasks whose latency is judged: the stable ones, and the new ones that have warmed up. Until one has, it's
     /// all those that are past their first seconds.
     fn warm_tasks(&mut self, context: &Context<'_>) -> BTreeMap<TaskId, JudgedTask> {
-        let cold = context.cold_start();
-        let warm_up = context.timings.warm_up.max(cold);
-        let has_warm =
+        let cold_start = context.cold_start();
+        let warm_up = context.timings.warm_up.max(cold_start);
+        let has_warm_task =
             self.in_traffic_since.values().any(|since| since.after(warm_up) <= context.now);
 
-        let must_restart = self.warm_up.tick(has_warm, context.now);
+        let must_restart = self.warm_up.tick(has_warm_task, context.now);
         if must_restart && let Some(judge) = self.judge(Metric::Latency) {
             judge.restart();
         }
 
         let is_young = |task: &TaskId| {
             let Some(&since) = self.in_traffic_since.get(task) else { return false };
-            let min_age = if !has_warm {
-                cold
-            } else if self.began.is_some_and(|began| since > began.after(cold)) {
+            let min_age = if !has_warm_task {
+                cold_start
+            } else if self.began.is_some_and(|began| since > began.after(cold_start)) {
                 self.warm_up.of_later_tasks(warm_up)
             } else {
                 warm_up
@@ -343,7 +343,8 @@ impl RolloutAnalysis {
 
     /// Whether the new version has passed a comparison with a control group, and now has all traffic.
     fn has_passed(&self, context: &Context<'_>) -> bool {
-        let had_control = !context.live.steps.is_empty() && self.requests.stable.all >= CONTROL_MIN;
+        let had_control =
+            !context.rollout.steps.is_empty() && self.requests.stable.all >= CONTROL_MIN;
         had_control && !context.has_control()
     }
 
@@ -357,7 +358,7 @@ impl RolloutAnalysis {
 
     /// Records the reason to roll back, or the warning if the versions have different users.
     fn record_finding(&mut self, context: &Context<'_>, finding: &Finding) {
-        // An endpoint that stalls also raises the 99th percentile, which may be found first.
+        // Look for a stalling endpoint after a latency finding too: stalls raise p99, which may be found first.
         let metric =
             if finding.metric == Metric::Latency { Metric::Stalls } else { finding.metric };
         let compared = &self.compared[metric as usize];
@@ -367,19 +368,21 @@ impl RolloutAnalysis {
             Metric::Stalls | Metric::Latency => (Trigger::Latency, "slow"),
         };
 
-        let Context { service, live, now, .. } = *context;
+        let Context { service, rollout, now, .. } = *context;
         let seconds = now.since(self.began.unwrap_or(now).max(service.split.since)).as_secs();
         let mut reason = format!("after {seconds}s at {}, ", context.traffic().new_share);
         if let Some((endpoint, _)) = culprit {
             reason += &format!("{endpoint} is {problem}. In all, ");
         }
         reason += &finding.to_string();
-        if 2 * compared.new.of(RequestOutcome::Timeout) > compared.new.errors() {
+        let are_mostly_timeouts =
+            2 * compared.new.of(RequestOutcome::Timeout) > compared.new.errors();
+        if are_mostly_timeouts {
             reason = reason.replace("version failed", "version timed out");
         }
-        if live.kind == Kind::Rollback {
-            // The new version of a rollback is an old one.
-            reason = reason.replace("the new version", &live.to.to_string());
+        if rollout.kind == Kind::Rollback {
+            // Name the version, because "new" would mislead in a rollback.
+            reason = reason.replace("the new version", &rollout.to.to_string());
         }
 
         if context.has_selection_bias() {
@@ -442,7 +445,9 @@ impl RolloutAnalysis {
     /// Whether the verdict is left to the probation. That has to wait for the report with the last requests before the
     /// rollout, which the history lacks.
     fn is_quiet(&self, context: &Context<'_>) -> bool {
-        context.is_quiet && self.watched >= CELL && context.now > context.live.started.after(CELL)
+        context.is_quiet
+            && self.watched >= CELL
+            && context.now > context.rollout.started.after(CELL)
     }
 
     /// Whether the new version has clearly more bad requests than the stable one, which may still be chance.
@@ -458,11 +463,11 @@ impl RolloutAnalysis {
         let now = context.now;
         let limit = context.timings.compare;
 
-        // A flood of failing requests mustn't make up the number.
+        // Count at most twice the successful requests, so that a flood of failing ones can't make up the number.
         let new = self.requests.new;
         let requests = new.all.min(2 * (new.all - new.bad[UNSUCCESSFUL]));
 
-        // `watched` stands still while a node is silent or no new task has traffic.
+        // Bound the wait by the clock: `watched` stands still while a node is silent or no new task has traffic.
         let waited = now.since(self.began.unwrap_or(now));
         let may_wait = waited < limit * WAIT_FACTOR_IF_SILENT && context.service.spec.is_analysed();
         if may_wait
@@ -498,7 +503,7 @@ impl RolloutAnalysis {
         // Don't keep users waiting for the fix of an outage.
         let is_fix = requests >= REQUESTS_MIN && self.success_gain() >= FIX_GAIN_MIN;
         let needs_more = requests < REQUESTS_TO_ACCEPT
-            && self.watched < context.timings.compare_at(context.live.weight)
+            && self.watched < context.timings.compare_at(context.rollout.weight)
             && !is_fix;
         (needs_more && !self.is_quiet(context))
             .then_some(Pending::Requests { need: REQUESTS_TO_ACCEPT })

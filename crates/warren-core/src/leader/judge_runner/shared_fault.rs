@@ -13,7 +13,7 @@ const MARGIN: f64 = 0.05;
 /// The requests to both versions while they share the traffic.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedFault {
-    both: ErrorSeries,
+    combined: ErrorSeries,
     new: ErrorSeries,
     stable: ErrorSeries,
     /// Whether they're failing now.
@@ -30,20 +30,21 @@ impl SharedFault {
         before: ErrorCount,
         outage: Duration,
     ) -> Option<String> {
-        let mut both = cell.stable.clone();
-        both.merge(&cell.new);
-        self.both.push(&both);
+        let mut combined = cell.stable.clone();
+        combined.merge(&cell.new);
+        self.combined.push(&combined);
         self.new.push(&cell.new);
         self.stable.push(&cell.stable);
 
-        // If only the old version fails, perhaps on a migrated database, the new one is the cure.
+        // Require the new version to fail too. If only the old one fails, perhaps on a migrated database, the new one
+        // is the cure.
         let tolerated = tolerated_rate(before) + MARGIN;
-        let recent = self.both.recent(outage / 4);
-        self.is_ongoing =
-            exceeds(recent, tolerated) && self.new.recent(outage / 4).rate() > tolerated;
-        self.affects_stable = self.is_ongoing && exceeds(self.stable.recent(outage / 4), tolerated);
+        let window = outage / 4;
+        let recent = self.combined.recent(window);
+        self.is_ongoing = exceeds(recent, tolerated) && self.new.recent(window).rate() > tolerated;
+        self.affects_stable = self.is_ongoing && exceeds(self.stable.recent(window), tolerated);
 
-        (self.is_ongoing && exceeds(self.both.excluding_worst(outage), tolerated)).then(|| {
+        (self.is_ongoing && exceeds(self.combined.excluding_worst(outage), tolerated)).then(|| {
             format!(
                 "{} of the requests to both versions failed, but only {} of {} before the rollout. The cause may be \
                  in something that they share, such as a cache, which the rollback doesn't repair",

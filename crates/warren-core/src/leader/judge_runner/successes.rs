@@ -17,7 +17,7 @@ const MISSED: f64 = 15.0;
 /// The new version's successful responses while there's a control group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Successes {
-    had: u64,
+    actual: u64,
     /// The expected number at the stable version's rate, stratified by cell as in the Mantel-Haenszel test.
     expected: f64,
 }
@@ -30,7 +30,7 @@ impl Successes {
     /// Adds all requests of a cell.
     pub(super) fn add(&mut self, cell: &Pair) {
         if cell.stable.total() > 0 {
-            self.had += cell.new.successful();
+            self.actual += cell.new.successful();
             self.expected += success_rate(&cell.stable) * cell.new.total() as f64;
         }
     }
@@ -39,11 +39,10 @@ impl Successes {
     /// `all` are the requests since the rollout began.
     pub(super) fn finding(&self, all: &Pair) -> Option<Finding> {
         let Pair { new, stable, .. } = all;
-        let metric = if 2 * new.errors() > new.unsuccessful() {
-            Metric::Errors
-        } else {
-            Metric::Unsuccessful
-        };
+        let are_mostly_errors = 2 * new.errors() > new.unsuccessful();
+        let metric = if are_mostly_errors { Metric::Errors } else { Metric::Unsuccessful };
+        // Use the metric's main criterion. Neither metric reads the latency thresholds.
+        let way = 0;
         let slow = [0; WAYS];
         let requests =
             Sides { new: metric.read(new, &slow).new, stable: metric.read(stable, &slow).stable };
@@ -51,20 +50,14 @@ impl Successes {
         // A 4xx is only suspicious if the stable version is known to do better.
         let is_known = metric == Metric::Errors || stable.total() >= RESPONSES_MIN;
         let is_hopeless = is_known
-            && requests.new.bad[0] >= RESPONSES_MIN
-            && requests.stable.share(0) < STABLE_RATE_MAX;
+            && requests.new.bad[way] >= RESPONSES_MIN
+            && requests.stable.share(way) < STABLE_RATE_MAX;
         let has_missed = stable.successful() >= RESPONSES_MIN
             && success_rate(stable) * new.total() as f64 >= MISSED;
         let has_none = new.successful() == 0 && (is_hopeless || has_missed);
 
         // Three standard deviations of a Poisson count below half.
-        let has_few = (self.had as f64) < self.expected / 2.0 - 3.0 * self.expected.sqrt();
-        (has_none || has_few).then_some(Finding {
-            metric,
-            requests,
-            way: 0,
-            slow,
-            past_limit: None,
-        })
+        let has_few = (self.actual as f64) < self.expected / 2.0 - 3.0 * self.expected.sqrt();
+        (has_none || has_few).then_some(Finding { metric, requests, way, slow, past_limit: None })
     }
 }

@@ -121,21 +121,25 @@ impl WarmUp {
         warm_up: Duration,
         now: ClusterTime,
     ) -> LatencyVerdict {
+        const P95_WAY: usize = 1;
+
         let window = std::mem::take(&mut self.window);
         let window_began = self.window_began.take().unwrap_or(now);
 
-        // A general slowdown is noticed in the tail first. The 99th percentile of a window is mostly noise.
-        let stable = finding.slow.map(Histogram::upper_end);
-        let is_noticeable = |way: &usize| quantile(&window, *way) >= stable[*way] + NOTICEABLE;
-        let noticed = (0..=finding.way.max(1)).find(is_noticeable);
+        // Check the lower quantiles too, because a general slowdown is found in the tail first. Check p99 only if the
+        // finding is about it, because it's mostly noise in one window.
+        let stable_quantiles = finding.slow.map(Histogram::upper_end);
+        let is_noticeable =
+            |way: &usize| quantile(&window, *way) >= stable_quantiles[*way] + NOTICEABLE;
+        let noticeable_way = (0..=finding.way.max(P95_WAY)).find(is_noticeable);
 
-        let shown = noticed.unwrap_or(finding.way);
-        let before = latency(stable[shown]);
-        let after = latency(quantile(&window, shown));
-        let name = ["median", "p95", "p99"][shown];
+        let shown_way = noticeable_way.unwrap_or(finding.way);
+        let before = latency(stable_quantiles[shown_way]);
+        let after = latency(quantile(&window, shown_way));
+        let name = ["median", "p95", "p99"][shown_way];
         self.slower = Some(format!("{name} latency rose from {before} to {after}"));
 
-        let Some(way) = noticed else { return LatencyVerdict::Continue };
+        let Some(way) = noticeable_way else { return LatencyVerdict::Continue };
         if let Some(warm_since) = self.warm_since {
             // Latency drifts with the load, so a comparison with history only fails a version that was slow from the
             // start.

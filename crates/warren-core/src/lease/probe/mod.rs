@@ -56,29 +56,29 @@ pub struct Ask {
     pub peers: Vec<NodeId>,
 }
 
-/// The probes that the leader on node `own` must request at `now`. Each silent node is probed once per lease.
+/// The probes that the leader on node `leader` must request at `now`. Each silent node is probed once per lease.
 #[must_use]
 pub fn due(
     state: &State,
     observed: &Observed,
     now: ClusterTime,
     leases: Leases,
-    own: NodeId,
+    leader: NodeId,
 ) -> Vec<Ask> {
     let lease = leases.lease;
-    let silent = |node: &Node| {
+    let is_silent = |node: &Node| {
         let silence = now.since(last_heard(observed, node.id));
         node.up && silence >= lease && silence < VOUCHED_MAX
     };
 
     let mut suspects: Vec<(Option<ClusterTime>, &Node)> = Vec::new();
     let mut recently_probed = 0;
-    for node in state.nodes().filter(|node| node.facts.probe_port > 0 && silent(node)) {
-        let asked = observed.probes.get(&node.id).and_then(Probes::asked);
-        if asked.is_some_and(|asked| now.since(asked) < lease) {
+    for node in state.nodes().filter(|node| node.facts.probe_port > 0 && is_silent(node)) {
+        let probed_at = observed.probes.get(&node.id).and_then(Probes::asked);
+        if probed_at.is_some_and(|probed_at| now.since(probed_at) < lease) {
             recently_probed += 1;
         } else {
-            suspects.push((asked, node));
+            suspects.push((probed_at, node));
         }
     }
     if suspects.is_empty() {
@@ -86,11 +86,11 @@ pub fn due(
     }
 
     // Those that have gone longest without a probe come first.
-    suspects.sort_by_key(|(asked, node)| (*asked, node.id));
+    suspects.sort_by_key(|(probed_at, node)| (*probed_at, node.id));
     suspects.truncate(SUSPECTS_MAX.saturating_sub(recently_probed));
 
-    let responds = |known: &NodeObserved| known.connected && now.since(known.heard) < lease;
-    let peers = state.nodes().filter(|node| node.up && node.id != own);
+    let responds = |peer: &NodeObserved| peer.connected && now.since(peer.heard) < lease;
+    let peers = state.nodes().filter(|node| node.up && node.id != leader);
     let peers = peers.filter(|node| observed.nodes.get(&node.id).is_some_and(responds));
     let peers: Vec<&Node> = peers.map(AsRef::as_ref).collect();
 

@@ -137,8 +137,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
             let name = &service.spec.name;
 
             // The paused rollout of an earlier release must not hold up its own fix.
-            let own = service.rollout.as_ref().filter(|live| Some(live.id) == step.rollout);
-            if own.is_some_and(|live| live.is_paused_by_failure()) {
+            let own = service.rollout.as_ref().filter(|rollout| Some(rollout.id) == step.rollout);
+            if own.is_some_and(|rollout| rollout.is_paused_by_failure()) {
                 return Some(format!("the rollout of {name} is paused after a failure"));
             }
             if let Some(freeze) = &service.frozen {
@@ -198,15 +198,16 @@ impl<'a> ReleasePlanner<'_, 'a> {
         hold: Option<&str>,
     ) -> Option<Transition> {
         let step = &self.release.steps[index];
-        let busy = self.service(step).and_then(|service| service.refuses_update(&step.member.spec));
-        if let Some(why) = hold.or(busy) {
+        let refusal =
+            self.service(step).and_then(|service| service.refuses_update(&step.member.spec));
+        if let Some(why) = hold.or(refusal) {
             return self.wait(step, why.to_owned());
         }
 
-        let Some(Blocker { index: other, condition }) = blocker else {
+        let Some(Blocker { index: dependency_index, condition }) = blocker else {
             return Some(Transition::Step(index, Progress::Updating));
         };
-        let dependency = &self.release.steps[other];
+        let dependency = &self.release.steps[dependency_index];
         let spec = &dependency.member.spec;
 
         // While the dependency changes, its own rollout or run has a deadline.
@@ -214,7 +215,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
         if is_finished(dependency) && self.has_passed(since.after(spec.update.healthy_deadline)) {
             let why =
                 format!("it didn't become {condition}, so {} can't start", step.member.spec.name);
-            return Some(Transition::Fail(other, why));
+            return Some(Transition::Fail(dependency_index, why));
         }
         self.wait(step, format!("waiting until {} is {condition}", spec.name))
     }
@@ -230,7 +231,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
 
         let tasks = self.tasks(&service);
         let revision = dependency.revision.unwrap_or(service.current);
-        let satisfied = count(tasks, |task| {
+        let satisfied_count = count(tasks, |task| {
             let awaits_restart = dependency.is_restart && task.round != service.round;
             if task.revision != revision || awaits_restart {
                 return false;
@@ -244,13 +245,13 @@ impl<'a> ReleasePlanner<'_, 'a> {
             }
         });
 
-        let wanted = self.planner.wanted(&service).count();
+        let wanted_count = self.planner.wanted(&service).count();
         if is_finished(dependency) {
             // Once it has worked, a lost replica doesn't hold up the release.
-            return satisfied >= wanted.min(1);
+            return satisfied_count >= wanted_count.min(1);
         }
         let is_old = |task: &TaskView<'_>| task.revision != revision && task.is_wanted();
-        satisfied >= wanted && !tasks.iter().any(is_old)
+        satisfied_count >= wanted_count && !tasks.iter().any(is_old)
     }
 
     /// Follows a member that has its new spec, until it has settled or failed.
@@ -260,26 +261,27 @@ impl<'a> ReleasePlanner<'_, 'a> {
             return Some(Transition::Fail(index, "it was deleted".to_owned()));
         };
         let mut rollouts = service.rollout.iter().chain(&service.past);
-        let own = rollouts.find(|rollout| Some(rollout.id) == step.rollout);
+        let step_rollout = rollouts.find(|rollout| Some(rollout.id) == step.rollout);
 
         if Some(service.current) != step.revision {
-            return Some(match own.and_then(|own| own.abort.as_ref()) {
+            return Some(match step_rollout.and_then(|rollout| rollout.abort.as_ref()) {
                 Some(abort) => Transition::Fail(index, abort.reason.clone()),
-                // A rollback of the release must not undo somebody's hotfix.
+                // Somebody else has changed the service. End without a rollback, which would undo their hotfix.
                 None => Transition::End(Outcome::Superseded),
             });
         }
 
-        // This release may be repairing the cause of the stall, such as a broken database.
+        // Fail a stalled rollback only after a deadline: this release may be repairing its cause, such as a database.
         let is_stalled =
-            service.rollout.as_ref().is_some_and(|live| live.phase == Phase::RollbackStalled);
+            service.rollout.as_ref().is_some_and(|rollout| rollout.phase == Phase::RollbackStalled);
         if is_stalled && self.has_passed(step.since.after(service.spec.update.healthy_deadline)) {
             let why = "its previous version doesn't become ready either".to_owned();
             return Some(Transition::Fail(index, why));
         }
 
         if !service.is_settled() {
-            let end = own?.end.as_ref()?;
+            // Keep waiting unless the step's rollout has ended.
+            let end = step_rollout?.end.as_ref()?;
             return self.check_failed_start(index, &service, end);
         }
         if self.has_unready_new_tasks(step, &service) {
@@ -354,7 +356,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
             return self.wait(step, format!("waiting for the end of run {}", run.number));
         }
 
-        for (other, dependent) in self.release.steps.iter().enumerate() {
+        for (dependent_index, dependent) in self.release.steps.iter().enumerate() {
             let Some(service) = self.service(dependent) else { continue };
             let update = &dependent.member.spec.update;
             let must_stop = dependent.member.depends_on(&job.spec.name)
@@ -368,7 +370,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
             }
 
             if dependent.progress == Progress::Pending {
-                return Some(Transition::Step(other, Progress::Stopped));
+                return Some(Transition::Step(dependent_index, Progress::Stopped));
             }
             let is_stopping = service.spec.mode.replicas() == Some(0);
             if is_stopping && self.tasks(&service).iter().any(|task| task.is_live()) {

@@ -13,8 +13,8 @@ impl ReleasePlanner<'_, '_> {
     /// Returns the changed members to their old specs, after the member named `failed` has failed.
     pub(super) fn roll_back(&mut self, failed: &ServiceName) -> Vec<Transition> {
         let steps = &self.release.steps;
-        let failed = self.release.step(failed).map(|(_, step)| step);
-        if !self.may_roll_back(failed) {
+        let failed_step = self.release.step(failed).map(|(_, step)| step);
+        if !self.may_roll_back(failed_step) {
             return vec![Transition::End(Outcome::Failed)];
         }
 
@@ -37,7 +37,7 @@ impl ReleasePlanner<'_, '_> {
             }
             if is_blocked {
                 self.wait(step, "waiting for the rollback of its dependents and peers".to_owned());
-            } else if let Some(transition) = self.revert(index, failed) {
+            } else if let Some(transition) = self.revert(index, failed_step) {
                 transitions.push(transition);
             }
         }
@@ -87,8 +87,12 @@ impl ReleasePlanner<'_, '_> {
 
         let is_back = step.before.as_ref().is_none_or(|old| old.template == service.spec.template);
         let has_succeeded = match &service.rollout {
-            Some(live) if live.phase == Phase::RollbackStalled || !live.pauses.is_empty() => false,
-            Some(live) if live.phase == Phase::Standby && is_back => true,
+            Some(rollout)
+                if rollout.phase == Phase::RollbackStalled || !rollout.pauses.is_empty() =>
+            {
+                false
+            }
+            Some(rollout) if rollout.phase == Phase::Standby && is_back => true,
             Some(_) => return None,
             None => is_back,
         };
@@ -107,11 +111,11 @@ impl ReleasePlanner<'_, '_> {
         service: &Service,
         failed: Option<&Step>,
     ) -> Option<String> {
-        let live = service.rollout.as_ref();
-        if live.is_some_and(|live| live.pauses.contains_key(&Pause::Migration)) {
+        let rollout = service.rollout.as_ref();
+        if rollout.is_some_and(|rollout| rollout.pauses.contains_key(&Pause::Migration)) {
             return Some("it's still starting, and may be migrating data".to_owned());
         }
-        if live.is_some_and(|live| live.phase.is_back()) && service.has_changed_mounts() {
+        if rollout.is_some_and(|rollout| rollout.phase.is_back()) && service.has_changed_mounts() {
             return Some(STOPPED_WITH_CHANGES.to_owned());
         }
         if service.forbids_undoing(step) || self.is_upgraded_store(step, service, failed) {
@@ -173,7 +177,8 @@ impl ReleasePlanner<'_, '_> {
     fn migrating_with_image_of(&self, step: &Step) -> Option<ServiceName> {
         let mut services = self.release.steps.iter().filter_map(|other| self.service(other));
         let migrating = services.find(|service| {
-            let is_overdue = service.rollout.as_ref().is_some_and(|live| !live.pauses.is_empty());
+            let is_overdue =
+                service.rollout.as_ref().is_some_and(|rollout| !rollout.pauses.is_empty());
             !is_overdue
                 && service.spec.template.has_image_of(&step.member.spec.template)
                 && self.planner.state.may_be_migrating(service)

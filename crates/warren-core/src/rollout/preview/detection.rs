@@ -64,23 +64,27 @@ impl Detection {
             return Some(text.to_owned());
         }
 
-        let needed = |weight| self.time_for(REQUESTS_IF_HALF_FAIL, weight, tasks);
-        if needed(weight) <= step.hold {
+        let time_needed = |weight| self.time_for(REQUESTS_IF_HALF_FAIL, weight, tasks);
+        if time_needed(weight) <= step.hold {
             return None;
         }
 
         // With few requests, a larger weight is faster. With many, a smaller one is.
         let shares = SUGGESTED_WEIGHTS.into_iter().filter_map(Weight::from_per_mille);
-        let fastest = shares.min_by_key(|share| needed(*share));
-        let instead = fastest.filter(|share| needed(*share) < needed(weight)).map(|share| {
-            format!(", or one that starts with {share}: that takes {}", span(needed(share)))
-        });
+        let fastest = shares.min_by_key(|share| time_needed(*share));
+        let alternative =
+            fastest.filter(|share| time_needed(*share) < time_needed(weight)).map(|share| {
+                format!(
+                    ", or one that starts with {share}: that takes {}",
+                    span(time_needed(share))
+                )
+            });
         Some(format!(
             "the step with {weight} ends after {}, but the analysis needs about {} to find that half of its requests \
              fail. Use a canary with a longer first step{}",
             span(step.hold),
-            span(needed(weight)),
-            instead.unwrap_or_default()
+            span(time_needed(weight)),
+            alternative.unwrap_or_default()
         ))
     }
 

@@ -85,8 +85,9 @@ pub fn preview(
         return Err(Rejection::NameFixed(service.spec.name.clone()));
     }
 
-    let known = service.revisions.values().find(|revision| revision.template == spec.template);
-    let to = known.map(|revision| revision.number);
+    let existing_revision =
+        service.revisions.values().find(|revision| revision.template == spec.template);
+    let to = existing_revision.map(|revision| revision.number);
     let replicas = wanted_tasks(state, spec);
     let mut preview = Preview {
         changes: false,
@@ -111,9 +112,10 @@ pub fn preview(
     preview.changes = true;
 
     // An update to the stable revision reverses the rollout in progress.
-    let live = service.rollout.as_deref().filter(|live| !live.phase.is_accepted());
-    if let Some(live) = live.filter(|live| live.from.is_some() && to == service.stable) {
-        return Ok(reverted(live, preview));
+    let rollout = service.rollout.as_deref().filter(|rollout| !rollout.phase.is_accepted());
+    if let Some(rollout) = rollout.filter(|rollout| rollout.from.is_some() && to == service.stable)
+    {
+        return Ok(reverted(rollout, preview));
     }
 
     if !overrides_freeze && let Some(freeze) = state.freeze_of(service.id) {
@@ -223,11 +225,11 @@ fn new_name(service: &Service, to: Option<RevisionNumber>) -> String {
     to.unwrap_or(RevisionNumber(last + 1)).to_string()
 }
 
-fn reverted(live: &Rollout, mut preview: Preview) -> Preview {
-    let id = live.id;
-    let to = live.to;
-    let from = live.from.unwrap_or(live.to);
-    if live.phase.is_back() {
+fn reverted(rollout: &Rollout, mut preview: Preview) -> Preview {
+    let id = rollout.id;
+    let to = rollout.to;
+    let from = rollout.from.unwrap_or(rollout.to);
+    if rollout.phase.is_back() {
         preview.notes.push(format!("rollout {id} is already rolling back to {from}"));
         preview.changes = false;
         return preview;
@@ -237,7 +239,7 @@ fn reverted(live: &Rollout, mut preview: Preview) -> Preview {
         format!("rollout {id} rolls back: traffic to {from} at once, then the tasks of {to} stop");
     preview.steps.push(Planned { text, at_least: Duration::ZERO });
     preview.from = Some(to);
-    preview.strategy = live.strategy;
+    preview.strategy = rollout.strategy;
     preview.notes.push(format!("{from} is the stable version: this rolls back rollout {id}"));
     preview
 }
@@ -249,14 +251,14 @@ fn concurrent_updates(service: &Service, settings: &UpdateSettings) -> Vec<Strin
         notes.push(format!("this update replaces the queued one by {}", queued.by));
     }
 
-    let Some(live) = service.active_rollout() else { return notes };
-    let from = live.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string());
-    let Rollout { id, to, phase, by, .. } = &**live;
+    let Some(rollout) = service.active_rollout() else { return notes };
+    let from = rollout.from.map_or_else(|| "nothing".to_owned(), |from| from.to_string());
+    let Rollout { id, to, phase, by, .. } = &**rollout;
     let which = format!("rollout {id} ({from} to {to}, {phase}, started by {by})");
 
     notes.push(match settings.on_update {
         _ if phase.is_accepted() => format!("{which} ends, completed: this one starts from {to}"),
-        _ if live.from.is_none() => format!("{which} ends, superseded"),
+        _ if rollout.from.is_none() => format!("{which} ends, superseded"),
         OnUpdate::Reject => format!("refused now: {which} is in progress, and on_update is reject"),
         OnUpdate::Replace if !phase.is_back() => {
             format!("{which} ends, superseded: this one starts from {from}")
@@ -440,12 +442,13 @@ impl Describer<'_> {
         let steps = self.steps();
 
         let mut weight = Weight::ZERO;
-        let mut tasks = 0;
+        let mut started_count = 0;
         for (i, step) in steps.iter().enumerate() {
             weight = step.weight.unwrap_or(weight).max(weight);
             let need = needed_for(weight, step.scale, self.replicas);
-            let start = if need > tasks { self.spec.update.min_ready } else { Duration::ZERO };
-            tasks = tasks.max(need);
+            let startup_time =
+                if need > started_count { self.spec.update.min_ready } else { Duration::ZERO };
+            started_count = started_count.max(need);
 
             let text = format!(
                 "step {} of {}: {} of {}, {}",
@@ -455,7 +458,7 @@ impl Describer<'_> {
                 self.new,
                 self.describe_step(step, weight, need)
             );
-            preview.steps.push(Planned { text, at_least: start.saturating_add(step.hold) });
+            preview.steps.push(Planned { text, at_least: startup_time.saturating_add(step.hold) });
 
             if i + 1 < steps.len() {
                 self.hooks(preview, HookPoint::PerStep);

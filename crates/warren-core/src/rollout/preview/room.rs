@@ -48,12 +48,12 @@ pub(super) fn note(
         let is_wanted = task.is_wanted() && task.slot.0 <= replicas;
         is_wanted && task.revision == stable && node(task.node).is_some_and(Node::is_open)
     };
-    let old: Vec<_> = state.tasks_of(service.id).map(Arc::as_ref).filter(stays).collect();
-    let presence = Presence::of(&group, old.iter().copied(), node);
+    let old_tasks: Vec<_> = state.tasks_of(service.id).map(Arc::as_ref).filter(stays).collect();
+    let presence = Presence::of(&group, old_tasks.iter().copied(), node);
     let nodes = NodeSet::empty(state.nodes().map(Arc::as_ref));
-    let free = scheduler::room_per_limit(&group, &nodes, &presence);
+    let free_places = scheduler::room_per_limit(&group, &nodes, &presence);
 
-    let room = u32::try_from(old.len()).unwrap_or(u32::MAX).saturating_add(free);
+    let room = u32::try_from(old_tasks.len()).unwrap_or(u32::MAX).saturating_add(free_places);
     let needed = replicas.saturating_add(extra_tasks);
     if needed <= room {
         return None;

@@ -23,7 +23,12 @@ pub(super) fn traffic(step: &Step, weight: Weight, tasks: u32) -> String {
 
 /// Describes a step: its traffic weight, its duration and the gate at its end, which may wait for requests and for
 /// `metrics`.
-pub(super) fn describe_step(step: &Step, weight: Weight, waits: bool, metrics: &str) -> String {
+pub(super) fn describe_step(
+    step: &Step,
+    weight: Weight,
+    waits_for_requests: bool,
+    metrics: &str,
+) -> String {
     let rules: Vec<_> = step.match_rules.iter().map(ToString::to_string).collect();
     let mut text = if weight == Weight::FULL || (weight > Weight::ZERO && rules.is_empty()) {
         format!("{weight} of the traffic")
@@ -36,7 +41,7 @@ pub(super) fn describe_step(step: &Step, weight: Weight, waits: bool, metrics: &
         text = format!("{text}, kept for {}", span(step.hold));
     }
 
-    if step.analyze.is_on() && waits {
+    if step.analyze.is_on() && waits_for_requests {
         text = format!("{text}, then {REQUESTS_MIN} requests for the analysis");
     } else if step.analyze.is_on() && metrics.is_empty() {
         text = format!("{text}, without an analysis (requests are not compared)");

@@ -39,24 +39,27 @@ impl Crashes {
         &mut self,
         view: LeaderView<'_>,
         service: &Service,
-        live: &Rollout,
+        rollout: &Rollout,
         counts_from: ClusterTime,
     ) -> Standing {
-        self.count(view, service, live);
+        self.count(view, service, rollout);
         let timings = view.state.timings();
+
+        // Forget crashes that a disturbance explains, or that stopped long ago.
         let has_lapsed = |streak: &Streak| view.now.since(streak.last) > timings.outage() * 2;
         if view.now < counts_from || self.streak.as_ref().is_some_and(has_lapsed) {
             self.streak = None;
         }
 
-        // An old revision without a report had no ready task when the rollout began.
-        let old_worked = !live.old_tasks_crash
-            && live.from.is_some_and(|from| service.has_report(from, live.id));
+        // Fail the new revision only if the old one worked. If the old one has no smoke report, it had no ready task
+        // when the rollout began.
+        let old_worked = !rollout.old_tasks_crash
+            && rollout.from.is_some_and(|from| service.has_report(from, rollout.id));
 
-        if let Some(task) = last_of_dead_service(view, service, live) {
+        if let Some(task) = last_of_dead_service(view, service, rollout) {
             let message = task.end.as_ref().map_or("", |end| &end.message);
             let why = format!("its task has exited for good: {message}");
-            // The failure of a dependency may be reported a moment after the exit that it has caused.
+            // Wait before blaming the task, because a dependency's failure may be reported after the exit it caused.
             let is_own_fault =
                 task.changed >= counts_from && view.now.since(task.changed) >= timings.recovery();
             return standing(old_worked && is_own_fault, why);
@@ -66,28 +69,33 @@ impl Crashes {
             return Standing::Good;
         };
 
-        // A crash loop backs off, so its last exit comes well before the end of the outage that caused it.
+        // Blame the revision only if its crashes span more than a tolerated outage would explain. That span is less
+        // than `outage()`: a crash loop backs off, so its last exit comes well before the outage ends.
         let length = streak.last.since(streak.first);
-        let is_lasting = length > timings.smoke + CELL * 2;
+        let tolerated_length = timings.smoke + CELL * 2;
+        let is_lasting = length > tolerated_length;
+
+        // Forget a short streak sooner than a lasting one.
         if !is_lasting && view.now.since(streak.last) > timings.outage() {
             self.streak = None;
             return Standing::Good;
         }
 
-        let length = span(Duration::from_secs(length.as_secs()));
-        let why = format!("its tasks exited {} times in {length}: {}", streak.count, streak.detail);
+        let length_text = span(Duration::from_secs(length.as_secs()));
+        let why =
+            format!("its tasks exited {} times in {length_text}: {}", streak.count, streak.detail);
         standing(old_worked && is_lasting, why)
     }
 
-    fn count(&mut self, view: LeaderView<'_>, service: &Service, live: &Rollout) {
+    fn count(&mut self, view: LeaderView<'_>, service: &Service, rollout: &Rollout) {
         let before = std::mem::take(&mut self.known);
-        for task in view.state.tasks_of(service.id).filter(|task| task.revision == live.to) {
+        for task in view.state.tasks_of(service.id).filter(|task| task.revision == rollout.to) {
             let Some(heard) = view.observed.tasks.get(&task.id) else { continue };
             self.known.insert(task.id, heard.crashes);
 
             let new =
                 heard.crashes.saturating_sub(before.get(&task.id).copied().unwrap_or_default());
-            if new > 0 && task.created >= live.attempt_at {
+            if new > 0 && task.created >= rollout.attempt_at {
                 let streak = self
                     .streak
                     .get_or_insert_with(|| Streak { first: view.now, ..Streak::default() });
@@ -108,9 +116,9 @@ fn standing(has_failed: bool, why: String) -> Standing {
 fn last_of_dead_service<'v>(
     view: LeaderView<'v>,
     service: &Service,
-    live: &Rollout,
+    rollout: &Rollout,
 ) -> Option<&'v Task> {
-    let tasks = || view.state.tasks_of(service.id).filter(|task| task.revision == live.to);
+    let tasks = || view.state.tasks_of(service.id).filter(|task| task.revision == rollout.to);
     if tasks().any(|task| task.is_live()) {
         return None;
     }

@@ -56,21 +56,21 @@ impl Front {
         self.all.add(Track::Canary, &cell.new);
     }
 
-    /// `live` is the rollout that's on probation.
+    /// `rollout` is the rollout that's on probation.
     pub(super) fn judge_pages(
         &mut self,
         view: LeaderView<'_>,
         front: &Service,
-        live: &Rollout,
+        rollout: &Rollout,
     ) -> Standing {
         let timings = view.state.timings();
-        // A release only ends once its pages have worked.
+        // A release without a failure counts as proof, because it only ends once its pages have worked.
         let release = view.state.last_release_of(front);
         self.has_worked |= release.is_some_and(|release| {
             release.failure.is_none()
-                && release.steps.iter().any(|step| step.rollout == Some(live.id))
+                && release.steps.iter().any(|step| step.rollout == Some(rollout.id))
         });
-        let has_passed_gate = front.on_probation().is_some_and(|own| own.id == live.id);
+        let has_passed_gate = front.on_probation().is_some_and(|own| own.id == rollout.id);
 
         let (why, timeout) = match Recheck::of(view, front) {
             Recheck::Unknown => return Standing::Good,
@@ -82,19 +82,19 @@ impl Front {
             Recheck::Failing(why) | Recheck::Unavailable(why) if self.has_worked => {
                 (why, timings.outage())
             }
-            // Once it has been fast, a busy machine is the likelier cause.
+            // Don't fail a page that has been fast before, because a busy machine is the likelier cause.
             Recheck::Slow(why) if self.has_worked || has_passed_gate => {
                 self.failing_since = None;
                 return Standing::Doubtful(why);
             }
             Recheck::Failing(why) | Recheck::Slow(why) => (why, timings.smoke),
             Recheck::Unavailable(why) => {
-                // Its backend may still be starting, and requests fail until it has.
+                // Discard the errors so far: its backend may still be starting, and requests fail until it has.
                 self.series = ErrorSeries::default();
-                if live.data.exists() {
+                if rollout.data.exists() {
                     return Standing::Doubtful(why);
                 }
-                (why, live.settings.healthy_deadline)
+                (why, rollout.settings.healthy_deadline)
             }
         };
 
@@ -112,7 +112,7 @@ impl Front {
             return Standing::Failed(Trigger::ErrorRate, why);
         }
 
-        let evidence = front.on_probation().and_then(|live| live.evidence.as_ref());
+        let evidence = front.on_probation().and_then(|rollout| rollout.evidence.as_ref());
         let during_rollout =
             evidence.map(|evidence| evidence.comparison.stable).unwrap_or_default();
         let mut before =

@@ -41,23 +41,23 @@ impl Probation {
         &mut self,
         view: LeaderView<'_>,
         service: &Service,
-        live: &Rollout,
+        rollout: &Rollout,
         reports: &BTreeMap<ServiceName, Vec<Report>>,
     ) -> Standing {
-        // A new leader may be the result of a reboot, whose effects it can't tell from crashes.
+        // Treat an election as a disturbance: it may follow a reboot, whose effects look like crashes.
         self.disturbed_at = self.disturbed_at.max(view.observed.since);
-        let is_disturbed = is_disturbed(view, service, live);
+        let is_disturbed = is_disturbed(view, service, rollout);
         if is_disturbed {
             self.disturbed_at = view.now;
         }
         let recovery = view.state.timings().recovery();
         let counts_from = self.disturbed_at.after(recovery);
 
-        let mut standing = self.crashes.judge(view, service, live, counts_from);
-        let mut before = std::mem::take(&mut self.fronts);
+        let mut standing = self.crashes.judge(view, service, rollout, counts_from);
+        let mut old_fronts = std::mem::take(&mut self.fronts);
 
         let ends_before_recovery =
-            live.probation_until().is_some_and(|until| until <= view.now.after(recovery));
+            rollout.probation_until().is_some_and(|until| until <= view.now.after(recovery));
         if is_disturbed && ends_before_recovery {
             let why = "a node or a service that it needs is down".to_owned();
             return standing.max(Standing::Doubtful(why));
@@ -68,23 +68,23 @@ impl Probation {
         }
 
         for front in view.state.fronts_of(service) {
-            let mut seen = match before.remove(&front.id) {
-                Some(seen) => seen,
+            let mut front_state = match old_fronts.remove(&front.id) {
+                Some(front_state) => front_state,
                 None if front.id == service.id => Front::after(std::mem::take(&mut self.earlier)),
                 None => Front::default(),
             };
-            seen.count(reports.get(&front.spec.name).map_or(&[], Vec::as_slice));
+            front_state.count(reports.get(&front.spec.name).map_or(&[], Vec::as_slice));
             standing = standing
-                .max(seen.judge_pages(view, front, live))
-                .max(seen.judge_requests(view, front));
-            self.fronts.insert(front.id, seen);
+                .max(front_state.judge_pages(view, front, rollout))
+                .max(front_state.judge_requests(view, front));
+            self.fronts.insert(front.id, front_state);
         }
         standing
     }
 }
 
 /// Whether something that the service needs is down: a node of its app, or another service.
-fn is_disturbed(view: LeaderView<'_>, service: &Service, live: &Rollout) -> bool {
+fn is_disturbed(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> bool {
     let step =
         view.state.last_release_of(service).and_then(|release| release.step(&service.spec.name));
 
@@ -100,7 +100,7 @@ fn is_disturbed(view: LeaderView<'_>, service: &Service, live: &Rollout) -> bool
             || sibling.spec.template.writes_data() && sibling.baseline_pages().is_empty();
         let is_other_image = !sibling.spec.template.has_image_of(&service.spec.template);
         let is_dependency = is_other_image && (is_declared || is_store());
-        if (is_dependency && has_gone_down(view, sibling, live.started))
+        if (is_dependency && has_gone_down(view, sibling, rollout.started))
             || view.state.may_be_migrating(sibling)
         {
             return true;
