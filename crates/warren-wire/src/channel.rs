@@ -312,13 +312,13 @@ fn reconnecting(
     let connector = tower::service_fn(move |_| {
         let address = address.clone();
         let keys = keys.clone();
-        let own = credentials.borrow().clone();
+        let own_credentials = credentials.borrow().clone();
         let first = first.lock().unwrap_or_else(PoisonError::into_inner).take();
         async move {
             match first {
                 Some(stream) => Ok(TokioIo::new(stream)),
                 None => {
-                    let connected = connect_by_key(&address, keys, own.as_ref()).await;
+                    let connected = connect_by_key(&address, keys, own_credentials.as_ref()).await;
                     connected.map(|(_, stream)| TokioIo::new(stream))
                 }
             }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 /// One line for each thing that a generated client relies on. A change is compatible if it only adds lines.
 fn surface() -> BTreeSet<String> {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
-    let describe = |field: FieldDescriptor| {
+    let describe_field = |field: FieldDescriptor| {
         let label = match (field.is_list(), field.supports_presence()) {
             (true, _) => "repeated ",
             (false, true) => "optional ",
@@ -15,16 +15,18 @@ fn surface() -> BTreeSet<String> {
         };
         format!("field {} = {}: {label}{:?}", field.full_name(), field.number(), field.kind())
     };
+
     let mut lines = BTreeSet::new();
     for message in pool.all_messages() {
-        lines.extend(message.fields().map(describe));
+        lines.extend(message.fields().map(describe_field));
     }
-    for one in pool.all_enums() {
-        let values = one.values();
-        lines.extend(values.map(|value| {
-            format!("value {}.{} = {}", one.full_name(), value.name(), value.number())
+
+    for enumeration in pool.all_enums() {
+        lines.extend(enumeration.values().map(|value| {
+            format!("value {}.{} = {}", enumeration.full_name(), value.name(), value.number())
         }));
     }
+
     for service in pool.services() {
         lines.extend(service.methods().map(|method| {
             let stream = |streams| if streams { "stream " } else { "" };

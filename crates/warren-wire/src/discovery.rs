@@ -64,13 +64,13 @@ pub async fn ask_managers(
         channels: vec![],
         failures: vec![],
     };
-    let known_ca = sha256(ca);
+    let known_ca_hash = sha256(ca);
     let mut reports = Vec::new();
-    let mut cas = Vec::new();
+    let mut ca_certificates = Vec::new();
     while let Some(result) = queries.next().await {
         match result {
             Ok(Ok(ManagerResponse { key, report, ca, channel })) => {
-                // A known manager may have a new address.
+                // Also query the addresses in the report, because a known manager may have moved.
                 for manager in report.managers.iter().filter(|manager| is_known(known, manager)) {
                     if addresses.len() < ADDRESSES_MAX && addresses.insert(manager.address.clone())
                     {
@@ -79,16 +79,17 @@ pub async fn ask_managers(
                 }
 
                 discovery.channels.push((key, channel));
-                cas.push(ca);
+                ca_certificates.push(ca);
                 reports.push(report);
             }
             Ok(Err(why)) => discovery.failures.push(why),
             Err(_) => discovery.failures.push(format!("no response within {RESPONSE_TIMEOUT:?}")),
         }
 
-        discovery.conclusion = conclude(known, &known_ca, &reports);
-        if let Conclusion::Changed { ca, .. } = &discovery.conclusion {
-            discovery.ca = cas.into_iter().find(|certificate| sha256(certificate) == *ca);
+        discovery.conclusion = conclude(known, &known_ca_hash, &reports);
+        if let Conclusion::Changed { ca: ca_hash, .. } = &discovery.conclusion {
+            discovery.ca =
+                ca_certificates.into_iter().find(|certificate| sha256(certificate) == *ca_hash);
             break;
         }
     }

@@ -200,6 +200,7 @@ impl From<Status> for ApiError {
             status.get_details_bad_request().and_then(|mut request| request.field_violations.pop());
         let field = violation.map(|violation| violation.field);
 
+        // The field is stored separately, so strip its name from the start of the message.
         let mut message = status.message();
         if let Some(field) = &field
             && let Some(rest) = message.strip_prefix(field.as_str())
@@ -277,8 +278,8 @@ const ROLE: [&str; 2] = ["it needs the role", "it requires"];
 /// The default hint for a status without one.
 fn advice(status: &Status) -> Option<&'static str> {
     match status.code() {
-        // A broken connection has this code too, in which case the outcome is unknown. A manager that does know adds
-        // its own hint.
+        // Don't say whether anything changed, because a broken connection has this code too. A manager that knows the
+        // outcome adds its own hint.
         Code::Unavailable => Some("try again in a moment"),
         Code::DeadlineExceeded => Some(UNSURE),
         // A machine that may not join does not get this hint, since no role would help it.

@@ -26,9 +26,9 @@ impl FromStr for WebAddress {
         };
 
         let (without_query, _) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
-        let (host, path) =
+        let (authority, path) =
             without_query.split_at(without_query.find('/').unwrap_or(without_query.len()));
-        let (host, port) = host.split_once(':').unwrap_or((host, ""));
+        let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
         if host.is_empty() {
             let why = "the hostname is missing: write it as in https://shop.example/cart";
             return Err(why.to_owned());

@@ -214,10 +214,10 @@ pub fn seal(
     check_passphrase(passphrase)?;
 
     let node_key = contents.node_key.as_bytes();
-    let node_key_bytes = u16::try_from(node_key.len());
-    let node_key_bytes = node_key_bytes.map_err(|error| BackupError::Seal(error.to_string()))?;
-    let plain_bytes = KEY_BYTES + 2 + node_key.len() + contents.state.len();
-    header.sealed_bytes = (plain_bytes + SEAL_BYTES) as u64;
+    let node_key_bytes =
+        u16::try_from(node_key.len()).map_err(|error| BackupError::Seal(error.to_string()))?;
+    let plaintext_bytes = KEY_BYTES + size_of::<u16>() + node_key.len() + contents.state.len();
+    header.sealed_bytes = (plaintext_bytes + SEAL_BYTES) as u64;
     let header_json =
         serde_json::to_vec(&header).map_err(|e| BackupError::Header(e.to_string()))?;
     let header_bytes =
@@ -227,19 +227,20 @@ pub fn seal(
         return Err(BackupError::TooLarge(header.sealed_bytes));
     }
 
-    let mut file =
-        Vec::with_capacity(plain_bytes + SEAL_BYTES + header_json.len() + PREFIX_BYTES + 32);
+    let mut file = Vec::with_capacity(
+        plaintext_bytes + SEAL_BYTES + header_json.len() + PREFIX_BYTES + DIGEST_BYTES,
+    );
     file.extend_from_slice(MAGIC);
     file.extend_from_slice(&FORMAT.to_le_bytes());
     file.extend_from_slice(&header_bytes.to_le_bytes());
     file.extend_from_slice(&header_json);
 
-    let mut plain = Zeroizing::new(Vec::with_capacity(plain_bytes));
-    plain.extend_from_slice(contents.seal_key.to_text().as_bytes());
-    plain.extend_from_slice(&node_key_bytes.to_le_bytes());
-    plain.extend_from_slice(node_key);
-    plain.extend_from_slice(&contents.state);
-    let sealed = header.kdf.key(passphrase)?.seal(&associated_data(&file), &plain);
+    let mut plaintext = Zeroizing::new(Vec::with_capacity(plaintext_bytes));
+    plaintext.extend_from_slice(contents.seal_key.to_text().as_bytes());
+    plaintext.extend_from_slice(&node_key_bytes.to_le_bytes());
+    plaintext.extend_from_slice(node_key);
+    plaintext.extend_from_slice(&contents.state);
+    let sealed = header.kdf.key(passphrase)?.seal(&associated_data(&file), &plaintext);
     file.extend(sealed.map_err(|error| BackupError::Seal(error.to_string()))?);
 
     let digest = sha256(&file);
@@ -271,16 +272,18 @@ impl<'a> Backup<'a> {
         if file.len() > FILE_BYTES_MAX {
             return Err(BackupError::TooLarge(file.len() as u64));
         }
+        // Compare only as much of the magic as there is, so that a truncated backup is reported as short.
         if !file.starts_with(&MAGIC[..file.len().min(MAGIC.len())]) || file.is_empty() {
             return Err(BackupError::Foreign);
         }
 
-        let short = |wanted| BackupError::Short { found: file.len(), wanted };
-        let prefix = file.first_chunk::<PREFIX_BYTES>().ok_or_else(|| short(PREFIX_BYTES))?;
+        let too_short = |wanted| BackupError::Short { found: file.len(), wanted };
+        let prefix = file.first_chunk::<PREFIX_BYTES>().ok_or_else(|| too_short(PREFIX_BYTES))?;
+        // The magic, the format version, and the header's length.
         let [_, _, _, _, _, _, _, _, f0, f1, h0, h1, h2, h3] = *prefix;
-        let found = u16::from_le_bytes([f0, f1]);
-        if found > FORMAT || found == 0 {
-            return Err(BackupError::TooNew { found });
+        let format = u16::from_le_bytes([f0, f1]);
+        if format > FORMAT || format == 0 {
+            return Err(BackupError::TooNew { found: format });
         }
 
         let header_bytes = u32::from_le_bytes([h0, h1, h2, h3]) as usize;
@@ -290,22 +293,23 @@ impl<'a> Backup<'a> {
         }
         let sealed_start = PREFIX_BYTES + header_bytes;
         let header_json =
-            file.get(PREFIX_BYTES..sealed_start).ok_or_else(|| short(sealed_start))?;
+            file.get(PREFIX_BYTES..sealed_start).ok_or_else(|| too_short(sealed_start))?;
         let header: Header =
             serde_json::from_slice(header_json).map_err(|e| BackupError::Header(e.to_string()))?;
 
-        let sealed = usize::try_from(header.sealed_bytes).unwrap_or(usize::MAX);
-        let sealed_end = sealed_start.saturating_add(sealed);
-        let wanted = sealed_end.saturating_add(DIGEST_BYTES);
-        if wanted > FILE_BYTES_MAX {
+        let sealed_bytes = usize::try_from(header.sealed_bytes).unwrap_or(usize::MAX);
+        let sealed_end = sealed_start.saturating_add(sealed_bytes);
+        let file_end = sealed_end.saturating_add(DIGEST_BYTES);
+        if file_end > FILE_BYTES_MAX {
             return Err(BackupError::TooLarge(header.sealed_bytes));
         }
-        let (Some(covered), Some(digest)) = (file.get(..sealed_end), file.get(sealed_end..wanted))
+        let (Some(covered), Some(digest)) =
+            (file.get(..sealed_end), file.get(sealed_end..file_end))
         else {
-            return Err(short(wanted));
+            return Err(too_short(file_end));
         };
-        if file.len() > wanted {
-            return Err(BackupError::Long(file.len() - wanted));
+        if file.len() > file_end {
+            return Err(BackupError::Long(file.len() - file_end));
         }
 
         if sha256(covered) != *digest {

@@ -38,6 +38,8 @@ const HISTORY_COST: u32 = 20;
 const REASON_BYTES_MAX: usize = 512;
 /// The maximum length of the error message for a request to a node. It may quote a registry's response.
 pub const ERROR_BYTES_MAX: usize = 4096;
+/// The maximum length of a text reply.
+const TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// A valid message from an agent.
 #[derive(Clone, PartialEq, Debug)]
@@ -264,7 +266,7 @@ pub fn parse_reply(reply: Reply) -> Result<Reply, FieldError> {
         }
         // The caller parses them with `task_metrics::parse`.
         reply @ Reply::TaskMetrics(_) => reply,
-        Reply::Text(text) => Reply::Text(sanitize(&text, 64 * 1024)),
+        Reply::Text(text) => Reply::Text(sanitize(&text, TEXT_BYTES_MAX)),
         reply @ (Reply::Id(_)
         | Reply::Live(_)
         | Reply::Exec(_)

@@ -215,7 +215,11 @@ fn parse_endpoint(message: &internal::EndpointRequests) -> Result<EndpointCounts
     })
 }
 
-fn parse_counts(outcomes: &[u64], buckets: &[u32], numbers: &[u32]) -> Result<Counts, FieldError> {
+fn parse_counts(
+    outcomes: &[u64],
+    buckets: &[u32],
+    bucket_counts: &[u32],
+) -> Result<Counts, FieldError> {
     let refuse = |field: &str, problem: String| Err(FieldError::new(field, problem));
     let mut counts = Counts::default();
 
@@ -229,11 +233,11 @@ fn parse_counts(outcomes: &[u64], buckets: &[u32], numbers: &[u32]) -> Result<Co
         counts.add(outcome, *count);
     }
 
-    if buckets.len() != numbers.len() || buckets.len() > BUCKETS {
-        let lengths = (buckets.len(), numbers.len());
+    if buckets.len() != bucket_counts.len() || buckets.len() > BUCKETS {
+        let lengths = (buckets.len(), bucket_counts.len());
         return refuse("buckets", format!("they have {lengths:?} values"));
     }
-    for (bucket, count) in buckets.iter().zip(numbers) {
+    for (bucket, count) in buckets.iter().zip(bucket_counts) {
         let index = usize::try_from(*bucket).ok().filter(|bucket| *bucket < BUCKETS);
         let Some(index) = index else {
             return refuse("buckets", format!("there is no bucket {bucket}"));

@@ -39,6 +39,7 @@ pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), Field
         oom_kills: status.oom_kills,
         has_changed_mounts: status.has_changed_mounts,
         detail: sanitize(&status.detail, DETAIL_BYTES_MAX),
+        // A task in a final phase always gets an end, even if its node reported none.
         end: end.or_else(|| phase.is_final().then(TaskEnd::default)),
     };
     Ok((task, status))

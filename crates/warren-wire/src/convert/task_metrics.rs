@@ -89,16 +89,16 @@ pub fn render(metrics: &TaskMetrics) -> internal::TaskMetrics {
 
     let SourceProblems { container, gpu, scrape } = &metrics.problems;
     let mut problem = sanitize(scrape, PROBLEM_BYTES_MAX);
-    let mut kept = Vec::new();
+    let mut kept_series = Vec::new();
     let mut bytes_left = SERIES_BYTES_MAX;
     for (name, metric) in smallest_first {
         let bytes = metric.encoded_len();
         let is_valid =
             metric.series.iter().all(|series| check(&series.name, &series.labels).is_ok());
-        let fits = bytes <= bytes_left && kept.len() + metric.series.len() <= SERIES_MAX;
+        let fits = bytes <= bytes_left && kept_series.len() + metric.series.len() <= SERIES_MAX;
         if is_valid && fits {
             bytes_left -= bytes;
-            kept.extend(metric.series);
+            kept_series.extend(metric.series);
         } else if problem.is_empty() {
             problem = sanitize(&too_large(name), PROBLEM_BYTES_MAX);
         }
@@ -106,7 +106,7 @@ pub fn render(metrics: &TaskMetrics) -> internal::TaskMetrics {
 
     internal::TaskMetrics {
         task: metrics.task.0,
-        series: kept,
+        series: kept_series,
         problem,
         container_problem: sanitize(container, PROBLEM_BYTES_MAX),
         gpu_problem: sanitize(gpu, PROBLEM_BYTES_MAX),

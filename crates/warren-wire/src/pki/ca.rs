@@ -138,12 +138,12 @@ impl Authority {
         if subject.manager {
             names.push(MANAGER_NAME.to_owned());
         }
-        let what = "sign a certificate";
-        let named =
-            CertificateParams::new(names).map_err(|error| TrustError::certificate(what, error))?;
+        let action = "sign a certificate";
+        let name_params = CertificateParams::new(names)
+            .map_err(|error| TrustError::certificate(action, error))?;
 
         let mut params = params(now, lifetime);
-        params.subject_alt_names = named.subject_alt_names;
+        params.subject_alt_names = name_params.subject_alt_names;
         params.distinguished_name = common_name(&subject.node);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
@@ -151,9 +151,10 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial()?);
 
-        let signed = params.signed_by(&request.params.public_key, &self.issuer);
-        let signed = signed.map_err(|error| TrustError::certificate(what, error))?;
-        Ok(signed.pem())
+        let certificate = params
+            .signed_by(&request.params.public_key, &self.issuer)
+            .map_err(|error| TrustError::certificate(action, error))?;
+        Ok(certificate.pem())
     }
 }
 

@@ -45,8 +45,10 @@ impl SiteCertificate {
         let parts = pem::parse_many(text).map_err(|error| refuse(&error))?;
         let (chain, others): (Vec<Pem>, Vec<Pem>) =
             parts.into_iter().partition(|part| part.tag() == "CERTIFICATE");
-        let key = others.iter().find(|part| part.tag().ends_with("PRIVATE KEY"));
-        let key = key.ok_or_else(|| refuse(&"there is no private key (PEM) beside it"))?;
+        let key = others
+            .iter()
+            .find(|part| part.tag().ends_with("PRIVATE KEY"))
+            .ok_or_else(|| refuse(&"there is no private key (PEM) beside it"))?;
         if key.tag().starts_with("ENCRYPTED") || key.headers().get("DEK-Info").is_some() {
             return Err(refuse(
                 &"its private key has a passphrase: `openssl pkey -in FILE` prints it without one",
@@ -59,9 +61,10 @@ impl SiteCertificate {
         let issuer = issuer_of(leaf.contents());
         let lacks_intermediate = chain.len() == 1 && !is_self_issued(leaf.contents());
 
+        // Load the pair as a server would, only to check that the key is usable and matches the certificate.
         let key = Zeroizing::new(pem::encode(key));
-        let key_der = PrivateKeyDer::from_pem_slice(key.as_bytes());
-        let key_der = key_der.map_err(|error| refuse(&format!("its private key: {error}")))?;
+        let key_der = PrivateKeyDer::from_pem_slice(key.as_bytes())
+            .map_err(|error| refuse(&format!("its private key: {error}")))?;
         let chain_der = chain.iter().map(|part| CertificateDer::from(part.contents().to_vec()));
         CertifiedKey::from_der(chain_der.collect(), key_der, &provider()).map_err(|error| {
             match error {

@@ -43,13 +43,14 @@ pub(super) fn accept_servers(keys: BTreeSet<Fingerprint>) -> Arc<dyn ServerCertV
     })))
 }
 
-/// Accepts a manager whose certificate is signed by the CA with this hash, and stores the CA's certificate in `seen`.
+/// Accepts a manager whose certificate is signed by the CA with this hash, and stores the CA's certificate in
+/// `verified_ca`.
 pub(super) fn accept_managers(
     hash: [u8; 32],
-    seen: Arc<Mutex<Option<CertificateDer<'static>>>>,
+    verified_ca: Arc<Mutex<Option<CertificateDer<'static>>>>,
 ) -> Arc<dyn ServerCertVerifier> {
     Arc::new(ServerVerifier(Box::new(move |leaf, chain, now| {
-        let general = |error: &dyn fmt::Display| Error::General(error.to_string());
+        let tls_error = |error: &dyn fmt::Display| Error::General(error.to_string());
         let Some(ca) = chain.iter().find(|ca| sha256(ca) == hash) else {
             return Err(Error::General(format!(
                 "its CA is not the one that the token names ({}…): the token is from another cluster, or the CA was \
@@ -59,14 +60,16 @@ pub(super) fn accept_managers(
         };
 
         let ca = ca.clone().into_owned();
-        let roots = Arc::new(roots(ca.clone()).map_err(|error| general(&error))?);
+        let roots = Arc::new(roots(ca.clone()).map_err(|error| tls_error(&error))?);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider())
             .build()
-            .map_err(|error| general(&error))?;
-        let name = ServerName::try_from(MANAGER_NAME).map_err(|error| general(&error))?;
-        verifier.verify_server_cert(leaf, &[], &name, &[], now)?;
+            .map_err(|error| tls_error(&error))?;
+        let name = ServerName::try_from(MANAGER_NAME).map_err(|error| tls_error(&error))?;
+        let intermediates = &[];
+        let ocsp_response = &[];
+        verifier.verify_server_cert(leaf, intermediates, &name, ocsp_response, now)?;
 
-        *seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(ca);
+        *verified_ca.lock().unwrap_or_else(PoisonError::into_inner) = Some(ca);
         Ok(())
     })))
 }

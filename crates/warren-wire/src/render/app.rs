@@ -7,37 +7,31 @@ use warren_core::spec::{IngressRoute, RouteTls};
 use warren_core::time::millis;
 
 impl Sources<'_> {
-    /// Renders an app with its last `releases`.
+    /// Renders an app with its last `release_count` releases.
     #[must_use]
-    pub fn app(&self, app: &App, releases: usize) -> v1::App {
+    pub fn app(&self, app: &App, release_count: usize) -> v1::App {
         let services: Vec<_> = self.state.services_of(&app.name).collect();
 
-        let volumes: Vec<_> = self.state.exclusive_volumes(&app.name).collect();
+        let exclusive_volumes: Vec<_> = self.state.exclusive_volumes(&app.name).collect();
         let other_volumes = self.state.volumes().map(|volume| &volume.name).filter(|name| {
             services.iter().any(|service| service.spec.template.may_mount(name))
-                && !volumes.contains(name)
+                && !exclusive_volumes.contains(name)
         });
 
         let routes: Vec<_> = services.iter().flat_map(|service| &service.spec.routes).collect();
-        let url = |route: &&IngressRoute| {
-            let mut of_host = routes.iter().filter(|other| other.host == route.host);
-            let is_plain =
-                of_host.all(|other| matches!(other.tls, RouteTls::Inherit | RouteTls::Off));
-            format!("http{}://{}", if is_plain { "" } else { "s" }, route.place())
-        };
+        let stopped_services = services.iter().filter(|service| service.stopped);
+        let recent_releases = &app.releases[app.releases.len().saturating_sub(release_count)..];
 
-        let stopped = services.iter().filter(|service| service.stopped);
-        let skipped = app.releases.len().saturating_sub(releases);
         v1::App {
             name: app.name.to_string(),
             node: app.node.as_ref().map(ToString::to_string).unwrap_or_default(),
-            releases: app.releases[skipped..].iter().map(|release| self.release(release)).collect(),
+            releases: recent_releases.iter().map(|release| self.release(release)).collect(),
             services: services.iter().map(|service| service.spec.name.to_string()).collect(),
-            volumes: volumes.iter().map(ToString::to_string).collect(),
-            stopped: stopped.map(|service| service.spec.name.to_string()).collect(),
+            volumes: exclusive_volumes.iter().map(ToString::to_string).collect(),
+            stopped: stopped_services.map(|service| service.spec.name.to_string()).collect(),
             added_routes: self.added_routes(app),
             other_volumes: other_volumes.map(ToString::to_string).collect(),
-            urls: routes.iter().filter(|route| route.rules.redirect.is_none()).map(url).collect(),
+            urls: urls(&routes),
         }
     }
 
@@ -119,14 +113,16 @@ impl Sources<'_> {
     fn release_step(&self, release: &Release, step: &Step) -> v1::ReleaseStep {
         let spec = &step.member.spec;
         let detail = match self.report.releases.get(&spec.name) {
-            Some(wait) if release.end.is_none() && step.progress != Progress::Kept => wait,
+            Some(wait_reason) if release.end.is_none() && step.progress != Progress::Kept => {
+                wait_reason
+            }
             Some(_) | None => &step.detail,
         };
         let old_image = match &step.before {
             Some(old) => image_name(&old.template.image, old.template.pinned.as_ref()),
             None => String::new(),
         };
-        let required =
+        let required_dependencies =
             step.member.after.iter().filter(|(name, _)| !step.member.optional.contains(name));
 
         v1::ReleaseStep {
@@ -138,9 +134,22 @@ impl Sources<'_> {
             revision: step.revision.map_or(0, |number| number.0),
             rollout_id: step.rollout.map(|id| id.to_string()).unwrap_or_default(),
             run: step.run.unwrap_or_default(),
-            after: required
+            after: required_dependencies
                 .map(|(name, condition)| (name.to_string(), condition.to_string()))
                 .collect(),
         }
     }
+}
+
+/// The URLs of the routes that don't redirect. A host uses HTTPS if any of its routes turns TLS on.
+fn urls(routes: &[&IngressRoute]) -> Vec<String> {
+    let mut urls = Vec::new();
+    for route in routes.iter().filter(|route| route.rules.redirect.is_none()) {
+        let has_tls = routes.iter().any(|other| {
+            other.host == route.host && !matches!(other.tls, RouteTls::Inherit | RouteTls::Off)
+        });
+        let scheme = if has_tls { "https" } else { "http" };
+        urls.push(format!("{scheme}://{}", route.place()));
+    }
+    urls
 }

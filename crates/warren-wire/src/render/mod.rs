@@ -47,11 +47,14 @@ impl Sources<'_> {
     /// Renders a service. If the planner has not seen its last change yet, the status is derived from its tasks.
     #[must_use]
     pub fn service(&self, service: &Service) -> v1::Service {
-        let planned = self.report.services.get(&service.id);
-        let current = planned.filter(|planned| planned.generation == service.generation);
-        let mut report = current.cloned().unwrap_or_else(|| self.unplanned(service));
-        if planned.is_some() && current.is_none() && report.status == ServiceStatus::Running {
-            // The last change may replace tasks.
+        let last_report = self.report.services.get(&service.id);
+        let current_report = last_report.filter(|report| report.generation == service.generation);
+        let mut report = current_report.cloned().unwrap_or_else(|| self.unplanned(service));
+        if last_report.is_some()
+            && current_report.is_none()
+            && report.status == ServiceStatus::Running
+        {
+            // Don't claim that it's running yet, because the unplanned change may replace tasks.
             report.status = ServiceStatus::Updating;
         }
 
@@ -154,9 +157,9 @@ impl Sources<'_> {
         let template = revision.map(|revision| &revision.template);
         let node = self.state.node(task.node);
 
-        let reported = self.observed.tasks.get(&task.id);
-        let phase = match reported {
-            Some(reported) if task.is_live() => task.phase.max(reported.phase),
+        let reported_status = self.observed.tasks.get(&task.id);
+        let phase = match reported_status {
+            Some(status) if task.is_live() => task.phase.max(status.phase),
             Some(_) | None => task.phase,
         };
         let run = if task.is_live() { self.observed.runs.get(&task.id) } else { None };
@@ -174,10 +177,13 @@ impl Sources<'_> {
             phase: v1::TaskPhase::from(phase).into(),
             desired: desired_state(task).into(),
             ready: self.leads.then(|| task.serves() && self.observed.is_ready(task.id)),
-            health: health(reported.and_then(|reported| reported.healthy)).into(),
-            restarts: self.leads.then(|| reported.map_or(0, |reported| reported.restarts)),
-            oom_kills: self.leads.then(|| reported.map_or(0, |reported| reported.oom_kills)),
-            detail: crash.map_or_else(|| self.detail(task), str::to_owned),
+            health: health(reported_status.and_then(|status| status.healthy)).into(),
+            restarts: self.leads.then(|| reported_status.map_or(0, |status| status.restarts)),
+            oom_kills: self.leads.then(|| reported_status.map_or(0, |status| status.oom_kills)),
+            detail: match crash {
+                Some(reason) => reason.to_owned(),
+                None => self.detail(task),
+            },
             exit_code: task.end.as_ref().and_then(|end| end.code),
             phase_age_ms: millis(self.now.since(run.map_or(task.changed, |run| run.since))),
             restarting: run.is_some_and(|run| run.waiting),
@@ -238,21 +244,22 @@ impl Sources<'_> {
     /// Renders a node. `leader` is the current leader.
     #[must_use]
     pub fn node(&self, node: &Node, leader: Option<NodeId>) -> v1::Node {
-        let live: Vec<_> = self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
-        let reserved = live.iter().filter_map(|task| {
+        let live_tasks: Vec<_> =
+            self.state.tasks_on(node.id).filter(|task| task.is_live()).collect();
+        let task_resources = live_tasks.iter().filter_map(|task| {
             let service = self.state.service(task.service)?;
             Some(service.revisions.get(&task.revision)?.template.resources)
         });
-        let mut cpu = 0_u32;
-        let mut memory = 0_u64;
-        for resources in reserved {
-            cpu = cpu.saturating_add(resources.cpu_reserved().0);
-            memory = memory.saturating_add(resources.memory_reserved().0);
+        let mut reserved_cpu = 0_u32;
+        let mut reserved_memory = 0_u64;
+        for resources in task_resources {
+            reserved_cpu = reserved_cpu.saturating_add(resources.cpu_reserved().0);
+            reserved_memory = reserved_memory.saturating_add(resources.memory_reserved().0);
         }
 
-        // The problems that a node without a session last reported may be solved by now.
-        let reported = self.observed.nodes.get(&node.id).filter(|reported| reported.connected);
-        let mut problems = reported.map(|reported| reported.problems.clone()).unwrap_or_default();
+        // Ignore the last report of a disconnected node, because its problems may be solved by now.
+        let report = self.observed.nodes.get(&node.id).filter(|report| report.connected);
+        let mut problems = report.map(|report| report.problems.clone()).unwrap_or_default();
         problems.extend(self.observed.path_problems(node.id));
 
         v1::Node {
@@ -271,13 +278,13 @@ impl Sources<'_> {
             feature_level: node.facts.level.0,
             cpu_milli: node.facts.cpu.0,
             memory_bytes: node.facts.memory.0,
-            cpu_reserved_milli: cpu,
-            memory_reserved_bytes: memory,
-            tasks: u32::try_from(live.len()).unwrap_or(u32::MAX),
+            cpu_reserved_milli: reserved_cpu,
+            memory_reserved_bytes: reserved_memory,
+            tasks: u32::try_from(live_tasks.len()).unwrap_or(u32::MAX),
             leader: leader == Some(node.id),
             drain_left_ms: node.drain_until.map(|until| millis(until.since(self.now))),
             traffic: None,
-            usage: Some(reported.map(|reported| reported.usage).unwrap_or_default().into()),
+            usage: Some(report.map(|report| report.usage).unwrap_or_default().into()),
             problems,
         }
     }
@@ -323,10 +330,10 @@ impl Sources<'_> {
         let mut newest_first = service.rollout.iter().chain(service.past.iter().rev());
         let mut outcome = RolloutOutcome::Unspecified;
         let mut phase = RolloutPhase::Unspecified;
-        if let Some(last) = newest_first.find(|rollout| rollout.to == revision.number) {
-            match &last.end {
+        if let Some(last_rollout) = newest_first.find(|rollout| rollout.to == revision.number) {
+            match &last_rollout.end {
                 Some(end) => outcome = end.outcome.into(),
-                None => phase = last.phase.into(),
+                None => phase = last_rollout.phase.into(),
             }
         }
 

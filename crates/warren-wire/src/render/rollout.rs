@@ -82,13 +82,13 @@ impl Sources<'_> {
     pub fn rollout(&self, service: &Service, rollout: &Rollout) -> v1::Rollout {
         let end = rollout.end.as_ref();
         let until = end.map_or(self.now, |end| end.at);
-        let live = end.is_none();
+        let is_live = end.is_none();
         let abort = rollout.abort.as_ref();
         let evidence = self.evidence(rollout);
-        let action = if live { self.action_needed(service) } else { ActionNeeded::Unspecified };
+        let action = if is_live { self.action_needed(service) } else { ActionNeeded::Unspecified };
 
-        let hold = if live { hold_of(rollout) } else { Duration::ZERO };
-        let held = held(rollout, until).min(hold);
+        let hold_duration = if is_live { hold_of(rollout) } else { Duration::ZERO };
+        let hold_elapsed = time_held(rollout, until).min(hold_duration);
 
         let to_digest = rollout.to_image.as_ref().and_then(|image| image.pinned.as_ref());
         let weight = self.weight(service, rollout);
@@ -106,6 +106,7 @@ impl Sources<'_> {
             strategy: DeploymentStrategy::from(rollout.strategy).into(),
             phase: RolloutPhase::from(rollout.phase).into(),
             attempt: rollout.attempt,
+            // The API counts steps from 1, and uses 0 outside of them.
             step: if is_in_step { rollout.step + 1 } else { 0 },
             steps: u32::try_from(rollout.steps.len()).unwrap_or(u32::MAX),
             progress_percent: rollout.progress(self.replicas(service)),
@@ -114,18 +115,18 @@ impl Sources<'_> {
             started_by: rollout.by.to_string(),
             started_unix_ms: rollout.started_wall.0,
             ended_unix_ms: end.map_or(0, |end| end.wall.0),
-            waits: if live { self.rollout_waits(service) } else { Vec::new() },
+            waits: if is_live { self.rollout_waits(service) } else { Vec::new() },
             kind: RolloutKind::from(rollout.kind).into(),
             weight_per_mille: weight.map(|weight| weight.per_mille().into()),
             pauses: pauses(rollout),
             phase_for_ms: millis(until.since(rollout.since)),
-            held_ms: millis(held),
-            hold_ms: millis(hold),
+            held_ms: millis(hold_elapsed),
+            hold_ms: millis(hold_duration),
             plan,
-            tasks: if live { self.tasks_per_revision(service, rollout) } else { Vec::new() },
+            tasks: if is_live { self.tasks_per_revision(service, rollout) } else { Vec::new() },
             failures: failures(rollout),
             approvals: approvals(rollout),
-            approval_wanted: if live { approval_wanted(rollout) } else { String::new() },
+            approval_wanted: if is_live { approval_wanted(rollout) } else { String::new() },
             cause: rollout.cause.clone(),
             timeline: timeline(rollout),
             trigger: abort.map(|abort| abort.trigger.to_string()).unwrap_or_default(),
@@ -141,13 +142,13 @@ impl Sources<'_> {
             verdict: verdict(service, rollout),
             smoke_test: rollout.smoke_summary.clone().unwrap_or_default(),
             smoke_problem: self.smoke_problem(service, rollout).unwrap_or_default(),
-            may_be_migrating: live && self.state.may_be_migrating(service),
+            may_be_migrating: is_live && self.state.may_be_migrating(service),
             has_unwatched_data: rollout.data.is_elsewhere,
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
             probation: self.probation(rollout),
             metrics: metrics(service, rollout),
             action_needed: action.into(),
-            nodes_behind: if live { self.nodes_behind(service) } else { Vec::new() },
+            nodes_behind: if is_live { self.nodes_behind(service) } else { Vec::new() },
         }
     }
 
@@ -382,7 +383,7 @@ fn hold_of(rollout: &Rollout) -> Duration {
 }
 
 /// How much of that time has passed by `now`.
-fn held(rollout: &Rollout, now: ClusterTime) -> Duration {
+fn time_held(rollout: &Rollout, now: ClusterTime) -> Duration {
     if rollout.phase == Phase::Probation {
         now.since(rollout.progress_at)
     } else {
@@ -408,33 +409,39 @@ fn image_name(resolved: Option<&ResolvedImage>) -> String {
 
 fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::RequestAnalysis {
     let Sides { new, stable } = evidence.requests;
+    let [new_errors, ..] = new.bad;
+    let [stable_errors, ..] = stable.bad;
+
     let judgement = observed.judgements.get(&rollout.id);
     let warning = judgement.and_then(|judgement| judgement.warning.clone());
 
-    let (endpoint, comparison) =
-        evidence.culprit.clone().unwrap_or((String::new(), evidence.comparison));
-    let endpoints = judgement.iter().flat_map(|judgement| &judgement.endpoints);
-    let endpoints = endpoints.map(|(endpoint, comparison)| v1::EndpointFigures {
+    // If one endpoint is to blame, show its figures instead of the whole service's.
+    let (blamed_endpoint, comparison) = match &evidence.culprit {
+        Some((endpoint, comparison)) => (Some(endpoint.clone()), *comparison),
+        None => (None, evidence.comparison),
+    };
+    let endpoint_comparisons = judgement.iter().flat_map(|judgement| &judgement.endpoints);
+    let endpoint_figures = endpoint_comparisons.map(|(endpoint, comparison)| v1::EndpointFigures {
         endpoint: endpoint.clone(),
         new_figures: Some(figures(comparison.new)),
         stable_figures: Some(figures(comparison.stable)),
     });
 
-    // During a warm-up, the judge restarts at each finding, so its evidence says nothing.
+    // Omit the evidence during warm-up, when every finding resets it.
     let has_evidence = !evidence.judges.is_empty() && evidence.pending != Some(Pending::WarmUp);
     v1::RequestAnalysis {
         mode: rollout.settings.analysis.mode.to_string(),
         new_requests: new.all,
-        new_errors: new.bad[0],
+        new_errors,
         stable_requests: stable.all,
-        stable_errors: stable.bad[0],
+        stable_errors,
         evidence: has_evidence.then(|| evidence.amount()),
         needed: NEEDED,
         finding: rollout.suspicion.clone().or(warning).unwrap_or_default(),
         outlier_tasks: evidence.outlier_tasks(),
         flags: evidence.flags.clone(),
-        endpoint,
-        endpoints: endpoints.collect(),
+        endpoint: blamed_endpoint.unwrap_or_default(),
+        endpoints: endpoint_figures.collect(),
         status: comparison.status.into(),
         new_figures: Some(figures(comparison.new)),
         stable_figures: Some(figures(comparison.stable)),

@@ -8,10 +8,10 @@ use warren_core::spec::Bound;
 
 /// The metrics of a rollout that can be measured, with their measurements in its current step.
 pub(super) fn metrics(service: &Service, rollout: &Rollout) -> Vec<v1::MetricStatus> {
-    let tallies = rollout.tallies().map(|tallies| &tallies.metrics[..]);
-    let tallies = tallies.unwrap_or_default();
-    let rules = rollout.rules().into_iter().enumerate();
-    let rules = rules.filter(|(_, rule)| rule.is_measured(&service.spec));
+    let tallies = rollout.tallies().map(|tallies| &tallies.metrics[..]).unwrap_or_default();
+    // `tallies` is indexed like the full list of rules, so enumerate before filtering.
+    let rules =
+        rollout.rules().into_iter().enumerate().filter(|(_, rule)| rule.is_measured(&service.spec));
 
     let status = |(i, rule): (usize, Rule)| {
         let tally = tallies.get(i).cloned().unwrap_or_default();
@@ -28,8 +28,8 @@ pub(super) fn metrics(service: &Service, rollout: &Rollout) -> Vec<v1::MetricSta
             failed: tally.failed,
             limit: failure_thresholds(&rule),
             query: query(&rule),
-            limit_max: passing_bound(&rule, true, stable),
-            limit_min: passing_bound(&rule, false, stable),
+            limit_max: passing_bound(&rule, Extreme::Highest, stable),
+            limit_min: passing_bound(&rule, Extreme::Lowest, stable),
         }
     };
     rules.map(status).collect()
@@ -47,9 +47,16 @@ fn failure_thresholds(rule: &Rule) -> String {
     limits.collect::<Vec<_>>().join(" or ")
 }
 
-/// A metric's highest passing value if `is_max`, otherwise its lowest. `stable` is the stable revision's value, if
-/// known.
-fn passing_bound(rule: &Rule, is_max: bool, stable: Option<f64>) -> Option<f64> {
+/// One end of the range of passing values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extreme {
+    Highest,
+    Lowest,
+}
+
+/// A metric's highest or lowest passing value. `stable` is the stable revision's value, if known.
+fn passing_bound(rule: &Rule, extreme: Extreme, stable: Option<f64>) -> Option<f64> {
+    let is_max = extreme == Extreme::Highest;
     let limits = rule.check.limits.critical.iter().filter(|(bound, _)| bound.is_max() == is_max);
     // A ratio to 0 is undefined.
     let above_zero = stable.filter(|stable| *stable > 0.0);
@@ -85,14 +92,14 @@ mod tests {
             Rule { check, measuring: Measuring::default(), trigger: None }
         };
         let fixed = rule(&[(Bound::Max, "25%")]);
-        assert_eq!(passing_bound(&fixed, true, None), Some(0.25));
-        assert_eq!(passing_bound(&fixed, false, None), None);
+        assert_eq!(passing_bound(&fixed, Extreme::Highest, None), Some(0.25));
+        assert_eq!(passing_bound(&fixed, Extreme::Lowest, None), None);
         let double = rule(&[(Bound::Max, "25%"), (Bound::RatioMax, "2")]);
-        assert_eq!(passing_bound(&double, true, None), Some(0.25));
-        assert_eq!(passing_bound(&double, true, Some(0.0)), Some(0.25));
-        assert_eq!(passing_bound(&double, true, Some(0.0625)), Some(0.125));
+        assert_eq!(passing_bound(&double, Extreme::Highest, None), Some(0.25));
+        assert_eq!(passing_bound(&double, Extreme::Highest, Some(0.0)), Some(0.25));
+        assert_eq!(passing_bound(&double, Extreme::Highest, Some(0.0625)), Some(0.125));
         let floor = rule(&[(Bound::DeltaMin, "-25%"), (Bound::Min, "50%")]);
-        assert_eq!(passing_bound(&floor, false, Some(1.0)), Some(0.75));
-        assert_eq!(passing_bound(&floor, false, Some(0.5)), Some(0.5));
+        assert_eq!(passing_bound(&floor, Extreme::Lowest, Some(1.0)), Some(0.75));
+        assert_eq!(passing_bound(&floor, Extreme::Lowest, Some(0.5)), Some(0.5));
     }
 }

@@ -72,7 +72,7 @@ pub fn decode(bytes: &[u8]) -> Result<internal::Traffic, FieldError> {
 fn split(mut traffic: internal::Traffic) -> Vec<internal::Traffic> {
     let services = std::mem::take(&mut traffic.services);
     let hosts = std::mem::take(&mut traffic.hosts);
-    let empty = internal::Traffic {
+    let empty_part = internal::Traffic {
         epoch: traffic.epoch,
         zone: traffic.zone.clone(),
         pool: traffic.pool.clone(),
@@ -81,24 +81,24 @@ fn split(mut traffic: internal::Traffic) -> Vec<internal::Traffic> {
 
     let mut parts = Vec::new();
     let mut part = traffic;
-    let mut room = ITEMS_PER_MESSAGE;
+    let mut items_left = ITEMS_PER_MESSAGE;
     for service in services.into_iter().flat_map(split_service) {
-        let ports = (service.published.len() + service.routes.len()) * ITEMS_PER_PORT;
-        let items = columns::count(service.endpoints.as_ref()).max(1) + ports;
-        if items > room {
-            parts.push(std::mem::replace(&mut part, empty.clone()));
-            room = ITEMS_PER_MESSAGE;
+        let port_items = (service.published.len() + service.routes.len()) * ITEMS_PER_PORT;
+        let items = columns::count(service.endpoints.as_ref()).max(1) + port_items;
+        if items > items_left {
+            parts.push(std::mem::replace(&mut part, empty_part.clone()));
+            items_left = ITEMS_PER_MESSAGE;
         }
-        room = room.saturating_sub(items);
+        items_left = items_left.saturating_sub(items);
         part.services.push(service);
     }
 
     for host in hosts {
-        if room == 0 {
-            parts.push(std::mem::replace(&mut part, empty.clone()));
-            room = ITEMS_PER_MESSAGE;
+        if items_left == 0 {
+            parts.push(std::mem::replace(&mut part, empty_part.clone()));
+            items_left = ITEMS_PER_MESSAGE;
         }
-        room -= 1;
+        items_left -= 1;
         part.hosts.push(host);
     }
 
@@ -125,6 +125,7 @@ fn diff(old: &TrafficView, new: &TrafficView) -> internal::Traffic {
     for (name, service) in &new.services {
         match old.services.get(name) {
             None => services.push(render(name.as_str(), service)),
+            // Comparing the pointers is only a shortcut.
             Some(previous) if Arc::ptr_eq(previous, service) || previous == service => {}
             Some(previous) => services.push(change(name.as_str(), previous, service)),
         }
@@ -222,9 +223,12 @@ pub fn merge_into(view: &mut TrafficView, message: internal::Traffic) -> Result<
     }
     for (i, service) in message.services.into_iter().enumerate() {
         let name = text(&format!("services[{i}].name"), &service.name)?;
-        let previous = if service.partial { view.services.get(&name) } else { None };
-        let previous = previous.map(|previous| previous.endpoints.clone()).unwrap_or_default();
-        let service = parse(service, previous).map_err(|e| e.within(&format!("services[{i}]")))?;
+        let old_endpoints = match view.services.get(&name) {
+            Some(old) if service.partial => old.endpoints.clone(),
+            Some(_) | None => Vec::new(),
+        };
+        let service =
+            parse(service, old_endpoints).map_err(|e| e.within(&format!("services[{i}]")))?;
         view.services.insert(name, Arc::new(service));
     }
 
@@ -252,8 +256,8 @@ fn parse(
 ) -> Result<ServiceTraffic, FieldError> {
     let revision = |number: u32| (number > 0).then_some(RevisionNumber(number));
     let weights = service.weights.into_iter().map(weight);
-    let received = columns::parse(service.endpoints.unwrap_or_default())?;
-    let removed = tasks("removed_steps", &service.removed_steps)?;
+    let changed_endpoints = columns::parse(service.endpoints.unwrap_or_default())?;
+    let removed_tasks = tasks("removed_steps", &service.removed_steps)?;
 
     Ok(ServiceTraffic {
         split_epoch: service.split_epoch,
@@ -263,7 +267,7 @@ fn parse(
         outgoing: revision(service.outgoing),
         ttl: Duration::from_millis(service.ttl_ms),
         ports: each("ports", &service.ports, |port| super::decode("", port))?,
-        endpoints: merge_endpoints(previous, received, removed),
+        endpoints: merge_endpoints(previous, changed_endpoints, removed_tasks),
         published: each("published", service.published, parse_published)?,
         drain: Duration::from_millis(service.drain_ms),
         routes: each("routes", service.routes, parse_route)?,
