@@ -93,27 +93,27 @@ pub struct Row {
 pub fn rows(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Vec<Row> {
     let old = rollout.from_revision;
     let new = rollout.to_revision;
-    let tasks = Row {
+    let tasks_row = Row {
         name: "Tasks ready",
         old: ready(rollout, old),
         new: ready(rollout, new),
         limit: String::new(),
     };
     if !has_requests(samples) {
-        return vec![tasks];
+        return vec![tasks_row];
     }
 
-    let cell = |metric: &ComparedMetric, revision| {
-        let value = newest(samples, revision).and_then(metric.of);
+    let cell = |metric: &ComparedMetric, version| {
+        let value = newest(samples, version).and_then(metric.of);
         value.map_or_else(|| "–".to_owned(), metric.format)
     };
-    let metrics = METRICS.iter().map(|metric| Row {
+    let metric_rows = METRICS.iter().map(|metric| Row {
         name: metric.name,
         old: cell(metric, old),
         new: cell(metric, new),
         limit: metric.limit(rollout).map(metric.format).unwrap_or_default(),
     });
-    std::iter::once(tasks).chain(metrics).collect()
+    std::iter::once(tasks_row).chain(metric_rows).collect()
 }
 
 /// Whether any version got requests in the time of the samples. Without them, there is nothing to compare.
@@ -123,8 +123,8 @@ pub fn has_requests(samples: &[v1::TrafficSample]) -> bool {
     versions.any(|version| version.requests_per_second > 0.0)
 }
 
-fn ready(rollout: &v1::Rollout, revision: u32) -> String {
-    let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == revision);
+fn ready(rollout: &v1::Rollout, version: u32) -> String {
+    let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == version);
     tasks.map_or_else(|| "–".to_owned(), |tasks| format!("{} of {}", tasks.ready(), tasks.live))
 }
 
@@ -172,8 +172,8 @@ fn new_share(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Option<Str
     (all > 0.0).then(|| percent(new / all))
 }
 
-fn newest(samples: &[v1::TrafficSample], revision: u32) -> Option<&v1::RevisionTraffic> {
-    of(current(samples)?, revision)
+fn newest(samples: &[v1::TrafficSample], version: u32) -> Option<&v1::RevisionTraffic> {
+    of(current(samples)?, version)
 }
 
 /// The newest sample, unless it is too old to be the current traffic.
@@ -183,8 +183,8 @@ fn current(samples: &[v1::TrafficSample]) -> Option<&v1::TrafficSample> {
 
 /// The traffic of one version in a sample.
 #[must_use]
-pub fn of(sample: &v1::TrafficSample, revision: u32) -> Option<&v1::RevisionTraffic> {
-    sample.revisions.iter().find(|traffic| traffic.revision == revision)
+pub fn of(sample: &v1::TrafficSample, version: u32) -> Option<&v1::RevisionTraffic> {
+    sample.revisions.iter().find(|traffic| traffic.revision == version)
 }
 
 #[cfg(test)]

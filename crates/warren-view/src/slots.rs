@@ -78,9 +78,16 @@ mod tests {
     use super::*;
     use crate::tests::canary;
 
-    fn task(id: &str, slot: u32, revision: u32, phase: TaskPhase) -> v1::Task {
+    fn task(id: &str, slot: u32, version: u32, phase: TaskPhase) -> v1::Task {
         let ready = Some(phase == TaskPhase::Running);
-        v1::Task { id: id.into(), slot, revision, phase: phase.into(), ready, ..Default::default() }
+        v1::Task {
+            id: id.into(),
+            slot,
+            revision: version,
+            phase: phase.into(),
+            ready,
+            ..Default::default()
+        }
     }
 
     #[test]

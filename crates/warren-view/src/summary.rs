@@ -146,11 +146,11 @@ fn health(rollout: &v1::Rollout) -> Health {
     {
         return Health::suspicious(format!("{new} is worse than the version before: {finding}."));
     }
-    let breached = rollout
+    let breached_metric = rollout
         .metrics
         .iter()
         .find(|metric| matches!(metric.last(), MetricVerdict::Warn | MetricVerdict::Fail));
-    if let Some(v1::MetricStatus { name, text, .. }) = breached {
+    if let Some(v1::MetricStatus { name, text, .. }) = breached_metric {
         return Health::suspicious(format!("{name} of {new} is beyond its limit: {text}."));
     }
     if let Some(failure) = rollout.failures.first() {
@@ -158,26 +158,29 @@ fn health(rollout: &v1::Rollout) -> Health {
         return Health::suspicious(format!("{count} of {new} failed: {failure}."));
     }
 
-    let failed = |analysis: &v1::RequestAnalysis| {
+    let describe_errors = |analysis: &v1::RequestAnalysis| {
         format!("{} of {} {}s failed", analysis.new_errors, analysis.new_requests, analysis.unit())
     };
     if let Some(analysis) = analysis
         && Signs::of(analysis.evidence()) == Signs::Fault
     {
-        return Health::suspicious(format!("{new} shows signs of a fault: {}.", failed(analysis)));
+        return Health::suspicious(format!(
+            "{new} shows signs of a fault: {}.",
+            describe_errors(analysis)
+        ));
     }
 
     let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == rollout.to_revision);
-    let (live, ready) = tasks.map_or((0, 0), |tasks| (tasks.live, tasks.ready()));
-    if live == 0 {
+    let (total, ready) = tasks.map_or((0, 0), |tasks| (tasks.live, tasks.ready()));
+    if total == 0 {
         return Health::neutral(format!("{new} has no tasks yet."));
     }
-    let total = counted(live as usize, "task");
-    if ready < live && STARTING.contains(&rollout.phase()) {
-        return Health::neutral(format!("{new} is starting: {ready} of {total} ready."));
+    let readiness = format!("{ready} of {} ready", counted(total as usize, "task"));
+    if ready < total && STARTING.contains(&rollout.phase()) {
+        return Health::neutral(format!("{new} is starting: {readiness}."));
     }
-    if ready < live {
-        return Health::suspicious(format!("{new} is not ready: {ready} of {total} ready."));
+    if ready < total {
+        return Health::suspicious(format!("{new} is not ready: {readiness}."));
     }
 
     let requests = match analysis {
@@ -185,9 +188,9 @@ fn health(rollout: &v1::Rollout) -> Health {
         Some(analysis) if analysis.new_requests == 0 => {
             ", but it has had no requests yet".to_owned()
         }
-        Some(analysis) => format!(", {}", failed(analysis)),
+        Some(analysis) => format!(", {}", describe_errors(analysis)),
     };
-    Health::neutral(format!("{new} shows no fault so far: {ready} of {total} ready{requests}."))
+    Health::neutral(format!("{new} shows no fault so far: {readiness}{requests}."))
 }
 
 /// How a rollout has ended, or is about to end.
@@ -215,29 +218,31 @@ fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
     let old = rollout.from_revision;
     let new = rollout.to_revision;
 
-    // While a hold's timer is stopped, the cluster reports a different wait.
+    // Only count down while the hold's timer runs. When it's stopped, no wait starts with the name of the phase.
     let waits = &rollout.waits;
     let phase_name = rollout.phase().to_string();
-    let is_running = waits.is_empty() || waits.iter().any(|wait| wait.starts_with(&phase_name));
-    let left = rollout.hold_ms.saturating_sub(rollout.held_ms);
-    let left = (is_running && left > 0).then_some(left);
+    let is_timer_running =
+        waits.is_empty() || waits.iter().any(|wait| wait.starts_with(&phase_name));
+    let left_ms = rollout.hold_ms.saturating_sub(rollout.held_ms);
+    let left_ms = (is_timer_running && left_ms > 0).then_some(left_ms);
 
-    let step = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    let next_weight = rollout.plan.get(step).and_then(|step| step.weight_per_mille);
-    match (rollout.phase(), left) {
+    // `rollout.step` counts from 1, so it's also the index of the next step.
+    let next_index = usize::try_from(rollout.step).unwrap_or(usize::MAX);
+    let next_weight = rollout.plan.get(next_index).and_then(|step| step.weight_per_mille);
+    match (rollout.phase(), left_ms) {
         (RolloutPhase::Holding | RolloutPhase::Monitoring, Some(_))
             if !rollout.approval_wanted.is_empty() =>
         {
-            ("Warren asks for an approval".to_owned(), left)
+            ("Warren asks for an approval".to_owned(), left_ms)
         }
         (RolloutPhase::Holding, Some(_)) => match next_weight {
-            Some(next) => (format!("v{new} gets {} of the traffic", share(next)), left),
-            None if step < rollout.plan.len() => (format!("v{new} gets more tasks"), left),
-            None => (format!("v{new} is accepted"), left),
+            Some(next) => (format!("v{new} gets {} of the traffic", share(next)), left_ms),
+            None if next_index < rollout.plan.len() => (format!("v{new} gets more tasks"), left_ms),
+            None => (format!("v{new} is accepted"), left_ms),
         },
-        (RolloutPhase::Monitoring, Some(_)) => (format!("v{new} is accepted"), left),
-        (RolloutPhase::Probation, Some(_)) => (format!("The probation of v{new} ends"), left),
-        (RolloutPhase::Standby, Some(_)) => (format!("The tasks of v{old} stop"), left),
+        (RolloutPhase::Monitoring, Some(_)) => (format!("v{new} is accepted"), left_ms),
+        (RolloutPhase::Probation, Some(_)) => (format!("The probation of v{new} ends"), left_ms),
+        (RolloutPhase::Standby, Some(_)) => (format!("The tasks of v{old} stop"), left_ms),
         _ => match rollout.waits.first() {
             Some(wait) => (format!("Now waiting: {wait}."), None),
             None => ("The next step begins in a moment.".to_owned(), None),
