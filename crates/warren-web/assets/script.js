@@ -14,8 +14,8 @@ const loaded = fresh.querySelector("time");
 let newest = { server: loaded ? Date.parse(loaded.dateTime) : Date.now(), here: Date.now() };
 let isLost = false;
 let source = null;
-// The cluster state revision that triggered the latest update.
-let revision = "";
+// The cluster state index that triggered the latest update.
+let seenIndex = "";
 
 // ---- Times
 
@@ -103,11 +103,11 @@ function update(event) {
 function connect() {
   source?.close();
   const address = new URL(location.href);
-  if (revision) address.searchParams.set("seen", revision);
+  if (seenIndex) address.searchParams.set("seen", seenIndex);
   source = new EventSource(address.pathname + address.search);
   source.addEventListener("part", update);
   source.addEventListener("now", (event) => {
-    revision = event.lastEventId;
+    seenIndex = event.lastEventId;
     newest = { server: Number(event.data), here: Date.now() };
     isLost = false;
     document.body.classList.remove("lost");

@@ -40,7 +40,7 @@ const LOGOUT: &str = "logout";
 const TOKEN: &str = "token";
 /// The field with the URL to return to after login.
 const TO: &str = "to";
-/// The query parameter with the last revision the script saw. Automatic reconnects send `Last-Event-ID` instead.
+/// The query parameter with the last index the script saw. Automatic reconnects send `Last-Event-ID` instead.
 const SEEN: &str = "seen";
 
 /// Security headers, set on every response. The CSP allows only our own stylesheet and script, and nothing inline, so
@@ -200,12 +200,13 @@ impl Auth {
         let address = PathAndQuery::try_from(format!("/{here}{query}"));
         parts.uri = Uri::from(address.unwrap_or_else(|_| PathAndQuery::from_static("/")));
 
-        let seen = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok());
-        let seen = seen.unwrap_or_else(|| fields.get(SEEN)).parse().ok();
+        let last_event_id = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok());
+        let seen_index = last_event_id.unwrap_or_else(|| fields.get(SEEN)).parse().ok();
         let is_event_stream = accepts_events(&parts.headers);
         let sessions = Arc::clone(&self.sessions);
         let origin = self.origin(&parts.headers);
-        let visit = Visit { session, sessions, origin, here, query, fields, is_event_stream, seen };
+        let visit =
+            Visit { session, sessions, origin, here, query, fields, is_event_stream, seen_index };
         parts.extensions.insert(visit.clone());
 
         let request = Request::from_parts(parts, Body::empty());
@@ -235,14 +236,15 @@ impl Auth {
             }
             AuthMode::Tokens(_) => {
                 let here = parts.uri.path_and_query().map_or("/", PathAndQuery::as_str);
-                let to = if here.trim_start_matches('/') == LOGOUT { "/" } else { here };
+                // Don't return to the logout address after logging in.
+                let return_to = if here.trim_start_matches('/') == LOGOUT { "/" } else { here };
                 if is_page {
-                    return Ok(login(to, None));
+                    return Ok(login(return_to, None));
                 }
 
                 let why = "your session has ended, and nothing was changed";
-                let ended = Failure::new(StatusCode::UNAUTHORIZED, why);
-                Ok(login(to, Some(&ended)))
+                let failure = Failure::new(StatusCode::UNAUTHORIZED, why);
+                Ok(login(return_to, Some(&failure)))
             }
             AuthMode::Links => {
                 let why = "this dashboard belongs to the person who has started it";
@@ -534,7 +536,7 @@ mod tests {
     /// A logged-in session and its cookie.
     fn member(auth: &Auth) -> (Arc<Session>, String) {
         let started = auth.sessions.start(visitor(&["deploy"], HOUR), Instant::now()).unwrap();
-        (started.session, format!("{}={}", auth.cookie(), *started.secret.to_text()))
+        (started.session, format!("{}={}", auth.cookie_name(), *started.secret.to_text()))
     }
 
     #[tokio::test]

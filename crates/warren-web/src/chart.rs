@@ -63,10 +63,11 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> M
     }
 
     // Charts end at the latest sample, so that they don't change on every reload. If that is stale, they end now.
-    let newest = samples.last().map(|sample| sample.ago_ms);
-    let end = newest.filter(|ago| *ago < CURRENT_MS).unwrap_or_default();
-    let ago_ms: Vec<u64> = samples.iter().map(|sample| sample.ago_ms.saturating_sub(end)).collect();
-    let steps = weight_changes(rollout, end);
+    let newest_ago_ms = samples.last().map(|sample| sample.ago_ms);
+    let end_ago_ms = newest_ago_ms.filter(|ago| *ago < CURRENT_MS).unwrap_or_default();
+    let ago_ms: Vec<u64> =
+        samples.iter().map(|sample| sample.ago_ms.saturating_sub(end_ago_ms)).collect();
+    let steps = weight_changes(rollout, end_ago_ms);
     let versions = charted_versions(samples, rollout);
 
     let mut charts = Vec::new();
@@ -123,9 +124,9 @@ fn lines(
     versions: &BTreeMap<u32, &'static str>,
     metric: &ComparedMetric,
 ) -> Vec<Line> {
-    let lines = versions.iter().map(|(&revision, &class)| {
-        let values = samples.iter().map(|sample| of(sample, revision).and_then(metric.of));
-        Line { name: format!("v{revision}"), class, values: values.collect() }
+    let lines = versions.iter().map(|(&version, &class)| {
+        let values = samples.iter().map(|sample| of(sample, version).and_then(metric.of));
+        Line { name: format!("v{version}"), class, values: values.collect() }
     });
     lines.collect()
 }
@@ -142,13 +143,13 @@ impl Chart<'_> {
     /// Renders the chart. The caption repeats the latest values, so the graphic isn't needed to read them.
     fn draw(&self) -> Markup {
         let values = self.lines.iter().flat_map(|line| line.values.iter().flatten().copied());
-        let top = round_up(values.chain(self.limit).fold(0.0, f64::max));
-        let oldest = self.ago_ms.first().copied().unwrap_or_default();
-        let span = oldest.max(SPAN_MS_MIN).next_multiple_of(SPAN_MS_MIN);
+        let y_max = round_up(values.chain(self.limit).fold(0.0, f64::max));
+        let oldest_ms = self.ago_ms.first().copied().unwrap_or_default();
+        let span = oldest_ms.max(SPAN_MS_MIN).next_multiple_of(SPAN_MS_MIN);
 
-        let y = |value: f64| if top > 0.0 { HEIGHT * (1.0 - value / top) } else { HEIGHT };
+        let y = |value: f64| if y_max > 0.0 { HEIGHT * (1.0 - value / y_max) } else { HEIGHT };
         let x = |ago: u64| WIDTH * (1.0 - ago as f64 / span as f64);
-        let ticks = if top > 0.0 { &[0.0, top / 2.0, top][..] } else { &[0.0] };
+        let ticks = if y_max > 0.0 { &[0.0, y_max / 2.0, y_max][..] } else { &[0.0] };
 
         // Where labels would overlap, only the newer step is shown.
         let mut steps: Vec<_> =

@@ -62,8 +62,8 @@ struct Live<P> {
     page: P,
     visit: Visit,
     signals: Signals,
-    /// The revision of the last change.
-    revision: Option<u64>,
+    /// The cluster state's index at the last change.
+    index: Option<u64>,
     /// Hashes of the parts the browser has. Keeping the parts themselves would take far more memory with hundreds of
     /// open pages.
     shown: BTreeMap<&'static str, [u8; 32]>,
@@ -78,11 +78,11 @@ impl<P: Page> Live<P> {
         // Guests count against their inviter's limits, so they don't open watches: the inviter still needs some, for
         // example to follow a rollout from the CLI.
         let wanted = if visit.is_guest() { Vec::new() } else { page.signals() };
-        let signals = signals::follow(visit.api(), wanted, visit.seen);
+        let signals = signals::follow(visit.api(), wanted, visit.seen_index);
         Self {
             page,
             signals,
-            revision: visit.seen,
+            index: visit.seen_index,
             visit,
             shown: BTreeMap::new(),
             events: VecDeque::new(),
@@ -125,15 +125,15 @@ impl<P: Page> Live<P> {
         tokio::select! {
             () = ended.cancelled() => return,
             () = sleep_until(loaded_at + refresh) => {}
-            Some(revision) = self.signals.next() => {
-                self.revision = Some(revision);
+            Some(index) = self.signals.next() => {
+                self.index = Some(index);
                 sleep_until(loaded_at + RELOAD_INTERVAL_MIN).await;
             }
         }
 
         // Coalesce pending signals, since one reload covers them all.
-        while let Some(Some(revision)) = self.signals.next().now_or_never() {
-            self.revision = Some(revision);
+        while let Some(Some(index)) = self.signals.next().now_or_never() {
+            self.index = Some(index);
         }
     }
 
@@ -150,8 +150,8 @@ impl<P: Page> Live<P> {
         }
 
         let mut now = Event::default().event("now").data(format::now_unix_ms().to_string());
-        if let Some(revision) = self.revision {
-            now = now.id(revision.to_string());
+        if let Some(index) = self.index {
+            now = now.id(index.to_string());
         }
         self.events.push_back(now);
     }
@@ -282,7 +282,8 @@ mod tests {
             assert_eq!(call, "WatchEvents");
             let asked = v1::WatchEventsRequest::decode(request).unwrap();
             let new = asked.after_revision() + 1..=200;
-            let messages = new.map(|revision| v1::WatchEventsResponse { revision, events: vec![] });
+            let messages =
+                new.map(|index| v1::WatchEventsResponse { revision: index, events: vec![] });
             Ok(messages.map(|message| message.encode_to_vec()).collect())
         });
         for (api, third_look) in [
@@ -290,7 +291,7 @@ mod tests {
             (api.read_only(), RELOAD_INTERVAL_MAX * 2),
         ] {
             let ann = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };
-            let visit = Visit { seen: Some(0), ..visit_of(ann, "") };
+            let visit = Visit { seen_index: Some(0), ..visit_of(ann, "") };
             let (begun, mut live) = (Instant::now(), Live::new(visit, Counted::default()));
             while live.page.0.load(Ordering::Relaxed) < 3 {
                 let _ = live.next().await.unwrap();

@@ -13,47 +13,47 @@ use warren_wire::v1;
 /// Delay before reopening a watch that ended. A leader change takes a second or two.
 const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
-/// The state revisions reported by one watch.
-type Revisions = BoxStream<'static, Result<u64, Status>>;
+/// The state indexes reported by one watch.
+type Indexes = BoxStream<'static, Result<u64, Status>>;
 
-/// The watches of one page. Each item is the revision of a change.
+/// The watches of one page. Each item is the index of a change.
 pub(crate) type Signals = SelectAll<BoxStream<'static, u64>>;
 
-/// Follows `wanted`. Events after the revision `seen` are new.
-pub(crate) fn follow(api: &Api, wanted: Vec<Signal>, seen: Option<u64>) -> Signals {
-    let all = wanted.into_iter().map(|signal| {
-        let watch = Watch { api: api.clone(), signal, seen, open: None };
-        let revisions = stream::unfold(watch, |mut watch| async move {
-            let revision = watch.next().await;
-            Some((revision, watch))
+/// Follows `wanted`. Events after `seen_index` are new.
+pub(crate) fn follow(api: &Api, wanted: Vec<Signal>, seen_index: Option<u64>) -> Signals {
+    let watches = wanted.into_iter().map(|signal| {
+        let watch = Watch { api: api.clone(), signal, seen_index, open: None };
+        let indexes = stream::unfold(watch, |mut watch| async move {
+            let index = watch.next().await;
+            Some((index, watch))
         });
-        revisions.boxed()
+        indexes.boxed()
     });
-    stream::select_all(all)
+    stream::select_all(watches)
 }
 
 /// A watch that resumes after a manager fails.
 struct Watch {
     api: Api,
     signal: Signal,
-    /// The last known revision.
-    seen: Option<u64>,
-    open: Option<Revisions>,
+    /// The last known index.
+    seen_index: Option<u64>,
+    open: Option<Indexes>,
 }
 
 impl Watch {
     async fn next(&mut self) -> u64 {
         loop {
-            let open = self
-                .open
-                .get_or_insert_with(|| open(self.api.clone(), self.signal.clone(), self.seen));
+            let open = self.open.get_or_insert_with(|| {
+                open(self.api.clone(), self.signal.clone(), self.seen_index)
+            });
             match open.next().await {
-                Some(Ok(revision)) => {
-                    self.seen = Some(revision);
-                    return revision;
+                Some(Ok(index)) => {
+                    self.seen_index = Some(index);
+                    return index;
                 }
                 Some(Err(status)) if is_final(&status) => std::future::pending().await,
-                Some(Err(status)) if status.code() == Code::OutOfRange => self.seen = None,
+                Some(Err(status)) if status.code() == Code::OutOfRange => self.seen_index = None,
                 Some(Err(_)) | None => {}
             }
 
@@ -76,18 +76,18 @@ fn is_final(status: &Status) -> bool {
     )
 }
 
-fn open(api: Api, signal: Signal, seen: Option<u64>) -> Revisions {
-    let opened: BoxFuture<'static, Result<Revisions, Status>> = match signal {
-        Signal::Events => events(api, seen).boxed(),
+fn open(api: Api, signal: Signal, seen_index: Option<u64>) -> Indexes {
+    let opened: BoxFuture<'static, Result<Indexes, Status>> = match signal {
+        Signal::Events => events(api, seen_index).boxed(),
         Signal::Rollout(service) => rollout(api, service).boxed(),
         Signal::Counting(service) => counting(api, service).boxed(),
     };
     opened.try_flatten_stream().boxed()
 }
 
-async fn events(api: Api, seen: Option<u64>) -> Result<Revisions, Status> {
-    let after = match seen {
-        Some(seen) => seen,
+async fn events(api: Api, seen_index: Option<u64>) -> Result<Indexes, Status> {
+    let after = match seen_index {
+        Some(seen_index) => seen_index,
         // Only new events matter.
         None => {
             let cluster = api.clusters().get_cluster(read(v1::GetClusterRequest {})).await?;
@@ -104,14 +104,14 @@ async fn events(api: Api, seen: Option<u64>) -> Result<Revisions, Status> {
     Ok(events.map_ok(|message| message.revision).boxed())
 }
 
-async fn rollout(api: Api, service_id: String) -> Result<Revisions, Status> {
+async fn rollout(api: Api, service_id: String) -> Result<Indexes, Status> {
     let request = v1::WatchRolloutRequest { service_id, rollout_id: String::new() };
     let rollouts = api.rollouts().watch_rollout(request).await?.into_inner();
     Ok(rollouts.map_ok(|message| message.revision).boxed())
 }
 
 /// Keeps the nodes counting a service's requests. It never yields, because the numbers change constantly.
-async fn counting(api: Api, service_id: String) -> Result<Revisions, Status> {
+async fn counting(api: Api, service_id: String) -> Result<Indexes, Status> {
     let traffic = api.services().watch_traffic(v1::WatchTrafficRequest { service_id }).await?;
     let silent = traffic.into_inner().try_filter_map(|_| async { Ok::<Option<u64>, _>(None) });
     Ok(silent.boxed())

@@ -59,8 +59,8 @@ pub(crate) struct Visit {
     pub(crate) fields: Fields,
     /// Whether this is a request for the event stream rather than the page.
     pub(crate) is_event_stream: bool,
-    /// The revision of the cluster's state that the script has seen last.
-    pub(crate) seen: Option<u64>,
+    /// The index of the cluster's state that the script has seen last.
+    pub(crate) seen_index: Option<u64>,
 }
 
 impl Visit {
@@ -141,7 +141,7 @@ pub(crate) mod tests {
             query: String::new(),
             fields: Fields::default(),
             is_event_stream: false,
-            seen: None,
+            seen_index: None,
         }
     }
 

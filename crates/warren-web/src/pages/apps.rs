@@ -163,8 +163,8 @@ fn table(visit: &Visit, sources: &[v1::Source]) -> Markup {
                                 @if !is_guest { small { (source.detail) } }
                             }
                             td {
-                                @let commit = source.applied.get(..7).unwrap_or("none");
-                                code { (source.branch) "@" (commit) }
+                                @let short_hash = source.applied.get(..7).unwrap_or("none");
+                                code { (source.branch) "@" (short_hash) }
                                 @if !is_guest { small { (source.url) " " (source.path) } }
                             }
                         }

@@ -63,15 +63,15 @@ fn parts(data: &ClusterData) -> Vec<Part> {
     };
     let attention = if items.is_empty() { all_clear(data) } else { list(&items) };
 
-    // Jobs have their own page, and a failed one is listed above.
-    let mut all: Vec<_> = data
+    // Leave out idle jobs, which have their own page. A failed one is listed above.
+    let mut listed_services: Vec<_> = data
         .services
         .iter()
         .filter(|service| service.status() != ServiceStatus::Idle)
         .cloned()
         .collect();
-    all.sort_by(|one, other| one.app.cmp(&other.app));
-    let (shown, hidden) = all.split_at(all.len().min(SERVICES_SHOWN));
+    listed_services.sort_by(|one, other| one.app.cmp(&other.app));
+    let (shown, hidden) = listed_services.split_at(listed_services.len().min(SERVICES_SHOWN));
     let services = html! {
         (services::table(shown))
         @if !hidden.is_empty() { p { a href="services" { (counted(hidden.len(), "more service")) } } }
@@ -95,9 +95,10 @@ fn stats(data: &ClusterData) -> Markup {
     });
     let cores = cpu.capacity as f64 / 1_000.0;
 
-    let up = data.nodes.iter().filter(|node| node.status() == NodeStatus::Up).count();
-    let ready: u32 = data.services.iter().map(|service| service.ready().min(service.desired)).sum();
-    let desired: u32 = data.services.iter().map(|service| service.desired).sum();
+    let nodes_up = data.nodes.iter().filter(|node| node.status() == NodeStatus::Up).count();
+    let ready_tasks: u32 =
+        data.services.iter().map(|service| service.ready().min(service.desired)).sum();
+    let desired_tasks: u32 = data.services.iter().map(|service| service.desired).sum();
 
     let per_service = data.services.iter().filter_map(|service| service.traffic);
     let sum = per_service.reduce(|sum, service| v1::Traffic {
@@ -111,8 +112,10 @@ fn stats(data: &ClusterData) -> Markup {
         dl.stats {
             div { dt { "Proxied requests" } dd { (requests) } }
             div { dt { "Errors" } dd { (errors) } }
-            @if !data.nodes.is_empty() { div { dt { "Nodes up" } dd { (up) "/" (data.nodes.len()) } } }
-            div { dt { "Tasks ready" } dd { (ready) "/" (desired) } }
+            @if !data.nodes.is_empty() {
+                div { dt { "Nodes up" } dd { (nodes_up) "/" (data.nodes.len()) } }
+            }
+            div { dt { "Tasks ready" } dd { (ready_tasks) "/" (desired_tasks) } }
             div {
                 dt { "CPU" @if cpu.capacity > 0 { ", of " (cores) " cores" } }
                 dd { (cpu.percentage()) }

@@ -72,9 +72,9 @@ async fn fetch_new(
 }
 
 async fn add(api: &Api, service: &str, newest: &mut Newest<v1::Event>) -> Result<(), Status> {
-    let after_revision = newest.position;
     let service_id = service.to_owned();
-    let request = v1::WatchEventsRequest { after_revision, follow: false, service_id };
+    let request =
+        v1::WatchEventsRequest { after_revision: newest.position, follow: false, service_id };
     let mut messages = api.events().watch_events(request).await?.into_inner();
     while let Some(message) = messages.message().await? {
         newest.position = Some(message.revision);
@@ -127,8 +127,8 @@ mod tests {
     use std::time::Duration;
     use warren_wire::request::Message;
 
-    /// A visit to a cluster in which service web is started after revision 5 and stopped after 7. It keeps the events
-    /// after revision 4.
+    /// A visit to a cluster in which service web is started after index 5 and stopped after 7. It keeps the events
+    /// after index 4.
     fn visit(query: &str) -> Visit {
         let api = fake_cluster::api(|call, request| {
             assert_eq!(call, "WatchEvents");
@@ -145,8 +145,8 @@ mod tests {
         if asked.after_revision.is_some_and(|after| after < 4) {
             return Err(Status::out_of_range("events up to revision 4 are no longer kept"));
         }
-        let event = |revision, text: &str| v1::WatchEventsResponse {
-            revision,
+        let event = |index, text: &str| v1::WatchEventsResponse {
+            revision: index,
             events: vec![v1::Event {
                 service: "web".into(),
                 text: text.into(),

@@ -108,12 +108,12 @@ fn versions_of(visit: &Visit, service: &str, versions: &[v1::Revision]) -> Marku
     }
 }
 
-/// `before` is the number of the previous version, if one is retained.
+/// `previous` is the number of the previous version, if one is retained.
 fn version_row(
     visit: &Visit,
     service: &str,
     version: &v1::Revision,
-    before: Option<u32>,
+    previous: Option<u32>,
 ) -> Markup {
     let image = version.template.as_ref().map(|template| template.image.as_str());
 
@@ -127,10 +127,10 @@ fn version_row(
             }
             td { (version.running) }
             td {
-                @if let Some(before) = before {
-                    @let query = format!("from={before}&to={}", version.number);
+                @if let Some(previous) = previous {
+                    @let query = format!("from={previous}&to={}", version.number);
                     a href={ "history/" (service) "/diff?" (query) } {
-                        "Changes since v" (before)
+                        "Changes since v" (previous)
                     }
                     " "
                 }

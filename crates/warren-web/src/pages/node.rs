@@ -24,7 +24,7 @@ struct NodePage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct NodeState {
     /// The state in one or two words.
-    pub(super) word: &'static str,
+    pub(super) label: &'static str,
     /// Its CSS class.
     pub(super) class: &'static str,
 }
@@ -64,14 +64,14 @@ impl Page for NodePage {
 
 /// A node's state. Further details are in [`notes`].
 pub(super) fn state(node: &v1::Node) -> NodeState {
-    let (word, class) = match (node.status(), node.availability(), node.tasks) {
+    let (label, class) = match (node.status(), node.availability(), node.tasks) {
         (NodeStatus::Up, NodeAvailability::Drain, 0) => ("Drained", "running"),
         (NodeStatus::Up, NodeAvailability::Drain, _) => ("Draining", "running"),
         (NodeStatus::Up, _, _) => ("Up", "fine"),
         (NodeStatus::Down, _, _) => ("Down", "failed"),
         _ => ("Unresponsive", "suspicious"),
     };
-    NodeState { word, class }
+    NodeState { label, class }
 }
 
 /// What a drain means for a node now, and the problems of the node.
@@ -107,11 +107,11 @@ pub(super) fn reserved_memory(node: &v1::Node) -> String {
 }
 
 fn headline(visit: &Visit, node: &v1::Node) -> Markup {
-    let NodeState { word, class } = state(node);
+    let NodeState { label, class } = state(node);
     let tasks = counted(node.tasks as usize, "task");
     let [cpu, memory] = usage(node.usage);
     html! {
-        p.state.(class) data-say=(word) { strong { (word) } }
+        p.state.(class) data-say=(label) { strong { (label) } }
         @for note in notes(node) { p { (note) } }
         dl.facts {
             div { dt { "Running" } dd { (tasks) } }
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_node_says_how_it_is_doing_and_how_long_a_drain_may_take() {
-        let words = |node: &v1::Node| (state(node).word, notes(node).join("; "));
+        let words = |node: &v1::Node| (state(node).label, notes(node).join("; "));
         assert_eq!(
             words(&node(NodeStatus::Up, NodeAvailability::Active, 3)),
             ("Up", String::new())

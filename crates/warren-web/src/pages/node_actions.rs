@@ -29,7 +29,7 @@ enum Action {
 struct Data {
     node: v1::Node,
     /// The tasks that cannot move, because their volumes are on the node.
-    bound: BTreeSet<String>,
+    pinned_tasks: BTreeSet<String>,
 }
 
 impl Action {
@@ -61,7 +61,7 @@ impl Action {
     }
 
     /// What will happen, one sentence each.
-    fn effects(self, Data { node, bound }: &Data) -> Vec<String> {
+    fn effects(self, Data { node, pinned_tasks }: &Data) -> Vec<String> {
         let host = &node.hostname;
         if self == Self::Activate {
             return vec![
@@ -78,8 +78,8 @@ impl Action {
                  is ready."
             ));
         }
-        if !bound.is_empty() {
-            let tasks = bound.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        if !pinned_tasks.is_empty() {
+            let tasks = pinned_tasks.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
             effects.push(format!(
                 "These tasks stop until the node is active again, because their volumes are here: {tasks}."
             ));
@@ -188,8 +188,8 @@ async fn load(visit: &Visit, node_id: String, name: &str) -> Result<(Action, Dat
 
     let node = node.into_inner().node.unwrap_or_default();
     let local = volumes.into_inner().volumes.into_iter().filter(|volume| volume.node_id == node.id);
-    let bound = local.flat_map(|volume| volume.tasks).collect();
-    Ok((action, Data { node, bound }))
+    let pinned_tasks = local.flat_map(|volume| volume.tasks).collect();
+    Ok((action, Data { node, pinned_tasks }))
 }
 
 #[cfg(test)]
@@ -221,12 +221,12 @@ mod tests {
 
     #[test]
     fn a_drain_names_the_tasks_that_stop_because_of_their_volumes() {
-        let bound = ["db.1".to_owned(), "cache.1".to_owned()].into();
+        let pinned_tasks = ["db.1".to_owned(), "cache.1".to_owned()].into();
         let effects =
-            Action::Drain.effects(&Data { node: node(NodeAvailability::Active, 5), bound });
+            Action::Drain.effects(&Data { node: node(NodeAvailability::Active, 5), pinned_tasks });
         assert!(effects[1].contains("moves its 5 tasks"), "{effects:?}");
         assert!(effects[2].ends_with("their volumes are here: cache.1, db.1."), "{effects:?}");
-        let idle = Data { node: node(NodeAvailability::Active, 0), bound: BTreeSet::new() };
+        let idle = Data { node: node(NodeAvailability::Active, 0), pinned_tasks: BTreeSet::new() };
         assert_eq!(Action::Drain.effects(&idle).len(), 1);
     }
 
@@ -239,7 +239,7 @@ mod tests {
         }
         let fields = Fields::parse(b"minutes=10m");
         let visit = Visit { fields, ..visit("nodes/n3/drain", &["admin"]) };
-        let data = Data { node: node(NodeAvailability::Active, 0), bound: BTreeSet::new() };
+        let data = Data { node: node(NodeAvailability::Active, 0), pinned_tasks: BTreeSet::new() };
         let choices = Action::Drain.confirmation(&visit, &data).choices.into_string();
         assert!(choices.contains(r#"value="10m""#), "{choices}");
     }

@@ -120,14 +120,14 @@ fn table(nodes: &[v1::Node], placement: Option<&Placement>) -> Markup {
 
 fn node_row(node: &v1::Node, placement: Option<&Placement>) -> Markup {
     let count = placement.and_then(|placement| placement.on(node));
-    let NodeState { word, class } = state(node);
+    let NodeState { label, class } = state(node);
     html! {
         tr class=[count.map(|_| "lit")] {
             td {
                 a href={ "nodes/" (node.id) } data-row { (node.hostname) }
                 small { @if node.leader { "leader" } @else { (node.role()) } }
             }
-            td { (badge(word, class)) @for note in notes(node) { small { (note) } } }
+            td { (badge(label, class)) @for note in notes(node) { small { (note) } } }
             @if placement.is_some() {
                 td { @if let Some(count) = count { (count) } @else { "–" } }
             }

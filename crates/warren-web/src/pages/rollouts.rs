@@ -79,11 +79,11 @@ fn others(services: &[v1::Service]) -> Markup {
                 thead { tr { th { "Service" } th { "Version" } th { "State" } } }
                 tbody {
                     @for (name, service) in named {
-                        @let ServiceState { word, class, tasks } = state(service);
+                        @let ServiceState { label, class, tasks } = state(service);
                         tr {
                             td { a href={ "rollouts/" (name) } data-row { (name) } }
                             td { "v" (service.revision) }
-                            td { (badge(&word, class)) small { (tasks) } }
+                            td { (badge(&label, class)) small { (tasks) } }
                         }
                     }
                 }

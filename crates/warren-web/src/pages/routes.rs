@@ -38,17 +38,17 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Routes {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let mut services = visit.api().services();
-        let mut certificates = visit.api().certificates();
+        let mut services_client = visit.api().services();
+        let mut certificates_client = visit.api().certificates();
         let (services, certificates) = tokio::try_join!(
-            services.list_services(read(v1::ListServicesRequest {})),
-            certificates.list_certificates(read(v1::ListCertificatesRequest {})),
+            services_client.list_services(read(v1::ListServicesRequest {})),
+            certificates_client.list_certificates(read(v1::ListCertificatesRequest {})),
         )?;
         let services = services.into_inner().services;
         let certificates = certificates.into_inner().certificates;
 
-        let response = match explain(visit.api(), &visit.fields).await {
-            Ok(response) => response,
+        let explanation = match explain(visit.api(), &visit.fields).await {
+            Ok(explanation) => explanation,
             Err(failure) if failure.is_about_input() => frame::error_message(&failure),
             Err(failure) => return Err(failure),
         };
@@ -57,7 +57,7 @@ impl Page for Routes {
             title: "Routes".to_owned(),
             fixed: form(&visit.fields),
             parts: vec![
-                Part::new("answer", response),
+                Part::new("answer", explanation),
                 Part::new("routes", table(&rows(&services), &certificates)),
             ],
         })
@@ -159,7 +159,7 @@ fn table(rows: &[Row<'_>], certificates: &[v1::HostCertificate]) -> Markup {
                 thead { tr { th { "Address" } th { "Service" } th { "Tasks" } th { "HTTPS" } } }
                 tbody {
                     @for Row { route, service, name } in rows {
-                        @let certificate = certificates.iter().find(|one| one.host == route.host);
+                        @let certificate = certificates.iter().find(|cert| cert.host == route.host);
                         @let is_secure = certificate.is_some() || !["off", "inherit"].contains(&&*route.tls);
                         tr {
                             td { (link(route, is_secure)) }
@@ -258,7 +258,7 @@ mod tests {
             }
             assert_eq!(asked.path, "/cart");
             assert_eq!(asked.headers["x-canary"], "true");
-            let share = |revision, per_mille| v1::RevisionWeight { revision, per_mille };
+            let share = |version, per_mille| v1::RevisionWeight { revision: version, per_mille };
             let response = v1::ExplainRouteResponse {
                 service: "shop".into(),
                 revisions: vec![share(1, 900), share(2, 100)],

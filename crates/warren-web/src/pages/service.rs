@@ -38,24 +38,27 @@ impl Page for ServicePage {
         let mut service_client = visit.api().services();
         let mut waits_client = visit.api().services();
         let mut traffic_client = visit.api().services();
-        let service = v1::GetServiceRequest { service_id: self.service.clone() };
-        let waits = v1::ExplainServiceRequest { service_id: self.service.clone() };
-        let history = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
-        let (found, waits, history) = tokio::try_join!(
-            service_client.get_service(read(service)),
-            waits_client.explain_service(read(waits)),
-            traffic_client.get_traffic_history(read(history)),
+        let service_request = v1::GetServiceRequest { service_id: self.service.clone() };
+        let waits_request = v1::ExplainServiceRequest { service_id: self.service.clone() };
+        let history_request = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
+        let (response, waits, history) = tokio::try_join!(
+            service_client.get_service(read(service_request)),
+            waits_client.explain_service(read(waits_request)),
+            traffic_client.get_traffic_history(read(history_request)),
         )?;
 
-        let v1::GetServiceResponse { service, tasks, .. } = found.into_inner();
+        let v1::GetServiceResponse { service, tasks, .. } = response.into_inner();
         let service = service.unwrap_or_default();
-        let steady = v1::Rollout { to_revision: service.stable_revision, ..Default::default() };
-        let versions = service.rollout.as_ref().unwrap_or(&steady);
+
+        // The chart takes its versions from a rollout. Without one, make one up that leads to the stable version.
+        let placeholder =
+            v1::Rollout { to_revision: service.stable_revision, ..Default::default() };
+        let rollout = service.rollout.as_ref().unwrap_or(&placeholder);
 
         let parts = vec![
             Part::new("now", headline(visit, &service)),
             Part::new("why", why(&waits.into_inner().waits)),
-            Part::new("charts", chart::traffic(&history.into_inner().samples, versions)),
+            Part::new("charts", chart::traffic(&history.into_inner().samples, rollout)),
             Part::new("tasks", table(&tasks)),
         ];
         Ok(View { title: name_of(&service).to_owned(), parts, ..View::default() })
@@ -68,19 +71,19 @@ impl Page for ServicePage {
 
 fn headline(visit: &Visit, service: &v1::Service) -> Markup {
     let name = name_of(service);
-    let ServiceState { word, class, tasks } = state(service);
-    let template = service.spec.as_ref();
+    let ServiceState { label, class, tasks } = state(service);
+    let spec = service.spec.as_ref();
     let [cpu, memory] = usage(service.usage);
 
     html! {
-        p.state.(class) data-say={ (word) ": " (tasks) } { strong { (word) } " " (tasks) "." }
+        p.state.(class) data-say={ (label) ": " (tasks) } { strong { (label) } " " (tasks) "." }
         dl.facts {
             div {
                 dt { "Version" }
                 dd { "v" (service.revision) ", changed by " (service.changed_by) }
             }
-            @if let Some(template) = template {
-                div { dt { "Image" } dd { code { (image_of(template)) } } }
+            @if let Some(spec) = spec {
+                div { dt { "Image" } dd { code { (image_of(spec)) } } }
             }
             (traffic_facts(service.traffic))
             div { dt { "CPU, in cores" } dd { (cpu) } }
@@ -135,9 +138,9 @@ fn current(all: &[v1::Task]) -> Vec<&v1::Task> {
     tasks
 }
 
-fn table(all: &[v1::Task]) -> Markup {
-    let tasks = current(all);
-    let hidden = tasks.len().saturating_sub(TASKS_SHOWN);
+fn table(all_tasks: &[v1::Task]) -> Markup {
+    let tasks = current(all_tasks);
+    let hidden_count = tasks.len().saturating_sub(TASKS_SHOWN);
 
     html! {
         h2 { "Tasks" }
@@ -163,7 +166,7 @@ fn table(all: &[v1::Task]) -> Markup {
                 }
             }
         }
-        @if hidden > 0 { p { (counted(hidden, "more task")) "." } }
+        @if hidden_count > 0 { p { (counted(hidden_count, "more task")) "." } }
     }
 }
 

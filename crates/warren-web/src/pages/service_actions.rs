@@ -208,8 +208,8 @@ mod tests {
 
     fn web() -> v1::Service {
         let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
-        let (revision, desired, status) = (3, 4, ServiceStatus::Running.into());
-        v1::Service { spec, revision, desired, status, ..Default::default() }
+        let status = ServiceStatus::Running.into();
+        v1::Service { spec, revision: 3, desired: 4, status, ..Default::default() }
     }
 
     #[test]

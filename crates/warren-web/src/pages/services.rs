@@ -22,7 +22,7 @@ struct Services;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ServiceState {
     /// The state in one or two words.
-    pub(super) word: String,
+    pub(super) label: String,
     /// Its CSS class.
     pub(super) class: &'static str,
     /// How many of its tasks are ready.
@@ -60,7 +60,7 @@ pub(super) fn name_of(service: &v1::Service) -> &str {
 
 /// How a service is doing.
 pub(super) fn state(service: &v1::Service) -> ServiceState {
-    let (word, class) = match service.status() {
+    let (label, class) = match service.status() {
         ServiceStatus::Running => ("Running", "fine"),
         ServiceStatus::Completed => ("Completed", "fine"),
         ServiceStatus::Stopped => ("Stopped", "ended"),
@@ -75,7 +75,7 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     };
     let tasks = counted(service.desired as usize, "task");
     let tasks = format!("{} of {tasks} ready", service.ready().min(service.desired));
-    ServiceState { word: word.to_owned(), class, tasks }
+    ServiceState { label: label.to_owned(), class, tasks }
 }
 
 /// Services with their state, traffic and resource use, one row each. Sort them by app first: each gets a heading.
@@ -117,7 +117,7 @@ fn service_row(service: &v1::Service) -> Markup {
     html! {
         tr {
             td { a href={ "services/" (name) } data-row { (name) } }
-            td { (badge(&state.word, state.class)) }
+            td { (badge(&state.label, state.class)) }
             td.wide { (version) " " code { (image) } }
             td {
                 (service.ready().min(service.desired)) "/" (service.desired)

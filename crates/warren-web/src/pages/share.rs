@@ -53,8 +53,9 @@ pub(super) async fn create(Extension(visit): Extension<Visit>) -> Response {
 }
 
 fn form_page(visit: &Visit, problem: Option<&Failure>) -> Response {
-    let rest = visit.session.visitor.until.saturating_duration_since(Instant::now());
-    let times = TIMES.iter().filter(|(minutes, _)| Duration::from_secs(minutes * 60) < rest);
+    let session_left = visit.session.visitor.until.saturating_duration_since(Instant::now());
+    let times =
+        TIMES.iter().filter(|(minutes, _)| Duration::from_secs(minutes * 60) < session_left);
     let page = visit.fields.get(PAGE);
 
     let content = html! {
@@ -89,12 +90,16 @@ fn form_page(visit: &Visit, problem: Option<&Failure>) -> Response {
 
 /// Creates a read-only link.
 async fn invite(visit: &Visit) -> Result<Invitation, Failure> {
-    let minutes = visit.fields.get(MINUTES).parse::<u64>().ok();
-    let minutes = minutes.filter(|minutes| (1..=WHOLE_SESSION).contains(minutes));
-    let minutes = minutes.ok_or_else(|| {
-        let why = "the time is missing, or longer than a session. No link was created";
-        Failure::new(StatusCode::BAD_REQUEST, why)
-    })?;
+    let minutes = visit
+        .fields
+        .get(MINUTES)
+        .parse::<u64>()
+        .ok()
+        .filter(|minutes| (1..=WHOLE_SESSION).contains(minutes))
+        .ok_or_else(|| {
+            let why = "the time is missing, or longer than a session. No link was created";
+            Failure::new(StatusCode::BAD_REQUEST, why)
+        })?;
 
     let api = visit.api().clone().read_only();
     let caller = api.caller().await?;
@@ -102,16 +107,18 @@ async fn invite(visit: &Visit) -> Result<Invitation, Failure> {
     let inviter = &visit.session;
     let until = inviter.visitor.until.min(now + Duration::from_secs(minutes * 60));
 
-    let minutes = until.saturating_duration_since(now).as_secs().div_ceil(60);
-    let share = v1::RecordShareRequest { minutes: u32::try_from(minutes).unwrap_or(u32::MAX) };
+    let granted_minutes = until.saturating_duration_since(now).as_secs().div_ceil(60);
+    let share =
+        v1::RecordShareRequest { minutes: u32::try_from(granted_minutes).unwrap_or(u32::MAX) };
     visit.api().clusters().record_share(read(share)).await?;
 
     let guest = Visitor { api, caller, until, inviter: inviter.ended.clone() };
     let path = visit.sessions.link(guest, LinkUse::Shared)?;
-    let left = u64::try_from(until.saturating_duration_since(now).as_millis()).unwrap_or_default();
+    let left_ms =
+        u64::try_from(until.saturating_duration_since(now).as_millis()).unwrap_or_default();
     Ok(Invitation {
         link: format!("{}{path}/{}", visit.origin, visit.fields.get(PAGE)),
-        until_unix_ms: now_unix_ms() + left,
+        until_unix_ms: now_unix_ms() + left_ms,
     })
 }
 

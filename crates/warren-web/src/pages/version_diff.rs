@@ -200,8 +200,8 @@ mod tests {
     #[tokio::test]
     async fn the_page_compares_two_kept_versions_and_asks_for_others() {
         let newest = version(3, |template| template.image = "web:v3".into());
-        let revisions = vec![newest, version(1, |_| {})];
-        let response = v1::ListVersionsResponse { revisions }.encode_to_vec();
+        let versions = vec![newest, version(1, |_| {})];
+        let response = v1::ListVersionsResponse { revisions: versions }.encode_to_vec();
         let api = fake_cluster::api(move |_, _| Ok(vec![response.clone()]));
         let visitor = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };
         let visit = visit_of(visitor, "history/web/diff");

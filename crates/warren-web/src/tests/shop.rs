@@ -199,12 +199,12 @@ impl Shop {
 
     /// One sample for every ten seconds. The new version is a little slower.
     fn traffic(&self) -> Vec<v1::TrafficSample> {
-        let of = |revision: u32, share: f64, at: u64| v1::RevisionTraffic {
-            revision,
+        let of = |version: u32, share: f64, at: u64| v1::RevisionTraffic {
+            revision: version,
             requests_per_second: 100.0 * share + f64::from(u32::try_from(at % 7).unwrap()),
-            error_share: f64::from(revision) * 0.001,
+            error_share: f64::from(version) * 0.001,
             p50_ms: Some(12.0),
-            p95_ms: Some(40.0 + f64::from(revision)),
+            p95_ms: Some(40.0 + f64::from(version)),
             p99_ms: Some(90.5),
             ..Default::default()
         };
@@ -226,12 +226,12 @@ impl Shop {
     }
 
     fn tasks(&self) -> Vec<v1::Task> {
-        let task = |slot: u32, revision: u32, phase: TaskPhase, detail: &str| v1::Task {
-            id: format!("t{slot}{revision}"),
+        let task = |slot: u32, version: u32, phase: TaskPhase, detail: &str| v1::Task {
+            id: format!("t{slot}{version}"),
             service_id: "s1".to_owned(),
             service: self.text("web"),
             slot,
-            revision,
+            revision: version,
             node_id: "n1".to_owned(),
             node: self.text("berlin-1"),
             address: format!("10.210.0.{slot}"),

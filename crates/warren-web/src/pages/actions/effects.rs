@@ -45,14 +45,14 @@ pub(super) fn of_promotion(rollout: &v1::Rollout) -> Vec<String> {
     let old = rollout.from_revision;
     let new = rollout.to_revision;
     if rollout.phase() == RolloutPhase::Standby {
-        let later = format!("A rollback to v{old} then has to start them again.");
-        return vec![format!("The {} of v{old} stop now.", tasks(rollout, old)), later];
+        let caveat = format!("A rollback to v{old} then has to start them again.");
+        return vec![format!("The {} of v{old} stop now.", tasks(rollout, old)), caveat];
     }
 
     let mut effects = Vec::new();
-    let left = rollout.hold_ms.saturating_sub(rollout.held_ms);
-    if left > 0 {
-        let left = duration(Duration::from_millis(left));
+    let left_ms = rollout.hold_ms.saturating_sub(rollout.held_ms);
+    if left_ms > 0 {
+        let left = duration(Duration::from_millis(left_ms));
         effects.push(format!("The remaining {left} of this step are skipped."));
     }
 
@@ -65,8 +65,8 @@ pub(super) fn of_promotion(rollout: &v1::Rollout) -> Vec<String> {
     }
 
     let weight = share(rollout.weight_per_mille());
-    let count = tasks(rollout, new);
-    effects.push(format!("v{new} has {weight} of the traffic now, and {count}."));
+    let new_tasks = tasks(rollout, new);
+    effects.push(format!("v{new} has {weight} of the traffic now, and {new_tasks}."));
     effects.push("Warren first starts the tasks that it needs for more.".to_owned());
     if rollout.plan.iter().any(|step| step.approve.is_some()) {
         effects.push("Steps that need an approval still wait for it.".to_owned());
@@ -102,14 +102,16 @@ pub(super) fn of_rollback(rollout: &v1::Rollout, to: u32) -> Vec<String> {
         vec![format!("The rollout to v{new} ends before it has changed anything.")]
     } else if splits_traffic(rollout) {
         let weight = share(rollout.weight_per_mille());
-        let ready = tasks(rollout, old);
+        let old_tasks = tasks(rollout, old);
         vec![
-            format!("v{old} gets all traffic, as fast as its tasks can take it. It has {ready}."),
+            format!(
+                "v{old} gets all traffic, as fast as its tasks can take it. It has {old_tasks}."
+            ),
             format!("v{new} has {weight} of the traffic now. Once it has none, its tasks stop."),
         ]
     } else {
-        let running = tasks(rollout, new);
-        vec![format!("Tasks of v{old} replace those of v{new}, which has {running}.")]
+        let new_tasks = tasks(rollout, new);
+        vec![format!("Tasks of v{old} replace those of v{new}, which has {new_tasks}.")]
     };
 
     if to != old && !is_over {
@@ -131,8 +133,8 @@ fn next(rollout: &v1::Rollout) -> Option<String> {
 }
 
 /// The running tasks of a version: `3 tasks`.
-fn tasks(rollout: &v1::Rollout, revision: u32) -> String {
-    let found = rollout.tasks.iter().find(|tasks| tasks.revision == revision);
+fn tasks(rollout: &v1::Rollout, version: u32) -> String {
+    let found = rollout.tasks.iter().find(|tasks| tasks.revision == version);
     counted(found.map_or(0, |tasks| tasks.live as usize), "task")
 }
 

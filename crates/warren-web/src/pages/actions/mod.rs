@@ -97,22 +97,23 @@ impl Action {
             phase,
             RolloutPhase::Standby | RolloutPhase::Finalizing | RolloutPhase::Probation
         );
-        let is_open = is_live && !is_rolling_back && !is_accepted;
+        let is_undecided = is_live && !is_rolling_back && !is_accepted;
         let is_paused = !rollout.pauses.is_empty();
         let needs_approval = !rollout.approval_wanted.is_empty();
 
         match self {
-            Self::Approve => is_open && needs_approval,
-            Self::Resume => is_open && is_paused,
+            Self::Approve => is_undecided && needs_approval,
+            Self::Resume => is_undecided && is_paused,
             Self::Promote => {
-                // At a gate, only the approval is missing.
+                // Don't offer to promote at a gate, where only an approval moves the rollout on.
                 let waits_for_people =
                     is_paused || (phase == RolloutPhase::Gating && needs_approval);
                 is_live && !waits_for_people && PROMOTABLE.contains(&phase)
             }
-            Self::Pause => is_open && !is_paused,
-            Self::Retry if is_live => is_open && (is_paused || !rollout.failures.is_empty()),
+            Self::Pause => is_undecided && !is_paused,
+            Self::Retry if is_live => is_undecided && (is_paused || !rollout.failures.is_empty()),
             Self::Retry => rollout.outcome() != RolloutOutcome::Completed,
+            // A service's first rollout has no version to return to.
             Self::RollBack if rollout.from_revision == 0 => false,
             // Some rollbacks shift traffic back gradually, and the user may want the rest at once.
             Self::RollBack if is_live && is_rolling_back => {
@@ -158,10 +159,9 @@ impl Action {
                 rollouts.retry_rollout(visit.change(request)?).await?;
             }
             Self::RollBack => {
-                let to_revision = fields.number(TO)?;
                 let request = v1::RollbackServiceRequest {
                     service_id,
-                    to_revision,
+                    to_revision: fields.number(TO)?,
                     reason,
                     ..Default::default()
                 };
@@ -174,9 +174,9 @@ impl Action {
     fn confirmation(self, visit: &Visit, rollout: &v1::Rollout) -> Confirmation {
         let service = &rollout.service;
         let verb = self.verb();
-        let to = visit.fields.number(TO).unwrap_or(rollout.from_revision);
+        let rollback_version = visit.fields.number(TO).unwrap_or(rollout.from_revision);
         let title = match self {
-            Self::RollBack => format!("{verb} {service} to v{to}"),
+            Self::RollBack => format!("{verb} {service} to v{rollback_version}"),
             Self::Approve | Self::Resume | Self::Promote | Self::Pause | Self::Retry => {
                 format!("{verb} the rollout of {service}")
             }
@@ -187,7 +187,7 @@ impl Action {
             Self::Promote => effects::of_promotion(rollout),
             Self::Pause => effects::of_pause(rollout),
             Self::Retry => effects::of_retry(rollout),
-            Self::RollBack => effects::of_rollback(rollout, to),
+            Self::RollBack => effects::of_rollback(rollout, rollback_version),
         };
 
         Confirmation {
@@ -197,7 +197,7 @@ impl Action {
             permission: self.permission(),
             has_reason: true,
             name_to_type: None,
-            choices: self.choices(visit, rollout, to),
+            choices: self.choices(visit, rollout, rollback_version),
             back: format!("rollouts/{service}"),
         }
     }
@@ -219,31 +219,33 @@ impl Action {
 
 /// Lets the visitor choose how far to promote a rollout.
 fn goals(visit: &Visit, rollout: &v1::Rollout) -> Markup {
+    // `rollout.step` counts from 1, so it's also the index of the next step.
     let next_index = usize::try_from(rollout.step).unwrap_or(usize::MAX);
-    let Some(next) = rollout.plan.get(next_index) else {
+    let Some(next_step) = rollout.plan.get(next_index) else {
         return html! { input type="hidden" name=(GOAL) value=(NEXT); };
     };
-    let next = next.weight_per_mille.map_or_else(|| "all tasks".to_owned(), share);
+    let next_label = next_step.weight_per_mille.map_or_else(|| "all tasks".to_owned(), share);
 
-    // Jumping to a higher weight must not bypass a step's approval.
+    // Offer steps only up to the first that needs an approval, so that a jump can't bypass it.
     let current_index = next_index.saturating_sub(1);
-    let ungated =
+    let ungated_count =
         rollout.plan.iter().skip(current_index).take_while(|step| step.approve.is_none()).count();
-    let further = rollout.plan.iter().take(current_index + ungated + 1).skip(next_index + 1);
-    let weights = further.filter_map(|step| step.weight_per_mille);
+    let later_steps =
+        rollout.plan.iter().take(current_index + ungated_count + 1).skip(next_index + 1);
+    let weights = later_steps.filter_map(|step| step.weight_per_mille);
     // The API takes whole percentages.
     let weights = weights.filter(|weight| weight % 10 == 0 && *weight < 1_000);
 
-    let chosen = visit.fields.get(GOAL);
+    let goal = visit.fields.get(GOAL);
     html! {
         label for=(GOAL) { "How far" }
         select #(GOAL) name=(GOAL) {
-            option value=(NEXT) { "To the next step: " (next) }
+            option value=(NEXT) { "To the next step: " (next_label) }
             @for weight in weights {
                 @let percent = (weight / 10).to_string();
-                option value=(percent) selected[percent == chosen] { "To " (percent) "%" }
+                option value=(percent) selected[percent == goal] { "To " (percent) "%" }
             }
-            option value=(END) selected[chosen == END] { "To the end, without further steps" }
+            option value=(END) selected[goal == END] { "To the end, without further steps" }
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) struct Line {
     /// The name of its task, as in `web.3`.
     pub(super) task: String,
     /// The version that the task runs.
-    pub(super) revision: u32,
+    pub(super) version: u32,
     /// Its node's hostname.
     pub(super) node: String,
     pub(super) text: String,
@@ -59,7 +59,7 @@ impl Log {
 
     /// Adds a line, or the reason why a task has none.
     pub(super) fn add(&mut self, response: v1::LogsResponse) {
-        let v1::LogsResponse { task_id, task, revision, node, at_unix_ns, .. } = response;
+        let v1::LogsResponse { task_id, task, revision: version, node, at_unix_ns, .. } = response;
         if !response.problem.is_empty() {
             self.problems.entry((node, response.problem)).or_default().insert(task);
             return;
@@ -74,7 +74,7 @@ impl Log {
         let text = plain(&response.line);
         if self.search.is_empty() || text.to_lowercase().contains(&self.search) {
             let text = shortened(text);
-            self.lines.push(Line { at_unix_ns, task, revision, node, text });
+            self.lines.push(Line { at_unix_ns, task, version, node, text });
         }
         if self.lines.len() > 2 * LINES_SHOWN {
             self.sort();

@@ -145,6 +145,7 @@ impl Logs {
     /// The filter form. It works without JavaScript too.
     fn form(&self, visit: &Visit, tasks: &[v1::Task]) -> Markup {
         let Filter { search, version, node, task } = &self.filter;
+        // Offer the selected version and node even if no task has them. 0 and "" stand for all.
         let versions = tasks.iter().map(|task| task.revision).chain([*version]);
         let versions: BTreeSet<u32> = versions.filter(|version| *version != 0).collect();
         let nodes = tasks.iter().map(|task| task.node.as_str()).chain([node.as_str()]);
@@ -157,14 +158,16 @@ impl Logs {
                 label for="version" { "Version" }
                 select #version name="version" {
                     option value="" { "all" }
-                    @for one in versions.iter().rev() {
-                        option value=(one) selected[one == version] { "v" (one) }
+                    @for choice in versions.iter().rev() {
+                        option value=(choice) selected[choice == version] { "v" (choice) }
                     }
                 }
                 label for="node" { "Node" }
                 select #node name="node" {
                     option value="" { "all" }
-                    @for one in &nodes { option value=(one) selected[*one == node] { (one) } }
+                    @for choice in &nodes {
+                        option value=(choice) selected[*choice == node] { (choice) }
+                    }
                 }
                 @if !task.is_empty() { input type="hidden" name="task" value=(task); }
                 button type="submit" { "Show" }
@@ -242,7 +245,7 @@ fn lines(lines: &[Line], now_unix_ms: u64) -> Markup {
                         span {
                             @if now_unix_ms.saturating_sub(at) < DATELESS_MS { (clock(at)) }
                             @else { (moment(at)) }
-                            " " (line.task) " v" (line.revision) " " (line.node)
+                            " " (line.task) " v" (line.version) " " (line.node)
                         }
                         " " (line.text)
                     }

@@ -42,17 +42,17 @@ pub(super) struct Reader {
     /// Whether some past lines did not come in time.
     pub(super) is_late: bool,
     /// The new lines. Absent until the past ones were read.
-    live: Option<Lines>,
+    live_stream: Option<Lines>,
     /// When to read the past lines. Absent if nothing is missing.
-    due: Option<Instant>,
+    backlog_due: Option<Instant>,
 }
 
 impl Reader {
     /// Reads the lines that contain `search`.
     pub(super) fn new(search: &str) -> Self {
         let log = Log::new(search);
-        let due = Some(Instant::now());
-        Self { log, has_skipped: false, is_late: false, live: None, due }
+        let backlog_due = Some(Instant::now());
+        Self { log, has_skipped: false, is_late: false, live_stream: None, backlog_due }
     }
 
     /// Adds the lines written since the last poll. The first poll reads the last `depth` lines of each task.
@@ -65,26 +65,27 @@ impl Reader {
         request: &v1::LogsRequest,
         depth: u32,
     ) -> Result<(), Failure> {
-        if self.due.is_some_and(|due| due <= Instant::now()) {
+        if self.backlog_due.is_some_and(|due| due <= Instant::now()) {
             self.read_backlog(api, request, depth).await?;
-        } else if let Some(live) = &mut self.live {
-            let stop = read(live, &mut self.log, IDLE_TIMEOUT, POLL_TIMEOUT, POLL_LINES_MAX).await;
+        } else if let Some(live_stream) = &mut self.live_stream {
+            let stop =
+                read(live_stream, &mut self.log, IDLE_TIMEOUT, POLL_TIMEOUT, POLL_LINES_MAX).await;
             let retry_at = match stop {
                 Ok(Stop::Timeout) => None,
-                // All of these tasks have exited. With no lines at all, the only task may just not have started yet.
+                // All tasks have exited, so retry later. Without any lines, don't wait: a task may be about to start.
                 Ok(Stop::End) if !self.log.is_new() => Some(Instant::now() + RETRY_DELAY),
                 // After an error, retry at once: another manager may respond.
                 Ok(Stop::End | Stop::LineLimit) | Err(_) => Some(Instant::now()),
             };
             if retry_at.is_some() {
-                self.live = None;
-                self.due = retry_at;
+                self.live_stream = None;
+                self.backlog_due = retry_at;
             }
             self.has_skipped |= matches!(stop, Ok(Stop::LineLimit));
         }
 
-        if !self.log.problems.is_empty() && self.due.is_none() {
-            self.due = Some(Instant::now() + RETRY_DELAY);
+        if !self.log.problems.is_empty() && self.backlog_due.is_none() {
+            self.backlog_due = Some(Instant::now() + RETRY_DELAY);
         }
         Ok(())
     }
@@ -96,10 +97,10 @@ impl Reader {
         request: &v1::LogsRequest,
         depth: u32,
     ) -> Result<(), Failure> {
-        self.live = None;
+        self.live_stream = None;
         let tail = if self.log.is_new() { Some(depth) } else { request.tail };
-        let backlog = v1::LogsRequest { follow: false, tail, ..request.clone() };
-        let mut backlog = open(api, backlog).await?;
+        let backlog_request = v1::LogsRequest { follow: false, tail, ..request.clone() };
+        let mut backlog = open(api, backlog_request).await?;
 
         self.log.start_stream();
         self.log.problems.clear();
@@ -110,9 +111,9 @@ impl Reader {
         if request.follow {
             // This stream overlaps the backlog, so that no line falls in between.
             self.log.start_stream();
-            self.live = Some(open(api, request.clone()).await?);
+            self.live_stream = Some(open(api, request.clone()).await?);
         }
-        self.due = None;
+        self.backlog_due = None;
         Ok(())
     }
 }
@@ -140,7 +141,7 @@ async fn read(
     let mut stop = Stop::LineLimit;
     for _ in 0..max_lines {
         let now = Instant::now();
-        // A stream that's always ready would never trigger the timeout.
+        // Check the deadline here too, because a stream that's always ready would never trigger the timeout.
         if now >= deadline {
             stop = Stop::Timeout;
             break;

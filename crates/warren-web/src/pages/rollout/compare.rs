@@ -9,6 +9,7 @@ pub(super) fn table(data: &Data) -> Markup {
     let old = data.rollout.from_revision;
     let new = data.rollout.to_revision;
     let rows = rows(&data.rollout, &data.samples);
+    let has_old = old != 0;
     let has_limits = rows.iter().any(|row| !row.limit.is_empty());
 
     html! {
@@ -18,7 +19,7 @@ pub(super) fn table(data: &Data) -> Markup {
             thead {
                 tr {
                     th {}
-                    @if old != 0 { th { "v" (old) } }
+                    @if has_old { th { "v" (old) } }
                     th { "v" (new) " (new)" }
                     @if has_limits { th { "Limit" } }
                 }
@@ -27,7 +28,7 @@ pub(super) fn table(data: &Data) -> Markup {
                 @for row in &rows {
                     tr {
                         th scope="row" { (row.name) }
-                        @if old != 0 { td { (row.old) } }
+                        @if has_old { td { (row.old) } }
                         td { (row.new) }
                         @if has_limits { td { (row.limit) } }
                     }

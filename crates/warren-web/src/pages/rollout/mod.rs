@@ -33,7 +33,7 @@ const ROUTINE: [&str; 6] = ["scaling", "promoting", "shifting", "holding", "gati
 
 struct RolloutPage {
     service: String,
-    last: last_lines::Reader,
+    last_lines: last_lines::Reader,
 }
 
 /// What the cluster knows about a rollout.
@@ -44,7 +44,7 @@ struct Data {
     samples: Vec<v1::TrafficSample>,
     /// The tasks of the service, by slot, newest first within one.
     tasks: Vec<v1::Task>,
-    last: last_lines::LinesByTask,
+    last_lines: last_lines::LinesByTask,
     /// The settings that differ between the two versions.
     changes: Vec<DiffLine>,
 }
@@ -54,22 +54,23 @@ pub(super) async fn show(
     Extension(visit): Extension<Visit>,
     Path(service): Path<String>,
 ) -> Response {
-    live::respond(visit, RolloutPage { service, last: last_lines::Reader::default() }).await
+    live::respond(visit, RolloutPage { service, last_lines: last_lines::Reader::default() }).await
 }
 
 impl Page for RolloutPage {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let api = visit.api();
-        let mut rollouts = api.rollouts();
-        let mut services = api.services();
-        let mut tasks = api.tasks();
-        let rollout = v1::GetRolloutRequest { service_id: self.service.clone() };
-        let history = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
-        let all = v1::ListTasksRequest { service_id: self.service.clone(), ..Default::default() };
+        let mut rollouts_client = api.rollouts();
+        let mut services_client = api.services();
+        let mut tasks_client = api.tasks();
+        let rollout_request = v1::GetRolloutRequest { service_id: self.service.clone() };
+        let history_request = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
+        let tasks_request =
+            v1::ListTasksRequest { service_id: self.service.clone(), ..Default::default() };
         let (rollout, history, tasks) = tokio::try_join!(
-            rollouts.get_rollout(read(rollout)),
-            services.get_traffic_history(read(history)),
-            tasks.list_tasks(read(all)),
+            rollouts_client.get_rollout(read(rollout_request)),
+            services_client.get_traffic_history(read(history_request)),
+            tasks_client.list_tasks(read(tasks_request)),
         )?;
 
         let rollout = rollout.into_inner().rollout.unwrap_or_default();
@@ -78,9 +79,9 @@ impl Page for RolloutPage {
         // Leave out the tasks that had exited before this rollout began.
         tasks.retain(|task| !task.has_ended() || task.phase_age_ms <= chart::age_ms(&rollout));
 
-        let last = self.last.read(api, &tasks::dead(&tasks, &rollout)).await;
+        let last_lines = self.last_lines.read(api, &tasks::dead(&tasks, &rollout)).await;
         let changes = version_diff::of_rollout(visit, &rollout).await.unwrap_or_default();
-        let data = Data { rollout, samples, tasks, last, changes };
+        let data = Data { rollout, samples, tasks, last_lines, changes };
         let title = format!("{} {}", data.rollout.service, way(&data.rollout));
         Ok(View { title, parts: parts(visit, &data), ..View::default() })
     }
@@ -98,7 +99,7 @@ fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
         Part::new("now", headline(visit, data)),
         Part::new("steps", steps(rollout)),
         Part::new("charts", chart::traffic(&data.samples, rollout)),
-        Part::new("tasks", tasks::table(&data.tasks, rollout, &data.last)),
+        Part::new("tasks", tasks::table(&data.tasks, rollout, &data.last_lines)),
         Part::new("compare", compare::table(data)),
         Part::new("about", about(rollout, &data.changes)),
         Part::new("endpoints", endpoints::table(rollout)),
@@ -126,7 +127,7 @@ fn headline(visit: &Visit, data: &Data) -> Markup {
                 div {
                     dt { "Next" }
                     dd {
-                        // The page has a button for that.
+                        // Cut off the advice on skipping, because the page has a button for that.
                         (summary.next.split("; skip this").next().unwrap_or_default())
                         @if let Some(left) = summary.next_in_ms { " in " (countdown(left)) }
                     }
@@ -141,7 +142,7 @@ fn headline(visit: &Visit, data: &Data) -> Markup {
                     }
                 }
             } @else {
-                // The service can break long after a good rollout.
+                // Link to the service, because it can break long after a good rollout.
                 div {
                     dt { "Now" }
                     dd { a href={ "services/" (rollout.service) } data-row { "See the service" } }
@@ -201,11 +202,11 @@ fn steps(rollout: &v1::Rollout) -> Markup {
         @if !rollout.plan.is_empty() {
             h2 { "Steps" }
             ol.steps {
-                @for (index, planned) in rollout.plan.iter().enumerate() {
-                    @let is_now = index + 1 == current_step && !has_ended;
-                    li class=[class_of(index + 1)] aria-current=[is_now.then_some("step")] {
-                        (step(planned))
-                        @if is_now && rollout.hold_ms > 0 {
+                @for (index, plan_step) in rollout.plan.iter().enumerate() {
+                    @let is_current = index + 1 == current_step && !has_ended;
+                    li class=[class_of(index + 1)] aria-current=[is_current.then_some("step")] {
+                        (step(plan_step))
+                        @if is_current && rollout.hold_ms > 0 {
                             progress max=(rollout.hold_ms) value=(rollout.held_ms)
                                 aria-label="How much of the time has passed" {}
                         }
@@ -218,8 +219,7 @@ fn steps(rollout: &v1::Rollout) -> Markup {
 
 /// What the rollout changes, who started it and why, and what has happened since.
 fn about(rollout: &v1::Rollout, changes: &[DiffLine]) -> Markup {
-    let moments =
-        rollout.timeline.iter().rev().filter(|moment| !ROUTINE.contains(&&*moment.action));
+    let events = rollout.timeline.iter().rev().filter(|event| !ROUTINE.contains(&&*event.action));
     html! {
         @if !changes.is_empty() { h2 { "What changed" } (version_diff::diff(changes)) }
         h2 { "Timeline" }
@@ -228,11 +228,11 @@ fn about(rollout: &v1::Rollout, changes: &[DiffLine]) -> Markup {
             @if !rollout.cause.is_empty() { ": " (rollout.cause) }
         }
         ol.moments {
-            @for moment in moments.take(MOMENTS_SHOWN) {
+            @for event in events.take(MOMENTS_SHOWN) {
                 li {
-                    span.after { "+" (duration(Duration::from_millis(moment.after_ms))) }
-                    " " (moment.text)
-                    @if !["", "warren"].contains(&moment.by.as_str()) { " (" (moment.by) ")" }
+                    span.after { "+" (duration(Duration::from_millis(event.after_ms))) }
+                    " " (event.text)
+                    @if !["", "warren"].contains(&event.by.as_str()) { " (" (event.by) ")" }
                 }
             }
         }

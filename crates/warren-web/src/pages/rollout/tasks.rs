@@ -29,12 +29,13 @@ pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a 
 }
 
 /// All slots as a table. The last lines of a dead task are right below it.
-pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, last: &LinesByTask) -> Markup {
+pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, lines: &LinesByTask) -> Markup {
     let from = rollout.from_revision;
     let to = rollout.to_revision;
     let service = &rollout.service;
     let slots = Slot::all(tasks);
-    let columns = if from == 0 { 2 } else { 3 };
+    let has_old = from != 0;
+    let columns = if has_old { 3 } else { 2 };
     let (shown, hidden) = slots.split_at(slots.len().min(SLOTS_SHOWN));
 
     html! {
@@ -51,12 +52,12 @@ pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, last: &LinesByTas
                 thead {
                     tr {
                         th { "Slot" }
-                        @if from != 0 { th { "v" (from) } }
+                        @if has_old { th { "v" (from) } }
                         th { "v" (to) " (new)" }
                     }
                 }
                 tbody {
-                    @for slot in shown { (row(slot, rollout)) (last_lines(slot, last, columns)) }
+                    @for slot in shown { (row(slot, rollout)) (last_lines(slot, lines, columns)) }
                 }
             }
         }
@@ -98,10 +99,11 @@ fn cell(tasks: &[&v1::Task], version: u32) -> Markup {
 }
 
 /// What the dead tasks of a slot have written last. `columns` is the width of the table.
-fn last_lines(slot: &Slot<'_>, last: &LinesByTask, columns: u8) -> Markup {
-    let known = slot.tasks.iter().filter_map(|task| Some((task, last.get(&task.id)?)));
+fn last_lines(slot: &Slot<'_>, lines_by_task: &LinesByTask, columns: u8) -> Markup {
+    let tasks_with_lines =
+        slot.tasks.iter().filter_map(|task| Some((task, lines_by_task.get(&task.id)?)));
     html! {
-        @for (task, output) in known {
+        @for (task, output) in tasks_with_lines {
             tr {
                 td colspan=(columns) {
                     "Last lines of " (task.service) "." (task.slot) " v" (task.revision) " · "
@@ -127,12 +129,12 @@ mod tests {
     use crate::pages::rollout::last_lines::LastLines;
     use warren_wire::v1::DesiredState;
 
-    fn task(id: &str, slot: u32, revision: u32, phase: TaskPhase) -> v1::Task {
+    fn task(id: &str, slot: u32, version: u32, phase: TaskPhase) -> v1::Task {
         v1::Task {
             id: id.into(),
             service: "web".into(),
             slot,
-            revision,
+            revision: version,
             node: "worker-1".into(),
             node_id: "n1".into(),
             phase: phase.into(),
