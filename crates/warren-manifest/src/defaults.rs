@@ -70,14 +70,15 @@ fn walk(
     let mut defaults = Object::new();
     for field in shape.fields() {
         let name = &field.name;
-        let overridden = contextual_defaults.get(name).or_else(|| inherited?.get(name));
-        let default = overridden.or(field.default.as_ref());
+        let default_override = contextual_defaults.get(name).or_else(|| inherited?.get(name));
+        let default = default_override.or(field.default.as_ref());
 
-        // A default has nothing to fill in, and once its items are pruned, it can't be recognized as the default.
+        // Don't descend into a value that equals its default. It has nothing to fill in, and pruning its items would
+        // make it differ from the default.
         if let Some(value) = object.get_mut(name)
             && Some(&*value) != default
         {
-            walk(name, &field.shape, value, overridden, visit).map_err(|e| e.within(name))?;
+            walk(name, &field.shape, value, default_override, visit).map_err(|e| e.within(name))?;
         }
         if let Some(default) = default {
             defaults.insert(name.clone(), default.clone());

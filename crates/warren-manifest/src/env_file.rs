@@ -40,7 +40,7 @@ pub fn parse_with(
 ) -> Result<Vec<(String, String)>, String> {
     let mut variables: Vec<(String, String)> = Vec::new();
     // The index in `variables` of each name's last value.
-    let mut last = BTreeMap::<&str, usize>::new();
+    let mut last_index = BTreeMap::<&str, usize>::new();
     let mut budget = BYTES_MAX;
 
     // Editors on Windows put a byte order mark in front, which would become part of the first name.
@@ -55,6 +55,7 @@ pub fn parse_with(
         let line = line.strip_prefix("export ").unwrap_or(line);
         // Compose also takes `KEY: value`.
         let Some((key, value)) = line.split_once(['=', ':']) else {
+            // A bare `NAME` takes its value from `lookup`, and is skipped if it has none.
             let name = without_comment(line);
             if name.is_empty() || !name.chars().all(is_name_char) {
                 return Err(at_line("expected KEY=VALUE".to_owned()));
@@ -71,15 +72,15 @@ pub fn parse_with(
             return Err(at_line(format!("`{key}` is not the name of a variable")));
         }
 
-        let known = |name: &str| {
-            let earlier = last.get(name).and_then(|index| variables.get(*index));
+        let lookup_or_earlier = |name: &str| {
+            let earlier = last_index.get(name).and_then(|index| variables.get(*index));
             lookup(name).or_else(|| earlier.map(|(_, value)| value.clone()))
         };
-        let scope = Scope { lookup: &known, unset, budget, depth: 0 };
+        let scope = Scope { lookup: &lookup_or_earlier, unset, budget, depth: 0 };
         let value = parse_value(value.trim_start(), &mut lines, scope).map_err(at_line)?;
 
         budget = budget.checked_sub(value.len()).ok_or_else(|| at_line(too_large()))?;
-        last.insert(key, variables.len());
+        last_index.insert(key, variables.len());
         variables.push((key.to_owned(), value));
     }
     Ok(variables)
@@ -215,29 +216,30 @@ fn variable<'t>(text: &'t str, scope: Scope<'_>) -> Result<(String, &'t str), St
     if let Some(after) = text.strip_prefix('$') {
         return Ok(("$".to_owned(), after));
     }
-    let (inner, after) = match text.strip_prefix('{') {
-        Some(inner) => braced(inner).ok_or("`${` without `}`")?,
+    let (expression, after) = match text.strip_prefix('{') {
+        Some(expression) => braced(expression).ok_or("`${` without `}`")?,
         None if !text.starts_with(|first: char| is_name_char(first) && !first.is_ascii_digit()) => {
             return Ok(("$".to_owned(), text));
         }
         None => split_name(text),
     };
 
-    let (name, operation) = split_name(inner);
-    let invalid = || format!("`${{{inner:.80}}}`: write ${{NAME}} or ${{NAME:-default}}");
+    let (name, operation) = split_name(expression);
+    let invalid = || format!("`${{{expression:.80}}}`: write ${{NAME}} or ${{NAME:-default}}");
     if name.is_empty() || scope.depth == DEPTH_MAX {
         return Err(invalid());
     }
 
     // With a colon, an empty value counts as none.
-    let known =
+    let current_value =
         (scope.lookup)(name).filter(|value| !value.is_empty() || !operation.starts_with(':'));
     let mut rest = operation.strip_prefix(':').unwrap_or(operation).chars();
     let operator = rest.next();
     let operand =
         || expand(rest.as_str(), Backslash::Literal, Scope { depth: scope.depth + 1, ..scope });
 
-    let value = match (operator, known) {
+    // As in a shell: `${NAME-default}`, `${NAME+replacement}` and `${NAME?error}`.
+    let value = match (operator, current_value) {
         (None, _) if !operation.is_empty() => return Err(invalid()),
         (None | Some('-' | '?'), Some(value)) => value,
         (None, None) => {

@@ -152,35 +152,36 @@ struct Edit<'a> {
 }
 
 fn edit(current: &ServiceSpec, edits: &[Edit<'_>]) -> Result<ServiceSpec, FieldError> {
-    let edited = |base: &ServiceSpec| {
-        let mut next = document(base);
+    let apply_edits = |base: &ServiceSpec| {
+        let mut new_document = document(base);
         for Edit { field, path, value } in edits {
-            path.put(&mut next, value.clone())
+            path.put(&mut new_document, value.clone())
                 .map_err(|problem| FieldError::new(*field, problem))?;
         }
-        Ok::<_, FieldError>(next)
+        Ok::<_, FieldError>(new_document)
     };
 
     // The edits may switch the profile. If so, apply them again on top of its settings.
-    let mut next = edited(current)?;
-    let profile = next["update"]["profile"].as_str().and_then(|name| name.parse().ok());
+    let mut new_document = apply_edits(current)?;
+    let profile = new_document["update"]["profile"].as_str().and_then(|name| name.parse().ok());
     if profile != current.update.profile {
-        next = edited(&with_profile(current, profile))?;
+        new_document = apply_edits(&with_profile(current, profile))?;
     }
 
-    let has_replicas = next["mode"] != "global" && next["mode"] != "job";
+    let is_replicated = new_document["mode"] != "global" && new_document["mode"] != "job";
     let sets_replicas = edits.iter().any(|edit| edit.field == "replicas");
-    if sets_replicas && next["autoscale"].is_object() {
+    if sets_replicas && new_document["autoscale"].is_object() {
         return Err(FieldError::new("replicas", crate::AUTOSCALED));
     }
-    if !has_replicas
+    // Drop the count that is left over after a switch to a mode without replicas.
+    if !is_replicated
         && !sets_replicas
-        && let Some(keys) = next.as_object_mut()
+        && let Some(keys) = new_document.as_object_mut()
     {
         keys.shift_remove("replicas");
     }
 
-    build(next)
+    build(new_document)
 }
 
 /// Switching to another profile replaces the rollout settings before the other fields of an update apply.

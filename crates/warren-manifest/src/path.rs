@@ -25,13 +25,14 @@ impl Path {
         let mut rest = text;
         loop {
             let parent = text[..text.len() - rest.len()].trim_end_matches('.');
-            let (segment, inner, after) = match shape.full() {
+            let (segment, child_shape, after) = match shape.full() {
                 Shape::Map(_, value) => (Segment::Key(rest.to_owned()), &**value, ""),
                 Shape::List(item) => {
-                    let index = rest.strip_prefix('[').and_then(|rest| rest.split_once(']'));
-                    let index = index.and_then(|(index, after)| Some((index.parse().ok()?, after)));
+                    let bracketed = rest.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+                    let parsed =
+                        bracketed.and_then(|(index, after)| Some((index.parse().ok()?, after)));
                     let problem = format!("is a list: pick an item, as in {parent}[0]");
-                    let (index, after) = index.ok_or_else(|| FieldError::new(parent, problem))?;
+                    let (index, after) = parsed.ok_or_else(|| FieldError::new(parent, problem))?;
                     (Segment::Index(index), &**item, after)
                 }
                 _ => {
@@ -42,7 +43,7 @@ impl Path {
             };
 
             segments.push((shape, segment));
-            shape = inner;
+            shape = child_shape;
             if after.is_empty() {
                 return Ok(Self { segments, shape });
             }
@@ -85,6 +86,7 @@ impl Path {
                     object.entry(key).or_insert_with(|| json!({}))
                 }
                 (Segment::Index(index), Value::Array(items)) if removes => {
+                    // Can't panic, because `get` found the item above.
                     items.remove(*index);
                     return Ok(());
                 }

@@ -138,6 +138,7 @@ impl Shape {
         } else if schema["additionalProperties"].is_object() {
             Self::Map(boxed(&schema["propertyNames"]), boxed(&schema["additionalProperties"]))
         } else if has_type(schema, "object") {
+            // The fields of `oneOf` variants exclude each other; the object's own fields don't.
             let exclusive = items(&schema["oneOf"]).flat_map(|variant| fields(variant, true));
             Self::Object(exclusive.chain(fields(schema, false)).collect())
         } else {

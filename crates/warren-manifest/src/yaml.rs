@@ -369,30 +369,34 @@ impl Example {
     /// Quotes how the example writes the setting in the last of the lines `above`.
     fn quote(&self, above: &[&str]) -> Option<String> {
         const LINES_MAX: usize = 4;
-        let is_top = |line: &&str| line.starts_with(|c: char| c.is_ascii_alphabetic());
+        let is_top_level = |line: &&str| line.starts_with(|c: char| c.is_ascii_alphabetic());
         let indent = |line: &str| line.len() - line.trim_start().len();
-        let (key, _) = above.iter().copied().rfind(is_top)?.split_once(':')?;
+        let (key, _) = above.iter().copied().rfind(is_top_level)?.split_once(':')?;
 
-        let has_key = |line: &&str| line.split_once(':').is_some_and(|(own, _)| own == key);
+        // Take the example's section with the same top-level key.
+        let has_key =
+            |line: &&str| line.split_once(':').is_some_and(|(line_key, _)| line_key == key);
         let mut example = self.text.lines().skip_while(|line| !has_key(line));
-        let top = example.next()?;
-        let section: Vec<&str> =
-            std::iter::once(top).chain(example.take_while(|line| !is_top(line))).collect();
+        let heading = example.next()?;
+        let section: Vec<&str> = std::iter::once(heading)
+            .chain(example.take_while(|line| !is_top_level(line)))
+            .collect();
 
-        // The innermost key that both have.
+        // Find the innermost key of the user's lines that the example has too.
         let shares_key = |above: &str, line: &str| {
             line.split_once(':').is_some_and(|(key, _)| above.contains(&format!("{}:", key.trim())))
         };
-        let find = |above: &&str| section.iter().rposition(|line| shares_key(above, line));
-        let at = above.iter().rev().find_map(find)?;
+        let find_in_section =
+            |above: &&str| section.iter().rposition(|line| shares_key(above, line));
+        let position = above.iter().rev().find_map(find_in_section)?;
 
-        let mut rest = section.iter().skip(at).copied();
-        let own = rest.next()?;
-        let below = rest.take_while(|line| indent(line) > indent(own));
-        let mut lines = if at == 0 { vec![own] } else { vec![top, own] };
-        lines.extend(below);
-        let lines: String =
+        let mut rest = section.iter().skip(position).copied();
+        let setting = rest.next()?;
+        let children = rest.take_while(|line| indent(line) > indent(setting));
+        let mut lines = if position == 0 { vec![setting] } else { vec![heading, setting] };
+        lines.extend(children);
+        let excerpt: String =
             lines.iter().take(LINES_MAX).map(|line| format!("\n    {line}")).collect();
-        Some(format!("write it as in{lines}"))
+        Some(format!("write it as in{excerpt}"))
     }
 }
