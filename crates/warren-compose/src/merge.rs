@@ -4,25 +4,26 @@ use crate::keys::Kind;
 use crate::node::{Node, Tag, Value};
 use std::collections::BTreeMap;
 
-/// Merges `over` into `base`. Tags stay on the result, because after `extends` they still apply to earlier files.
-pub(crate) fn merge(base: &mut Node, over: Node, kind: Kind) {
+/// Merges `overlay` into `base`. Tags stay on the result, because after `extends` they still apply to earlier files.
+pub(crate) fn merge(base: &mut Node, overlay: Node, kind: Kind) {
     if let Kind::Short(_, long) = kind {
-        return merge(base, over, *long);
+        return merge(base, overlay, *long);
     }
 
-    if over.tag != Tag::Merge
+    let replaces_base = overlay.tag != Tag::Merge
         || base.tag == Tag::Reset
         || matches!(kind, Kind::Command)
-        || switches_driver(base, &over, kind)
-    {
-        *base = over;
+        || switches_driver(base, &overlay, kind);
+    if replaces_base {
+        *base = overlay;
         return;
     }
 
-    match (&mut base.value, over.value) {
+    match (&mut base.value, overlay.value) {
         (_, Value::Null) => {}
         (Value::Map(map), Value::Map(more)) => {
             for (name, node) in more {
+                // In a mapping such as `environment`, a new entry replaces the old one even if it is null.
                 if !matches!(kind, Kind::Mapping)
                     && let Some(old) = map.get_mut(&name)
                 {
@@ -38,7 +39,7 @@ pub(crate) fn merge(base: &mut Node, over: Node, kind: Kind) {
                 *items = unique(std::mem::take(items), identity);
             }
         }
-        (_, value) => *base = Node { value, ..over },
+        (_, value) => *base = Node { value, ..overlay },
     }
 }
 

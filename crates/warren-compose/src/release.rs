@@ -76,13 +76,13 @@ pub fn release(project: &Project, inputs: &Inputs<'_>) -> Result<Release, Vec<Pr
                 uploads.push(v1::Upload { kind, name: name.clone(), content });
             }
             Err(error) => {
-                let shown = match &upload.source {
+                let display_name = match &upload.source {
                     Source::File(path) | Source::Directory(path) => {
                         format!("./{}", relative_to(path, &project.directory))
                     }
                     Source::EmptyDirectory | Source::Text(_) => name.clone(),
                 };
-                problems.push(Position::default().problem(&shown, error));
+                problems.push(Position::default().problem(&display_name, error));
             }
         }
     }

@@ -34,7 +34,7 @@ impl Converter<'_> {
         if let Some(platform) = service.str_at("platform") {
             build.add_flag("--platform", platform);
         }
-        // Another service may run the image under this name.
+        // Tag the image, because another service may run it under this name.
         if let Some(image) = service.str_at("image") {
             build.add_flag("--tag", image);
         }
@@ -42,11 +42,11 @@ impl Converter<'_> {
         for secret in node.items("secrets") {
             let key = secret.str_at("source").unwrap_or_default();
             let id = secret.str_at("target").unwrap_or(key);
-            let declared = self.declared("secrets", key)?;
-            if let Some(file) = declared.str_at("file") {
+            let declaration = self.declared("secrets", key)?;
+            if let Some(file) = declaration.str_at("file") {
                 build.add_flag("--secret", &format!("id={id},src={file}"));
             }
-            if let Some(name) = declared.str_at("environment")
+            if let Some(name) = declaration.str_at("environment")
                 && let Some(value) = self.project.variables.get(name)
             {
                 build.add_flag("--secret", &format!("id={id},env={name}"));
@@ -85,6 +85,7 @@ impl Build {
     /// Adds the keys of `build` that map directly to flags.
     fn add_options(&mut self, node: &Node) {
         for (key, flag) in FLAGS {
+            // A key holds a single value, a list or a map. Each value or entry becomes one flag.
             let values = node.get(key).into_iter().chain(node.items(key)).filter_map(Node::text);
             for mut value in values {
                 if key == "extra_hosts" {
@@ -103,6 +104,7 @@ impl Build {
         }
 
         for (name, limit) in node.entries("ulimits") {
+            // -1 means unlimited.
             let soft = limit.int_at("soft").unwrap_or(-1);
             let hard = limit.int_at("hard").unwrap_or(-1);
             self.add_flag("--ulimit", &format!("{name}={soft}:{hard}"));

@@ -56,6 +56,9 @@ impl ServiceReader<'_, '_> {
         !self.routes().is_empty()
     }
 
+    /// Applies the routes and `x-warren` to `spec`. They use the manifest's syntax, so the spec is written as a
+    /// manifest, overlaid with them, and parsed again.
+    ///
     /// Returns `None` only after reporting an error.
     pub(super) fn with_extensions(
         &mut self,
@@ -72,6 +75,7 @@ impl ServiceReader<'_, '_> {
         for (key, node) in self.node.entries("x-warren") {
             self.overlay(&mut manifest, key, node);
         }
+        // Drop nulls so that defaults apply, and `replicas` unless the Compose file sets it.
         if let Some(keys) = manifest.as_object_mut() {
             keys.retain(|key, value| !value.is_null() && (has_replicas || key != "replicas"));
         }
@@ -85,7 +89,7 @@ impl ServiceReader<'_, '_> {
             }
         };
 
-        // This comes last, so that constraints in `x-warren` don't replace it.
+        // Add the platform after the overlay, so that constraints in `x-warren` don't replace it.
         if let Some(platform) = self.platform_constraint() {
             push_unique(&mut spec.placement.constraints, platform);
         }

@@ -38,25 +38,25 @@ impl ServiceReader<'_, '_> {
 
     fn file(&mut self, section: &str, mount: &Node) -> Option<FileRef> {
         let key = mount.str_at("source")?;
-        let declared = self.converter.declared(section, key)?;
-        let name = self.converter.object_name(key, declared);
+        let declaration = self.converter.declared(section, key)?;
+        let name = self.converter.object_name(key, declaration);
 
         let directory = if section == "secrets" { "/run/secrets" } else { "/" };
         let target = join(Path::new(directory), mount.str_at("target").unwrap_or(key));
         let target = target.to_string_lossy();
 
-        // A config with a variable's value may have a password in it.
-        let is_private = declared.get("environment").is_some()
-            || declared.get("content").is_some_and(|content| content.is_private);
+        // Store a config with a variable's value as a secret, because it may contain a password.
+        let is_private = declaration.get("environment").is_some()
+            || declaration.get("content").is_some_and(|content| content.is_private);
         let kind =
             if section == "secrets" || is_private { FileKind::Secret } else { FileKind::Config };
 
-        let mut file = if declared.is_true("external") {
+        let mut file = if declaration.is_true("external") {
             file_ref(kind, self.parse(mount, section, &name)?, &target)
         } else {
-            let source = self.content_of(declared, &child(section, key))?;
+            let source = self.content_of(declaration, &child(section, key))?;
 
-            // Uploads have one set of names, whereas Compose keeps configs apart from secrets.
+            // Rename a config that has a secret's name. Compose keeps the two apart, but uploads share one namespace.
             let mut secrets = self.root().entries("secrets");
             let is_taken = section == "configs"
                 && secrets.any(|(key, secret)| self.converter.object_name(key, secret) == name);

@@ -30,7 +30,8 @@ impl ServiceReader<'_, '_> {
         let at = self.node.find(key).unwrap_or(self.node);
 
         let text = self.node.str_at(key).unwrap_or_default();
-        let (condition, attempts) = text.split_once(':').unwrap_or((text, ""));
+        // As in `on-failure:3`.
+        let (condition, attempts_text) = text.split_once(':').unwrap_or((text, ""));
         policy.condition = match condition {
             "always" | "unless-stopped" | "any" => RestartCondition::Any,
             "no" | "none" | "never" | "false" => RestartCondition::Never,
@@ -39,7 +40,7 @@ impl ServiceReader<'_, '_> {
         };
 
         let attempts =
-            attempts.parse().ok().or_else(|| self.count("deploy.restart_policy.max_attempts"));
+            attempts_text.parse().ok().or_else(|| self.count("deploy.restart_policy.max_attempts"));
         if spec.mode == Mode::Job {
             if !condition.is_empty() && policy.condition != RestartCondition::Never {
                 spec.job.retries = Some(self.job_retries(attempts));
@@ -54,12 +55,12 @@ impl ServiceReader<'_, '_> {
         }
 
         // In Swarm, zero stands for the default.
-        let positive = |key| self.duration(key).filter(|span| !span.is_zero());
-        if let Some(delay) = positive("deploy.restart_policy.delay") {
+        let nonzero_duration = |key| self.duration(key).filter(|span| !span.is_zero());
+        if let Some(delay) = nonzero_duration("deploy.restart_policy.delay") {
             policy.delay = delay;
             policy.delay_max = policy.delay_max.max(delay);
         }
-        if let Some(window) = positive("deploy.restart_policy.window") {
+        if let Some(window) = nonzero_duration("deploy.restart_policy.window") {
             policy.window = window;
         }
     }

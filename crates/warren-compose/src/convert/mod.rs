@@ -197,7 +197,7 @@ impl std::fmt::Debug for Source {
 /// # Errors
 /// Every key that Warren can't honour, sorted by position.
 pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem>> {
-    // Services refer to each other, so the work below is quadratic in their number.
+    // Check the number of services first, because the work below is quadratic in it.
     if let Some((_, service)) = project.root.entries("services").nth(MEMBERS_MAX) {
         let message = format!("an app has at most {MEMBERS_MAX}: split the project");
         return Err(vec![service.at.problem("services", message)]);
@@ -216,9 +216,9 @@ pub fn convert(project: &Project, facts: &Facts<'_>) -> Result<Plan, Vec<Problem
     converter.check_networks();
     converter.resolve_paths();
 
-    let mut owners = BTreeMap::new();
+    let mut compose_names = BTreeMap::new();
     for (name, node) in project.root.entries("services") {
-        let namesake = owners.insert(converter.service_name(name), name);
+        let namesake = compose_names.insert(converter.service_name(name), name);
         let mut service = ServiceReader { converter: &mut converter, name, node };
         if let Some(other) = namesake {
             service.invalid(node, "", format!("gets the same name as {other}: rename one of them"));

@@ -63,12 +63,13 @@ impl Converter<'_> {
 
 impl<'a> ServiceReader<'_, 'a> {
     pub(super) fn add_mounts(&mut self, spec: &mut ServiceSpec) {
-        // A run has no slot, so nothing of its own outlives it, unless another service needs that.
+        // Drop a job's anonymous volumes, because a run has no slot to keep them in, unless another service borrows
+        // them with `volumes_from`.
         let is_lender = self.is_lender();
         let keeps_anonymous = spec.mode != Mode::Job || is_lender;
-        let has_replicas =
+        let has_several_replicas =
             spec.mode.replicas() > Some(1) || self.node.find("x-warren.autoscale").is_some();
-        if is_lender && has_replicas {
+        if is_lender && has_several_replicas {
             self.invalid(
                 self.node,
                 "",
@@ -77,7 +78,7 @@ impl<'a> ServiceReader<'_, 'a> {
         }
 
         self.add_declared_mounts(&mut spec.template, keeps_anonymous);
-        // A later entry wins.
+        // Go backwards, because a later entry wins and `borrow_mounts` keeps the first mount at each path.
         for (index, entry) in self.node.items("volumes_from").iter().rev().enumerate() {
             if index == LENDERS_MAX {
                 return self.invalid(
@@ -102,8 +103,8 @@ impl<'a> ServiceReader<'_, 'a> {
     fn borrow_mounts(&mut self, entry: &'a Node, template: &mut Template) {
         let text = entry.as_str().unwrap_or_default();
         let (name, access) = text.split_once(':').unwrap_or((text, "rw"));
-        let lender = self.converter.declared("services", name);
-        let Some(node) = lender.filter(|lender| lender.items("volumes_from").is_empty()) else {
+        let declaration = self.converter.declared("services", name);
+        let Some(node) = declaration.filter(|node| node.items("volumes_from").is_empty()) else {
             return self.refuse(
                 entry,
                 "volumes_from",
@@ -113,7 +114,8 @@ impl<'a> ServiceReader<'_, 'a> {
 
         let mut lender = ServiceReader { converter: self.converter, name, node };
         let mut borrowed = Template::new(lender.image());
-        lender.add_declared_mounts(&mut borrowed, true);
+        let keeps_anonymous = true;
+        lender.add_declared_mounts(&mut borrowed, keeps_anonymous);
         lender.add_image_volumes(&mut borrowed);
 
         borrowed.files.retain(|file| !template.has_mount_at(&file.target));
@@ -129,10 +131,10 @@ impl<'a> ServiceReader<'_, 'a> {
     }
 
     fn add_declared_mounts(&mut self, template: &mut Template, keeps_anonymous: bool) {
-        // The spec would be refused anyway, but only after a lot of work.
-        if self.node.items("volumes").len() + self.node.items("tmpfs").len()
-            > MOUNTS_MAX + FILES_MAX
-        {
+        // Refuse early what validation would refuse after a lot of work. An entry that is uploaded becomes a file
+        // instead of a mount, so allow for both limits.
+        let entry_count = self.node.items("volumes").len() + self.node.items("tmpfs").len();
+        if entry_count > MOUNTS_MAX + FILES_MAX {
             return self.invalid(
                 self.node,
                 "volumes",
@@ -263,27 +265,28 @@ impl<'a> ServiceReader<'_, 'a> {
     /// elsewhere, so it needs a mount of its own.
     fn add_nested_paths(&mut self, node: &Node, template: &mut Template) {
         let source = Path::new(node.str_at("source").unwrap_or_default());
-        let Some(outer) = self.converter.paths.get(source).cloned() else { return };
+        let Some(outer_storage) = self.converter.paths.get(source).cloned() else { return };
 
-        // One more than the limit is enough for the spec to be refused.
+        // The paths are sorted, so those inside `source` directly follow it. Stop at one more than the limit, which is
+        // enough for the spec to be refused.
         let following = self.converter.paths.range::<&Path, _>(source..).skip(1);
         let nested: Vec<_> = following
             .map_while(|(path, storage)| {
                 Some((path.strip_prefix(source).ok()?.to_owned(), storage.clone()))
             })
-            .filter(|(inner, storage)| is_stored_apart(&outer, inner, storage))
+            .filter(|(subpath, storage)| is_stored_apart(&outer_storage, subpath, storage))
             .take((MOUNTS_MAX + 1).saturating_sub(template.mounts.len()))
             .collect();
 
-        for (inner, storage) in nested {
+        for (subpath, storage) in nested {
             let target =
-                format!("{}/{}", node.str_at("target").unwrap_or_default(), inner.display());
+                format!("{}/{}", node.str_at("target").unwrap_or_default(), subpath.display());
             if template.has_mount_at(&target) {
                 continue;
             }
 
             // Docker can't create a mount point in a read-only mount. An upload comes with the ones that it needs.
-            let is_upload = matches!(outer, Storage::Upload { .. });
+            let is_upload = matches!(outer_storage, Storage::Upload { .. });
             if node.is_true("read_only") && !is_upload {
                 let message = format!(
                     "{target} is stored separately, and can't be added to a read-only mount: remove `:ro`"

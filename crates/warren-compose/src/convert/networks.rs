@@ -142,6 +142,7 @@ impl<'a> ServiceReader<'_, 'a> {
                 .entries("services")
                 .flat_map(|(_, service)| service.entries("networks"));
             let members = attachments.filter(|(joined, _)| *joined == name);
+            // The one member is this service, and the one mention is this key.
             let is_unused = !network.is_true("external")
                 && members.count() == 1
                 && self.node.get("ports").is_some()

@@ -209,6 +209,7 @@ impl<'a> Converter<'a> {
             PathKind::Directory { .. } => Source::Directory(path.into()),
             PathKind::Missing | PathKind::EmptyDirectory => Source::EmptyDirectory,
         };
+        // Upload what Git doesn't track as a secret, because viewers can read configs.
         let is_secret = matches!(
             kind,
             PathKind::File { is_tracked: false, .. } | PathKind::Directory { is_tracked: false }

@@ -43,11 +43,12 @@ impl ServiceReader<'_, '_> {
             return;
         }
 
-        let exposed = self.node.items("expose").iter().filter_map(Node::as_str);
-        let mut candidates: BTreeSet<u16> =
-            exposed.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
+        let exposed_ports = self.node.items("expose").iter().filter_map(Node::as_str);
+        let mut http_candidates: BTreeSet<u16> =
+            exposed_ports.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
         let http_ports = http_ports(self.node);
 
+        // Loading expanded each range into single ports. Group them by their position in the file to rebuild it.
         for entry in self.node.items("ports").chunk_by(|one, next| one.at == next.at) {
             let mut ranges = Vec::new();
             for node in entry {
@@ -57,7 +58,7 @@ impl ServiceReader<'_, '_> {
                 };
                 let Some(published) = published else {
                     if protocol == Protocol::Tcp {
-                        candidates.insert(target);
+                        http_candidates.insert(target);
                     }
                     self.note(node, "ports", RANDOM_PORT);
                     continue;
@@ -77,7 +78,7 @@ impl ServiceReader<'_, '_> {
                     Protocol::Tcp => AppProtocol::Tcp,
                 };
                 if app == AppProtocol::Http {
-                    candidates.insert(target);
+                    http_candidates.insert(target);
                 }
                 let port = PublishedPort::new(published, TargetPort::Number(target));
                 extend_ranges(&mut ranges, PublishedPort { address, app: Some(app), ..port });
@@ -88,7 +89,7 @@ impl ServiceReader<'_, '_> {
             }
         }
 
-        self.name_http_ports(&mut spec.template, candidates, &http_ports);
+        self.name_http_ports(&mut spec.template, http_candidates, &http_ports);
     }
 
     fn mapping(&mut self, node: &Node) -> Option<Mapping> {

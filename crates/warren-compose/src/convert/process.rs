@@ -47,8 +47,8 @@ impl ServiceReader<'_, '_> {
 
     /// Values from `.env`, an `env_file` or the caller go into a secret, because viewers can read the spec.
     fn set_environment(&mut self, template: &mut Template) {
-        let mut variables = self.node.entries("environment");
-        if let Some((name, node)) = variables.find(|(_, node)| node.text().is_none()) {
+        let first_unset = self.node.entries("environment").find(|(_, node)| node.text().is_none());
+        if let Some((name, node)) = first_unset {
             self.note(
                 node,
                 "environment",
@@ -56,19 +56,19 @@ impl ServiceReader<'_, '_> {
             );
         }
 
-        let mut private = BTreeMap::new();
+        let mut private_env = BTreeMap::new();
         for (name, node) in self.node.entries("environment") {
             let Some(value) = node.text() else { continue };
-            let variables = if node.is_private { &mut private } else { &mut template.env };
-            variables.insert(name.clone(), value);
+            let destination = if node.is_private { &mut private_env } else { &mut template.env };
+            destination.insert(name.clone(), value);
         }
-        if private.is_empty() {
+        if private_env.is_empty() {
             return;
         }
 
         let name = self.converter.name_for(&format!("{}:env", self.name));
         let upload =
-            Upload { kind: FileKind::Secret, source: Source::Text(json!(private).to_string()) };
+            Upload { kind: FileKind::Secret, source: Source::Text(json!(private_env).to_string()) };
         if let Some(file) =
             self.upload(self.node, "environment", name, upload, "/run/warren/env.json")
         {

@@ -7,7 +7,7 @@ use warren_core::objects::app::Condition;
 use warren_core::spec::{Image, Mode, ServiceSpec};
 
 impl<'a> ServiceReader<'_, 'a> {
-    /// Returns `None` only after reporting an error.
+    /// Converts the service to a member of the app. Returns `None` only after reporting an error.
     pub(super) fn member(&mut self) -> Option<Member> {
         let name = self.converter.service_name(self.name);
         let mut spec = ServiceSpec::new(self.parse(self.node, "", &name)?, self.image());
@@ -50,7 +50,7 @@ impl<'a> ServiceReader<'_, 'a> {
             );
         }
 
-        // Its node restarts it with the owner of its network.
+        // Leave out the owner of its network, because the node already restarts the two together.
         let owner = spec.template.container.network_owner().map(ToString::to_string);
         let mut restarts_with = self.dependencies_where(|dependency| dependency.is_true("restart"));
         restarts_with.retain(|name| Some(name) != owner.as_ref());

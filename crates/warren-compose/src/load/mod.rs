@@ -29,6 +29,8 @@ const BYTES_MAX: usize = 64 << 20;
 const CHAIN_MAX: usize = 32;
 /// What a file costs on top of its content. Without it, a few empty files could include each other a billion times.
 const FILE_OVERHEAD_BYTES: usize = 4096;
+/// A rough estimate of the memory that a node takes for each byte of its JSON.
+const BYTES_PER_JSON_BYTE: usize = 20;
 
 const TOO_LARGE: &str = "the project is too large";
 
@@ -123,7 +125,7 @@ pub(crate) struct Loader<'a> {
 impl Loader<'_> {
     fn project(&mut self) -> Option<Project> {
         let options = self.options;
-        let nowhere = Position::default();
+        let no_position = Position::default();
         let absolute = |paths: &[PathBuf]| {
             paths.iter().map(|path| join(&options.directory, path)).collect::<Vec<_>>()
         };
@@ -131,19 +133,19 @@ impl Loader<'_> {
         let env_files = absolute(&options.env_files);
         let mut variables = options.environment.clone();
 
-        // A `.env` in the working directory may name the files.
+        // Read `.env` before looking for the files, because it may set `COMPOSE_FILE`.
         let env_directory =
             files.first().and_then(|file| file.parent()).unwrap_or(&options.directory).to_owned();
-        self.add_variables(&mut variables, &env_files, &env_directory, &nowhere);
+        self.add_variables(&mut variables, &env_files, &env_directory, &no_position);
         if files.is_empty() {
             files = self.default_files(&variables)?;
         }
         let directory = files.first()?.parent()?.to_owned();
         if env_files.is_empty() && directory != env_directory {
-            self.add_variables(&mut variables, &[], &directory, &nowhere);
+            self.add_variables(&mut variables, &[], &directory, &no_position);
         }
 
-        let documents = self.parse_all(&files, &nowhere);
+        let documents = self.parse_all(&files, &no_position);
         let name = self.name(&documents, &directory, &variables)?;
         variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
 
@@ -152,12 +154,17 @@ impl Loader<'_> {
         resolve::set_build_contexts(&mut root, &directory);
         root.or_insert("name", "").value = name.as_str().into();
 
-        let listed = variables.get("COMPOSE_PROFILES").into_iter().flat_map(|list| list.split(','));
-        let listed: Vec<_> = listed.map(|profile| profile.trim().to_owned()).collect();
-        let profiles = if options.profiles.is_empty() { &listed } else { &options.profiles };
+        let env_profiles: Vec<_> = variables
+            .get("COMPOSE_PROFILES")
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            .map(|profile| profile.trim().to_owned())
+            .collect();
+        let profiles = if options.profiles.is_empty() { &env_profiles } else { &options.profiles };
         let external_volumes = resolve::external_volumes(&root);
 
-        // If a file is missing or broken, every reference into it would be reported too.
+        // Don't resolve if a file is missing or broken (a problem without a key), because every reference into it
+        // would be reported too.
         let are_files_intact = self.problems.iter().all(|problem| !problem.key.is_empty());
         if are_files_intact {
             resolve::resolve(self, &mut root, profiles, &variables);
@@ -205,14 +212,15 @@ impl Loader<'_> {
         directory: &Path,
         variables: &Variables,
     ) -> Option<String> {
-        let declared = documents.iter().rev().find_map(|document| document.get("name"));
-        let mut declared = declared.cloned().unwrap_or_default();
+        let name_node = documents.iter().rev().find_map(|document| document.get("name"));
+        let mut name_node = name_node.cloned().unwrap_or_default();
 
-        let given = self.options.name.as_ref().or_else(|| variables.get("COMPOSE_PROJECT_NAME"));
-        let mut name = given.cloned().unwrap_or_default();
+        let name_override =
+            self.options.name.as_ref().or_else(|| variables.get("COMPOSE_PROJECT_NAME"));
+        let mut name = name_override.cloned().unwrap_or_default();
         if name.is_empty() {
-            self.interpolate(&mut declared, "name", variables);
-            name = declared.text().unwrap_or_default();
+            self.interpolate(&mut name_node, "name", variables);
+            name = name_node.text().unwrap_or_default();
         }
         if name.is_empty() {
             name = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -227,7 +235,7 @@ impl Loader<'_> {
 
         if self.problems.is_empty() {
             let message = "the project needs a name with a letter or a digit";
-            self.problems.push(declared.at.problem("name", message));
+            self.problems.push(name_node.at.problem("name", message));
         }
         None
     }
@@ -407,7 +415,7 @@ impl Loader<'_> {
         node.is_private = uses_variable.get();
         node.value = match result {
             Ok(text) if is_complete => Value::Text(text),
-            // What follows from a missing variable, such as an invalid port, isn't a problem of its own.
+            // Drop the text, so that a missing variable isn't reported again as, say, an invalid port.
             Ok(_) => Value::Null,
             Err(why) => {
                 self.problems.push(node.at.problem(path, why));
@@ -431,27 +439,28 @@ impl Loader<'_> {
 
             let includes = document.items("include").to_vec();
             document.map_mut().remove("include");
-            let mut whole = Node::default();
+            let mut with_includes = Node::default();
             for include in &includes {
                 let included = self.include(include, variables);
-                merge(&mut whole, included, PROJECT);
+                merge(&mut with_includes, included, PROJECT);
             }
 
-            // A service may extend one that the file includes.
-            let mut siblings = whole.clone();
+            // Resolve `extends` against the included services too.
+            let mut siblings = with_includes.clone();
             merge(&mut siblings, document.clone(), PROJECT);
-            let mut extended = Map::new();
+            let mut extended_services = Map::new();
             for (name, service) in document.entries("services") {
                 if service.get("extends").is_some() {
-                    extended.insert(name.clone(), self.extend(name, service, &siblings, variables));
+                    extended_services
+                        .insert(name.clone(), self.extend(name, service, &siblings, variables));
                 }
             }
-            if !extended.is_empty() {
-                document.or_insert("services", Value::Null).map_mut().extend(extended);
+            if !extended_services.is_empty() {
+                document.or_insert("services", Value::Null).map_mut().extend(extended_services);
             }
 
-            merge(&mut whole, document, PROJECT);
-            merge(&mut root, whole, PROJECT);
+            merge(&mut with_includes, document, PROJECT);
+            merge(&mut root, with_includes, PROJECT);
         }
         root
     }
@@ -548,19 +557,20 @@ impl Loader<'_> {
         }
         let document = other_document.as_ref().unwrap_or(document);
 
-        let wanted = extends.str_at("service").unwrap_or_default();
-        let Some((_, base)) = document.entries("services").find(|(name, _)| *name == wanted) else {
-            let message = format!("there is no service {wanted:?} to extend");
+        let base_name = extends.str_at("service").unwrap_or_default();
+        let Some((_, base)) = document.entries("services").find(|(name, _)| *name == base_name)
+        else {
+            let message = format!("there is no service {base_name:?} to extend");
             self.problems.push(extends.at.problem(key, message));
             return Node::default();
         };
 
-        let estimated_bytes = base.to_json().to_string().len() * 20;
+        let estimated_bytes = base.to_json().to_string().len() * BYTES_PER_JSON_BYTE;
         if !self.try_spend(estimated_bytes) {
             self.problems.push(extends.at.problem(key, TOO_LARGE));
             return Node::default();
         }
-        self.extend(wanted, base, document, variables)
+        self.extend(base_name, base, document, variables)
     }
 }
 

@@ -12,9 +12,9 @@ pub(crate) fn resolve(
     profiles: &[String],
     variables: &Variables,
 ) {
-    let all = std::mem::take(root.or_insert("services", Value::Null).map_mut());
+    let all_services = std::mem::take(root.or_insert("services", Value::Null).map_mut());
     let (mut services, disabled): (Map, Map) =
-        all.into_iter().partition(|(_, service)| is_enabled(service, profiles));
+        all_services.into_iter().partition(|(_, service)| is_enabled(service, profiles));
 
     for service in services.values_mut() {
         inherit(loader, service, "environment", variables);
@@ -30,15 +30,18 @@ pub(crate) fn resolve(
     }
 
     let mut problems = check_services(&services, &disabled);
-    // A service that uses one is refused by its own key.
+    // Ignore top-level models. A service that uses one is refused at its own `models` key.
     root.map_mut().remove("models");
     for kind in ["networks", "volumes", "secrets", "configs"] {
         keep_used(root, kind, &services, &mut problems);
     }
 
-    // A value that is invalid or unknown was removed, so it would be reported again as missing.
-    let reported: Vec<String> = loader.problems.iter().map(|problem| problem.key.clone()).collect();
-    loader.problems.extend(problems.into_iter().filter(|problem| !reported.contains(&problem.key)));
+    // Skip keys that already have a problem: their values were removed, so they would be reported again as missing.
+    let reported_keys: Vec<String> =
+        loader.problems.iter().map(|problem| problem.key.clone()).collect();
+    loader
+        .problems
+        .extend(problems.into_iter().filter(|problem| !reported_keys.contains(&problem.key)));
 
     root.or_insert("services", Value::Null).value = Value::Map(services);
 }
@@ -79,28 +82,31 @@ pub(crate) fn inherit(
     }
 }
 
-/// Moves the entries of the files at `files` into the mapping at `key`, whose own entries win.
+/// Moves the entries of the files at `files_key` into the mapping at `key`, whose own entries win.
 fn read_files(
     loader: &mut Loader<'_>,
     service: &mut Node,
-    files: &str,
+    files_key: &str,
     key: &str,
     variables: &Variables,
 ) {
-    let mut found = Map::new();
-    for file in service.items(files) {
+    let mut file_entries = Map::new();
+    for file in service.items(files_key) {
         let path = Path::new(file.as_str().or_else(|| file.str_at("path")).unwrap_or_default());
         let is_required = file.get("required").is_none() || file.is_true("required");
         let Some(text) = loader.read_file(path, is_required, &file.at) else { continue };
 
-        let known = |name: &str| {
-            let own = service.get(key).and_then(|own| own.get(name));
-            variables.get(name).cloned().or_else(|| own.or_else(|| found.get(name))?.text())
+        let lookup = |name: &str| {
+            if let Some(value) = variables.get(name) {
+                return Some(value.clone());
+            }
+            let own_entry = service.get(key).and_then(|mapping| mapping.get(name));
+            own_entry.or_else(|| file_entries.get(name))?.text()
         };
         let entries: Variables = if file.str_at("format") == Some("raw") {
             parse_raw(&text)
         } else {
-            loader.env_file(path, &text, &known)
+            loader.env_file(path, &text, &lookup)
         };
 
         let size = entries.values().map(String::len).sum();
@@ -108,15 +114,15 @@ fn read_files(
             break;
         }
         for (name, value) in entries {
-            found.insert(name, Node { is_private: true, ..file.with(Value::Text(value)) });
+            file_entries.insert(name, Node { is_private: true, ..file.with(Value::Text(value)) });
         }
     }
 
-    service.map_mut().remove(files);
-    if !found.is_empty() {
-        let own = service.or_insert(key, Value::Null).map_mut();
-        found.append(own);
-        *own = found;
+    service.map_mut().remove(files_key);
+    if !file_entries.is_empty() {
+        let own_entries = service.or_insert(key, Value::Null).map_mut();
+        file_entries.append(own_entries);
+        *own_entries = file_entries;
     }
 }
 
@@ -173,17 +179,18 @@ fn set_defaults(loader: &mut Loader<'_>, service: &mut Node, variables: &Variabl
 /// Adds the dependencies that links and shared namespaces imply.
 fn add_dependencies(service: &mut Node) {
     let service_name = |node: &Node| Some(node.as_str()?.split(':').next()?.to_owned());
-    let linked = service.items("links").iter().filter_map(service_name);
-    let shared = ["network_mode", "ipc", "pid", "uts", "cgroup"].into_iter();
-    let shared =
-        shared.filter_map(|key| Some(service.str_at(key)?.strip_prefix("service:")?.to_owned()));
-    let lenders = service
+    let linked_services = service.items("links").iter().filter_map(service_name);
+    let namespace_owners = ["network_mode", "ipc", "pid", "uts", "cgroup"]
+        .into_iter()
+        .filter_map(|key| Some(service.str_at(key)?.strip_prefix("service:")?.to_owned()));
+    // `container:NAME` doesn't name a service.
+    let lenders: Vec<_> = service
         .items("volumes_from")
         .iter()
         .filter_map(service_name)
-        .filter(|name| name != "container");
-    let restarts_with: Vec<_> = linked.chain(shared).collect();
-    let lenders: Vec<_> = lenders.collect();
+        .filter(|name| name != "container")
+        .collect();
+    let restarts_with: Vec<_> = linked_services.chain(namespace_owners).collect();
 
     let dependency = |restart: bool| {
         let entries = [

@@ -44,6 +44,7 @@ fn long_form(form: Form, node: &Node, reader: &Reader<'_>) -> Result<Node, Strin
         (Form::Ulimit, Some(limit), _) => {
             node.with_map([("soft", limit.into()), ("hard", limit.into())])
         }
+        // A count of -1 stands for all devices.
         (Form::Gpus, Some("all"), _) => {
             node.with(Value::List(vec![node.with_map([("count", Value::Int(-1))])]))
         }
