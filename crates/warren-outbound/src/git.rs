@@ -136,26 +136,26 @@ impl Repository {
             .tempdir()?;
         let user = geteuid().is_root().then(GitUser::lookup);
 
-        // `trust` holds CA certificates for HTTPS, or known hosts for SSH.
-        let trust = directory.path().join("trust");
-        std::fs::write(&trust, &settings.trust)?;
-        let mut files = vec![trust.clone()];
+        // The file holds CA certificates for HTTPS, or known hosts for SSH.
+        let trust_file = directory.path().join("trust");
+        std::fs::write(&trust_file, &settings.trust)?;
+        let mut files = vec![trust_file.clone()];
 
-        let key = directory.path().join("key");
+        let key_file = directory.path().join("key");
         let mut config = Vec::from(FIXED_CONFIG.map(|(name, value)| (name, value.to_owned())));
-        config.push(("core.sshCommand", ssh_command(settings, &trust, &key)));
+        config.push(("core.sshCommand", ssh_command(settings, &trust_file, &key_file)));
         if settings.is_https() {
             if !credential.is_empty() {
                 let header = format!("Authorization: Basic {}", STANDARD.encode(credential));
                 config.push(("http.extraHeader", header));
             }
             if !settings.trust.is_empty() {
-                config.push(("http.sslCAInfo", trust.display().to_string()));
+                config.push(("http.sslCAInfo", trust_file.display().to_string()));
             }
         } else if !credential.is_empty() {
-            std::fs::write(&key, credential)?;
-            std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600))?;
-            files.push(key);
+            std::fs::write(&key_file, credential)?;
+            std::fs::set_permissions(&key_file, PermissionsExt::from_mode(0o600))?;
+            files.push(key_file);
         }
 
         if let Some(GitUser { uid, gid }) = user {
@@ -321,7 +321,7 @@ impl Repository {
             command.env(format!("GIT_CONFIG_KEY_{i}"), name);
             command.env(format!("GIT_CONFIG_VALUE_{i}"), value);
             if *name == "http.sslCAInfo" {
-                // This variable would override the source's own CA.
+                // Drop the inherited variable, which would override the source's own CA.
                 command.env_remove("GIT_SSL_CAINFO");
             }
         }

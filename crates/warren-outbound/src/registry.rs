@@ -178,7 +178,9 @@ impl Registry {
     /// Sends one GET request, and charges it to the budget.
     async fn send(&mut self, url: &str, authorization: Option<String>) -> Result<Reply, String> {
         let host = host_of(url);
-        if !url.starts_with("https://") && !self.is_same_origin(url) && !self.follows_plain_http {
+        let is_allowed =
+            url.starts_with("https://") || self.is_same_origin(url) || self.follows_plain_http;
+        if !is_allowed {
             let host = body_excerpt(host.unwrap_or_default().as_bytes());
             return Err(format!("the registry refers to {host}, without TLS"));
         }

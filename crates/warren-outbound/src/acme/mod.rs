@@ -140,8 +140,8 @@ impl Acme {
     /// # Errors
     /// The server does not accept the order.
     pub async fn order(&self, account: &str, host: &str) -> Result<Order, AcmeError> {
-        let credentials = serde_json::from_str(account);
-        let credentials = credentials.map_err(|error| AcmeError::Failed(error.to_string()))?;
+        let credentials =
+            serde_json::from_str(account).map_err(|error| AcmeError::Failed(error.to_string()))?;
         let client = Account::builder_with_http(Box::new(AcmeHttpClient(self.tls.clone())));
         let account = client.from_credentials(credentials).await.map_err(classify_error)?;
 
@@ -152,7 +152,7 @@ impl Acme {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(classify_error)?;
-            // The server may have a valid authorization from an earlier order.
+            // An authorization that is still valid from an earlier order needs no challenge.
             if authorization.status == AuthorizationStatus::Valid {
                 continue;
             }

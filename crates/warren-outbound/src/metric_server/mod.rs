@@ -85,7 +85,7 @@ async fn run_query<F: Future<Output = Result<Reply, HookError>>>(
     secret: Option<&str>,
     post: impl FnOnce(HookUrl, Message) -> F,
 ) -> MetricResponse {
-    let (url, message, read) = match build_request(query, default_server, secret) {
+    let (url, message, parse_body) = match build_request(query, default_server, secret) {
         Ok(request) => request,
         Err(why) => return MetricResponse::from_sample(Sample::Error(why)),
     };
@@ -102,7 +102,7 @@ async fn run_query<F: Future<Output = Result<Reply, HookError>>>(
     }
 
     match unwrap_error_body(reply).into_success_body(secret) {
-        Ok(body) => MetricResponse::from_sample(read(query, &host, &body)),
+        Ok(body) => MetricResponse::from_sample(parse_body(query, &host, &body)),
         Err(error) => MetricResponse::from_error(error),
     }
 }
@@ -125,7 +125,7 @@ fn build_request(
     default_server: Option<&HookUrl>,
     secret: Option<&str>,
 ) -> Result<(HookUrl, Message, Reader), String> {
-    let (url, content_type, body, read): (_, _, _, Reader) = match &query.source {
+    let (url, content_type, body, parse_body): (_, _, _, Reader) = match &query.source {
         MetricSource::Prometheus(server) => {
             let server = server.as_ref().or(default_server).ok_or(
                 "there is no Prometheus server: set `prometheus` in the configuration of the managers, or write \
@@ -151,7 +151,7 @@ fn build_request(
     if let Some(secret) = secret {
         headers.push(("authorization", secret.to_owned()));
     }
-    Ok((url, Message { headers, body: body.into_bytes() }, read))
+    Ok((url, Message { headers, body: body.into_bytes() }, parse_body))
 }
 
 #[cfg(test)]

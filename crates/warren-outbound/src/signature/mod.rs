@@ -187,6 +187,7 @@ impl Search<'_> {
         let layers = descriptors(manifest, "layers");
         self.log.push(format!("tag .{suffix}: {} found", layers.len()));
 
+        // A missing or malformed blob counts as empty, so it's rejected without ending the search.
         for layer in layers.iter().rev().take(ITEMS_MAX) {
             let blob = self.registry.get_by_digest("blobs", layer).await?.unwrap_or_default();
             let result = match tag {
@@ -365,19 +366,19 @@ fn check_attestation(
     }
 
     let scans = matching.into_iter().filter_map(Scan::from_statement);
-    let newest =
+    let newest_scan =
         scans.max_by_key(|scan| scan.finished).ok_or("its scan has no metadata.scanFinishedOn")?;
-    let at = newest.wall_time();
+    let scanned_at = newest_scan.wall_time();
 
     if let Some(max_age) = required.max_age
-        && now.0.saturating_sub(at.0) > millis(max_age.0)
+        && now.0.saturating_sub(scanned_at.0) > millis(max_age.0)
     {
-        return Err(format!("its newest scan is from {at}, which is older than {max_age}"));
+        return Err(format!("its newest scan is from {scanned_at}, which is older than {max_age}"));
     }
     if let Some(threshold) = required.deny {
-        newest.check_findings(threshold)?;
+        newest_scan.check_findings(threshold)?;
     }
-    Ok(format!(", scanned at {at}"))
+    Ok(format!(", scanned at {scanned_at}"))
 }
 
 /// The predicate of a vulnerability attestation.
