@@ -95,19 +95,22 @@ fn address(
     }
 
     let managers = member.map(|member| member.managers.as_slice()).unwrap_or_default();
-    let known =
-        managers.iter().filter_map(|manager| Some((manager.node, manager.address.parse().ok()?)));
-    let known: Vec<(NodeId, SocketAddr)> = known.collect();
+    let manager_addresses: Vec<(NodeId, SocketAddr)> = managers
+        .iter()
+        .filter_map(|manager| Some((manager.node, manager.address.parse().ok()?)))
+        .collect();
     let is_own = |node: NodeId| member.is_some_and(|member| member.node == node);
-    let previous = known.iter().find(|(node, _)| is_own(*node)).map(|(_, address)| address.ip());
+    let previous_ip =
+        manager_addresses.iter().find(|(node, _)| is_own(*node)).map(|(_, address)| address.ip());
     // A machine without a route to others keeps its previous address, as long as that address exists.
-    if let Some(previous) = previous.filter(|ip| !ip.is_loopback() && is_local(*ip)) {
-        return previous;
+    if let Some(previous_ip) = previous_ip.filter(|ip| !ip.is_loopback() && is_local(*ip)) {
+        return previous_ip;
     }
 
     let join_target =
         config.join.as_ref().and_then(|join| join.manager.to_socket_addrs().ok()?.next());
-    let other_manager = known.iter().find(|(node, _)| !is_own(*node)).map(|(_, address)| *address);
+    let other_manager =
+        manager_addresses.iter().find(|(node, _)| !is_own(*node)).map(|(_, address)| *address);
     let destination = join_target.or(other_manager).unwrap_or(DEFAULT_ROUTE_PROBE);
     source_address(destination).unwrap_or_else(|_| {
         tracing::warn!(

@@ -5,17 +5,19 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `start`, `components`, `running` | the node's lifecycle: construction, startup, readiness and shutdown |
-//! | `background` | all long-running tasks of the process, in the order in which they stop |
-//! | `data_dir`, `identity`, `permissions` | the files of a node |
-//! | `join`, `cluster`, `recovery` | how a node gets its cluster |
-//! | `managers`, `certificates` | whom the node trusts, and its own certificate |
-//! | `manager`, `server` | what only managers run, and the port for other machines |
-//! | `data_plane` | the process that answers DNS queries and forwards published ports |
-//! | `network`, `encryption`, `subnet` | the network of the tasks |
-//! | `ready`, `conditions`, `metrics`, `http` | what operators see |
-//! | `dashboard` | the dashboard for a team |
-//! | `cluster_epoch`, `duplicate` | fence a manager that the cluster has left behind, or a duplicate of one |
+//! | [`config`], [`error`] | a node's settings, and why it can't start or continue |
+//! | `lifecycle` | startup, supervision of the background tasks, and shutdown |
+//! | `storage` | the data directory: its files, permissions and free space, and disaster recovery |
+//! | `identity` | the node's key and certificate, joining a cluster, and the managers that it trusts |
+//! | `facts`, `runtime` | what the machine reports about itself, and the runtime of its tasks |
+//! | `manager` | what only managers run, creating a cluster, and fencing a stale or duplicate manager |
+//! | `listen`, `server` | opening ports, and the TLS port for other machines |
+//! | `data_plane` | controls the process that answers DNS queries and forwards requests to tasks |
+//! | `network` | the network of the tasks: routes, encryption and probes |
+//! | `status` | readiness, conditions and metrics, and the HTTP server for them |
+//! | `dashboard` | the shared dashboard |
+//! | [`doctor`] | read-only checks of whether a machine can be a node |
+//! | `logging`, `priority` | the process's log output and priority |
 //!
 //! # What node must not know
 //! The command line, its flags and terminals. It decides nothing about the cluster: it puts the other crates together.

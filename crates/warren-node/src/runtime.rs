@@ -169,7 +169,7 @@ impl NodeRuntime {
             (RuntimeChoice::Process, _) | (RuntimeChoice::Auto, Some(_)) => Ok(process),
             (RuntimeChoice::Auto, None) => match docker.info().await {
                 Ok(_) => Ok(docker),
-                // Whoever has an engine expects containers.
+                // Don't fall back to processes if there's an unusable engine: its owner expects containers.
                 Err(failure) if failure.kind == Kind::Usage => Err(failure),
                 Err(failure) => {
                     tracing::info!(why = %failure, "docker does not respond, running tasks as processes");

@@ -106,7 +106,7 @@ pub(crate) async fn accept(
     let connections = OpenConnections::new(Limits::for_files(files_max()));
     let mut handshaker = Handshaker { acceptor: tls, established, is_node: is_node.clone() };
 
-    let mut renewed = credentials;
+    let mut renewals = credentials;
     // The guest limit bounds this set too, since a connection is a guest until its handshake completes.
     let mut handshakes = JoinSet::new();
     let mut idle_check = interval(CHECK_INTERVAL);
@@ -114,8 +114,8 @@ pub(crate) async fn accept(
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
-            Ok(()) = renewed.changed() => {
-                if let Some(new) = renewed.borrow_and_update().clone() {
+            Ok(()) = renewals.changed() => {
+                if let Some(new) = renewals.borrow_and_update().clone() {
                     certificate.replace(&new)?;
                     if new.authority != current.authority {
                         let clients = client_auth(&new, is_node.as_ref());

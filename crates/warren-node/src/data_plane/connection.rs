@@ -204,7 +204,8 @@ impl Connection<'_> {
             }
             from_data_plane::Message::Counts(counts) => {
                 if request_counts::check(&counts).is_ok() {
-                    // The agent drains these immediately. While it's starting or stopping, nobody needs them.
+                    // Drop the counts if the queue is full or closed. The agent drains it at once, except while it's
+                    // starting or stopping, when nobody needs them.
                     let _ = self.reports.counts.try_send(counts);
                 }
             }

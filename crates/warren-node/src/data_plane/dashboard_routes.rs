@@ -16,13 +16,13 @@ const REVISION: RevisionNumber = RevisionNumber(1);
 pub(super) fn apply(
     view: Arc<TrafficView>,
     own: NodeId,
-    dashboard: Option<u16>,
+    dashboard_port: Option<u16>,
 ) -> Arc<TrafficView> {
-    let Some(port) = dashboard else { return view };
-    let service = ServiceName::dashboard();
-    let Some(known) = view.services.get(&service) else { return view };
+    let Some(port) = dashboard_port else { return view };
+    let name = ServiceName::dashboard();
+    let Some(service) = view.services.get(&name) else { return view };
 
-    let routes = known.routes.iter().map(|traffic| {
+    let routes = service.routes.iter().map(|traffic| {
         let is_secure = traffic.route.tls.is_on();
         let targets = is_secure.then_some((REVISION, port)).into_iter().collect();
         RouteTraffic { route: Arc::clone(&traffic.route), app: AppProtocol::Http, targets }
@@ -34,14 +34,14 @@ pub(super) fn apply(
         address: Ipv4Addr::LOCALHOST,
         ready: true,
     };
-    let local = ServiceTraffic {
+    let local_service = ServiceTraffic {
         routes: routes.collect(),
         endpoints: vec![endpoint],
         ..ServiceTraffic::default()
     };
 
     let mut adapted = TrafficView::clone(&view);
-    adapted.services.insert(service, Arc::new(local));
+    adapted.services.insert(name, Arc::new(local_service));
     Arc::new(adapted)
 }
 

@@ -22,7 +22,7 @@ use warren_drivers::network::kernel::HostFirewall;
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Never returns.
+/// Reports the published and route ports that the host's firewall blocks. Never returns.
 pub(super) async fn follow(
     own: NodeId,
     traffic: watch::Receiver<Arc<TrafficView>>,
@@ -32,13 +32,14 @@ pub(super) async fn follow(
     let mut reported = Problems::new();
     loop {
         let addresses = external_addresses(&sockets.borrow_and_update());
-        let mut found = Problems::new();
+        let mut current_problems = Problems::new();
         if !addresses.is_empty()
             && let Some(firewall) = HostFirewall::read().await
         {
-            found = blocked(&firewall, &wanted(&traffic.borrow(), own, &addresses));
+            current_problems =
+                blocked_port_problems(&firewall, &wanted(&traffic.borrow(), own, &addresses));
         }
-        for problem in conditions::report(&problems, &mut reported, found) {
+        for problem in conditions::report(&problems, &mut reported, current_problems) {
             tracing::warn!(problem, "the firewall blocks a port");
         }
 
@@ -56,18 +57,18 @@ fn external_addresses(open: &OpenSockets) -> BTreeSet<IpAddr> {
     addresses.filter(|ip| ip.is_ipv4() && !ip.is_loopback() && !is_virtual(*ip)).collect()
 }
 
-fn blocked(firewall: &HostFirewall, wanted: &Wanted) -> Problems {
-    let mut closed: BTreeMap<_, BTreeSet<u16>> = BTreeMap::new();
+fn blocked_port_problems(firewall: &HostFirewall, wanted: &Wanted) -> Problems {
+    let mut closed_ports: BTreeMap<_, BTreeSet<u16>> = BTreeMap::new();
     for (socket, port_use) in wanted {
         let port = socket.address.port();
         if !matches!(port_use, PortUse::Virtual(_)) && !firewall.has_rule_for(port, socket.protocol)
         {
-            closed.entry((port_use, socket.protocol)).or_default().insert(port);
+            closed_ports.entry((port_use, socket.protocol)).or_default().insert(port);
         }
     }
 
     let mut problems = Problems::new();
-    for ((port_use, protocol), ports) in closed {
+    for ((port_use, protocol), ports) in closed_ports {
         for range in ranges(&ports) {
             let mut problem = format!(
                 "{}{FIREWALLED} ({firewall}). On that node, run `{}` to open it to everyone",

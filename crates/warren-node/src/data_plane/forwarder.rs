@@ -69,7 +69,7 @@ struct KernelState {
     /// Whether conntrack may still pin UDP flows to tasks that shouldn't get them.
     has_stale_flows: bool,
     /// Why the rules don't see packets between this node's containers, if networks need that.
-    unfiltered: Option<String>,
+    isolation_problem: Option<String>,
 }
 
 struct LeavingTask {
@@ -81,19 +81,19 @@ struct LeavingTask {
 impl Forwarder {
     /// Runs forever.
     pub(super) async fn run(mut self) {
-        let Some(me) = self.started().await else { return std::future::pending().await };
+        let Some(me) = self.wait_for_startup().await else { return std::future::pending().await };
         let mut kernel = KernelState {
             nat: Nat::new(&self.owner, me.node),
             filter: SourceFilter::new(&self.owner, me.node),
             view: Arc::default(),
             leaving: BTreeMap::new(),
             has_stale_flows: true,
-            unfiltered: None,
+            isolation_problem: None,
         };
 
         // The previous node process had a lease, so don't reset a split while this one fetches its first.
         let grace = if self.adopted_epoch > 0 { TRAFFIC_LEASE } else { Duration::ZERO };
-        let first_lease = Instant::now() + grace;
+        let grace_end = Instant::now() + grace;
 
         let mut verify_at = Instant::now() + VERIFY_INTERVAL;
         let mut failures = 0;
@@ -105,12 +105,12 @@ impl Forwarder {
                 verify_at = Instant::now() + VERIFY_INTERVAL;
             }
 
-            let has_lease = self.lease_end(first_lease) > Instant::now();
-            let written = self.write(&me, has_lease, &mut kernel).await;
-            failures = if written.is_ok() { 0 } else { failures + 1 };
+            let has_lease = self.lease_end(grace_end) > Instant::now();
+            let write_result = self.write_rules(&me, has_lease, &mut kernel).await;
+            failures = if write_result.is_ok() { 0 } else { failures + 1 };
             if failures == FAILURES_MAX && self.agent.scoped.borrow().is_empty() {
-                // Stale rules would send clients to tasks that are gone. But without any, apps wouldn't be isolated.
-                // If this fails too, the problem says why.
+                // Remove the stale rules, which would send clients to tasks that are gone, unless scoped tasks need
+                // them for isolation. Ignore a failure, since the write's error is reported below.
                 let _ = kernel.nat.remove().await;
             }
 
@@ -119,19 +119,20 @@ impl Forwarder {
                 // Retry with exponential backoff before reporting anything.
                 wake_at = Instant::now() + INITIAL_BACKOFF * (1 << (failures - 1));
             } else {
-                // Listing connections is slow on a busy machine, and must hold up neither an epoch nor the next rules.
-                self.acknowledge(written.is_ok(), &kernel);
-                let checked = tokio::select! {
+                // Checking flows is slow on a busy machine, so acknowledge the epoch first, and let a change cancel it.
+                self.acknowledge(write_result.is_ok(), &kernel);
+                let flow_check = tokio::select! {
                     biased;
-                    checked = kernel.check_flows() => checked,
-                    () = self.changed(wake_at, has_lease, first_lease) => continue,
+                    flow_check = kernel.check_flows() => flow_check,
+                    () = self.wait_for_change(wake_at, has_lease, grace_end) => continue,
                 };
-                self.acknowledge(written.is_ok(), &kernel);
+                // Acknowledge again, because the check may have found that leaving tasks have drained.
+                self.acknowledge(write_result.is_ok(), &kernel);
 
-                let mut found = Problems::new();
-                found.extend(problem(written, checked));
-                found.extend(kernel.unfiltered.clone());
-                for problem in conditions::report(&self.problems, &mut reported, found) {
+                let mut current_problems = Problems::new();
+                current_problems.extend(problem(write_result, flow_check));
+                current_problems.extend(kernel.isolation_problem.clone());
+                for problem in conditions::report(&self.problems, &mut reported, current_problems) {
                     tracing::warn!(problem, "virtual addresses have a problem");
                 }
             }
@@ -139,25 +140,25 @@ impl Forwarder {
             if !kernel.leaving.is_empty() {
                 wake_at = wake_at.min(Instant::now() + FLOW_CHECK_INTERVAL);
             }
-            self.changed(wake_at, has_lease, first_lease).await;
+            self.wait_for_change(wake_at, has_lease, grace_end).await;
         }
     }
 
     /// Waits until the node knows its subnet and a view that's no older than the rules in the kernel.
-    async fn started(&mut self) -> Option<Membership> {
+    async fn wait_for_startup(&mut self) -> Option<Membership> {
         let epoch_min = self.adopted_epoch.max(1);
         self.traffic.wait_for(|view| view.epoch >= epoch_min).await.ok()?;
         self.agent.membership.wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    fn lease_end(&mut self, first_lease: Instant) -> Instant {
-        self.agent.traffic_lease.borrow_and_update().unwrap_or(first_lease)
+    fn lease_end(&mut self, grace_end: Instant) -> Instant {
+        self.agent.traffic_lease.borrow_and_update().unwrap_or(grace_end)
     }
 
     /// Waits for `wake_at` or for a change that may affect the rules. The mere renewal of a lease doesn't.
-    async fn changed(&mut self, wake_at: Instant, has_lease: bool, first_lease: Instant) {
+    async fn wait_for_change(&mut self, wake_at: Instant, has_lease: bool, grace_end: Instant) {
         loop {
-            let lease_end = self.lease_end(first_lease);
+            let lease_end = self.lease_end(grace_end);
             if has_lease != (lease_end > Instant::now()) {
                 return;
             }
@@ -174,7 +175,7 @@ impl Forwarder {
     }
 
     /// Writes the rules. Without a current lease, only stable revisions get connections, as in DNS and the proxy.
-    async fn write(
+    async fn write_rules(
         &mut self,
         me: &Membership,
         has_lease: bool,
@@ -182,26 +183,26 @@ impl Forwarder {
     ) -> Result<(), String> {
         let view = Arc::clone(&self.traffic.borrow_and_update());
         let readiness = Arc::clone(&self.agent.readiness.borrow_and_update());
-        let open = Arc::clone(&self.sockets.borrow_and_update());
+        let open_sockets = Arc::clone(&self.sockets.borrow_and_update());
 
         self.filter_sources(me, &view, &mut kernel.filter)
             .await
             .map_err(|error| error.to_string())?;
         if !is_local_address(VIRTUAL_POOL.network().into()) {
-            // Another network has these addresses, so containers may need to reach it.
+            // Write no NAT rules: another network has these addresses, and containers may need to reach it.
             return Err(format!("this machine has no local route to {VIRTUAL_POOL}"));
         }
 
         let services = if has_lease {
-            services(&view, &readiness, &open)
+            services(&view, &readiness, &open_sockets)
         } else {
-            services(&view.cut_off(), &readiness, &open)
+            services(&view.cut_off(), &readiness, &open_sockets)
         };
 
         let isolation = Isolation::new(&view, me.subnet, &self.agent.scoped.borrow_and_update());
         let has_members = !isolation.networks.is_empty() || !isolation.internal.is_empty();
         let filtered = if has_members { Nat::filter_bridges().await } else { Ok(()) };
-        kernel.unfiltered =
+        kernel.isolation_problem =
             filtered.err().map(|why| format!("tasks of apps can't start here: {why}"));
         kernel.nat.isolate(isolation);
 
@@ -240,7 +241,7 @@ impl Forwarder {
         self.forwards.send_if_modified(|known| std::mem::replace(known, forwards) != forwards);
         let busy = kernel.leaving.keys().copied().collect();
         let epoch = kernel.view.epoch;
-        let isolates = kernel.unfiltered.is_none();
+        let isolates = kernel.isolation_problem.is_none();
         let ack = forwards.then_some(KernelAck { epoch, busy, isolates });
         self.reports.update(|instances| instances.set_kernel(ack));
     }
@@ -278,6 +279,7 @@ impl KernelState {
         for (name, old) in &before.services {
             let new = self.view.services.get(name).map_or(&[][..], |new| &new.endpoints);
             for endpoint in &old.endpoints {
+                // A view keeps its endpoints sorted by task.
                 if new.binary_search_by_key(&endpoint.task, |current| current.task).is_err() {
                     let until = now + old.drain + WATCH_MARGIN;
                     self.leaving

@@ -27,7 +27,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 const FAILURES_REPORTED: u32 = 3;
 
 /// The node kills a data plane after this many consecutive broken connections.
-const BREAKS_MAX: u32 = 3;
+const DISCONNECTS_MAX: u32 = 3;
 
 /// How long an old data plane may keep running once it's been replaced. It should exit by itself within 10 minutes.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(660);
@@ -47,8 +47,8 @@ impl Lifecycle {
         let is_current =
             |instance: &Running| instance.program == self.settings.program && !instance.is_retiring;
         let (mut current, mut old): (Vec<_>, Vec<_>) = running.into_iter().partition(is_current);
-        // There's more than one if a node process exited in the middle of a replacement.
-        let mut next = current.pop();
+        // Adopt one and retire the rest. Several are current if a node process exited during a replacement.
+        let mut to_adopt = current.pop();
         old.append(&mut current);
 
         // Each one added replaces those before it, so the ones already retiring must come first.
@@ -63,20 +63,20 @@ impl Lifecycle {
         let mut failures = 0_u32;
         let mut reported = Problems::new();
         loop {
-            let running = match next.take() {
+            let running = match to_adopt.take() {
                 Some(running) => Ok(running),
                 None => process::start(&self.data_dir, &mut child).await,
             };
             let why = match running {
                 Ok(running) => {
                     let number = self.reports.add(&running);
-                    let mut served = Box::pin(self.serve(number, running, &mut child));
+                    let mut serving = Box::pin(self.serve(number, running, &mut child));
                     tokio::select! {
-                        why = &mut served => why,
+                        why = &mut serving => why,
                         () = sleep(STABLE_AFTER) => {
                             failures = 0;
                             conditions::report(&problems, &mut reported, Problems::new());
-                            served.await
+                            serving.await
                         }
                     }
                 }
@@ -95,10 +95,10 @@ impl Lifecycle {
 
     /// Serves a data plane until its process exits. Returns the reason.
     async fn serve(&self, number: u32, mut running: Running, child: &mut Option<Child>) -> String {
-        let mut breaks = 0;
+        let mut disconnect_count = 0;
         loop {
             let started = Instant::now();
-            // A connection that's made before a new process listens has this process as its peer.
+            // Prefer the child's PID: a connection made before the child listens has this process as its peer.
             let child_pid =
                 child.as_ref().and_then(|child| Pid::from_raw(child.id()?.try_into().ok()?));
             let pid = child_pid.or_else(|| running.channel.peer());
@@ -107,9 +107,10 @@ impl Lifecycle {
             let updates = self.updates.clone();
             let why = connection.run(&self.data_dir, settings, updates).await;
 
-            breaks = if started.elapsed() < STABLE_AFTER { breaks + 1 } else { 1 };
-            // The process may still be running, for example if it was suspended for too long.
-            let reconnected = if breaks < BREAKS_MAX {
+            disconnect_count =
+                if started.elapsed() < STABLE_AFTER { disconnect_count + 1 } else { 1 };
+            // Try to reconnect first, because the process may still be running, for example after a long suspension.
+            let reconnected = if disconnect_count < DISCONNECTS_MAX {
                 process::connect_or_kill(&running.path, child).await
             } else {
                 let how = process::kill_now(&running.path, child).await;

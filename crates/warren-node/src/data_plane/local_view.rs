@@ -37,17 +37,18 @@ pub(super) async fn follow(
     let Inputs { mut traffic, mut splits, mut sockets, mut forwards, mut paths } = inputs;
     loop {
         let view = Arc::clone(&traffic.borrow_and_update());
-        let open = Arc::clone(&sockets.borrow_and_update());
+        let open_sockets = Arc::clone(&sockets.borrow_and_update());
         let kernel_forwards = *forwards.borrow_and_update();
-        let mut next = adapt(&view, own, &splits.borrow_and_update(), &open, kernel_forwards);
+        let mut new_view =
+            adapt(&view, own, &splits.borrow_and_update(), &open_sockets, kernel_forwards);
         if let Some(paths) = &*paths.borrow_and_update() {
-            paths.avoid_broken(&mut next);
+            paths.avoid_broken(&mut new_view);
         }
 
-        let next = dashboard_routes::apply(next, own, dashboard);
-        local.send_if_modified(|known| {
-            let is_new = *known != next;
-            *known = next;
+        let new_view = dashboard_routes::apply(new_view, own, dashboard);
+        local.send_if_modified(|old_view| {
+            let is_new = *old_view != new_view;
+            *old_view = new_view;
             is_new
         });
 
@@ -68,12 +69,12 @@ fn adapt(
     view: &Arc<TrafficView>,
     own: NodeId,
     splits: &Splits,
-    open: &OpenSockets,
+    open_sockets: &OpenSockets,
     kernel_forwards: bool,
 ) -> Arc<TrafficView> {
     let me = view.hosts.values().find(|host| host.node == own);
 
-    let mut changed = Vec::new();
+    let mut changed_services = Vec::new();
     for (name, service) in &view.services {
         let split = splits.get(name);
         let needs_fallback = !kernel_forwards && service.virtual_address.is_some();
@@ -82,9 +83,10 @@ fn adapt(
         }
 
         let mut service = ServiceTraffic::clone(service);
+        // Without the kernel's rules, fall back to a loopback address, or else to the tasks' own addresses.
         if needs_fallback {
             if let Some(me) = me
-                && let Some(address) = serve_on_loopback(&mut service, me, open)
+                && let Some(address) = serve_on_loopback(&mut service, me, open_sockets)
                 && service.address_mode == AddressMode::Virtual
             {
                 service.virtual_address = Some(address);
@@ -98,16 +100,16 @@ fn adapt(
             service.ttl = TTL_LIVE;
             service.is_set_here = true;
         }
-        changed.push((name.clone(), Arc::new(service)));
+        changed_services.push((name.clone(), Arc::new(service)));
     }
 
     let hides_clients = !kernel_forwards && me.is_some_and(|me| me.subnet.is_some());
-    if changed.is_empty() && !hides_clients {
+    if changed_services.is_empty() && !hides_clients {
         return Arc::clone(view);
     }
 
     let mut adapted = TrafficView::clone(view);
-    adapted.services.extend(changed);
+    adapted.services.extend(changed_services);
     if let Some(me) = adapted.hosts.values_mut().find(|host| host.node == own) {
         me.hides_clients = hides_clients;
     }

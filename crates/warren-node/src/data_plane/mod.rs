@@ -187,8 +187,8 @@ impl DataPlane {
         problems: watch::Sender<Problems>,
         shutdown: CancellationToken,
     ) {
-        let (adapted, traffic) = watch::channel(Arc::default());
-        let open = self.sockets.subscribe();
+        let (local_view_tx, local_view_rx) = watch::channel(Arc::default());
+        let open_sockets = self.sockets.subscribe();
         let updates = Updates {
             readiness: agent.readiness.clone(),
             own_dns: agent.own_dns.clone(),
@@ -196,8 +196,8 @@ impl DataPlane {
             counted_services: agent.count_requests.clone(),
             metrics_requests: self.metrics_requests.subscribe(),
             certificates: agent.certificates.clone(),
-            traffic: traffic.clone(),
-            sockets: open.clone(),
+            traffic: local_view_rx.clone(),
+            sockets: open_sockets.clone(),
         };
 
         let Self { data_dir, settings, running, sockets, traffic_changes, reports, .. } = self;
@@ -213,8 +213,8 @@ impl DataPlane {
                 owner,
                 backend,
                 agent: agent.clone(),
-                traffic,
-                sockets: open.clone(),
+                traffic: local_view_rx,
+                sockets: open_sockets.clone(),
                 adopted_epoch: running
                     .iter()
                     .map(|instance| instance.epoch)
@@ -228,20 +228,25 @@ impl DataPlane {
         }
 
         loops.spawn(reports.clone().forward_problems(problems.clone()));
-        let view = agent.traffic.clone();
-        loops.spawn(firewalled::follow(own, view.clone(), open.clone(), problems.clone()));
+        let leader_view = agent.traffic.clone();
+        loops.spawn(firewalled::follow(
+            own,
+            leader_view.clone(),
+            open_sockets.clone(),
+            problems.clone(),
+        ));
 
         let inputs = local_view::Inputs {
-            traffic: view,
+            traffic: leader_view,
             splits,
-            sockets: open,
+            sockets: open_sockets,
             forwards: forwards_rx,
             paths: self.paths,
         };
-        loops.spawn(local_view::follow(own, inputs, self.dashboard, adapted));
+        loops.spawn(local_view::follow(own, inputs, self.dashboard, local_view_tx));
 
         loops.spawn(traffic_changes.run(agent.clone(), shutdown.clone()));
-        // Finding out who holds a port is slow on a large machine, and the data plane mustn't wait for it.
+        // Open sockets in a separate task, because finding out who holds a port is slow on a large machine.
         loops.spawn(sockets.follow(agent, has_containers, problems.clone()));
 
         let lifecycle = Lifecycle { data_dir, settings, updates, reports };

@@ -88,7 +88,7 @@ pub(super) fn directory(data_dir: &Path) -> io::Result<OwnedFd> {
 async fn connect(path: &Path) -> io::Result<(Running, Handover)> {
     let connected = async {
         let channel = Channel::connect(path).await?;
-        let (hello, handover) = hello(&channel).await?;
+        let (hello, handover) = receive_hello(&channel).await?;
         let running = Running {
             path: path.to_owned(),
             channel,
@@ -105,7 +105,7 @@ async fn connect(path: &Path) -> io::Result<(Running, Handover)> {
 }
 
 /// Receives the data plane's hello, along with its sockets and certificates.
-async fn hello(channel: &Channel) -> io::Result<(internal::DataPlaneHello, Handover)> {
+async fn receive_hello(channel: &Channel) -> io::Result<(internal::DataPlaneHello, Handover)> {
     let mut handover = Handover::default();
     for _ in 0..HELLOS_MAX {
         let received = channel.receive::<internal::FromDataPlane>().await?;
@@ -142,14 +142,15 @@ pub(super) async fn find(data_dir: &Path) -> (Vec<Running>, Handover) {
         Err(error) => tracing::warn!(%error, "cannot stop an earlier data plane"),
     }
 
-    let mut found = Vec::new();
-    let mut all = Handover::default();
+    let mut instances = Vec::new();
+    let mut merged_handover = Handover::default();
     for path in paths(data_dir) {
         match connect(&path).await {
             Ok((running, handover)) => {
-                found.push(running);
-                all.sockets.extend(handover.sockets);
-                all.certificates = all.certificates.or(handover.certificates);
+                instances.push(running);
+                merged_handover.sockets.extend(handover.sockets);
+                merged_handover.certificates =
+                    merged_handover.certificates.or(handover.certificates);
             }
             Err(error) => {
                 if !is_gone(&error) {
@@ -159,7 +160,7 @@ pub(super) async fn find(data_dir: &Path) -> (Vec<Running>, Handover) {
             }
         }
     }
-    (found, all)
+    (instances, merged_handover)
 }
 
 /// Whether the error means a stale socket file, left by a data plane that's no longer running.

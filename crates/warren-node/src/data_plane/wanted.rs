@@ -17,14 +17,14 @@ pub(super) type Wanted = BTreeMap<SocketName, PortUse>;
 /// none if the node is not an entry point.
 pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAddr>) -> Wanted {
     let Some(me) = view.hosts.values().find(|host| host.node == own) else { return Wanted::new() };
-    let reached = view.hosts.values().filter(|host| route::reaches(me, host));
-    let reached: BTreeSet<NodeId> = reached.map(|host| host.node).collect();
+    let reachable_nodes: BTreeSet<NodeId> =
+        view.hosts.values().filter(|host| route::reaches(me, host)).map(|host| host.node).collect();
 
     let mut wanted = route_sockets(view, addresses);
     for (name, service) in &view.services {
         for published in &service.published {
             let port = &published.port;
-            let mut add = |ip: IpAddr, port_use: &PortUse| {
+            let mut add_sockets = |ip: IpAddr, port_use: &PortUse| {
                 for number in port.port..=port.last() {
                     let address = SocketAddr::new(ip, number);
                     let socket = SocketName::published(address, published.app.transport());
@@ -32,19 +32,19 @@ pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAdd
                 }
             };
 
-            if let Some(shared) = published.virtual_address() {
+            if let Some(shared_address) = published.virtual_address() {
                 // Keep it open even without a task, to respond that there is none. Clients cache the address for a long
                 // time.
-                if let Some(own) = me.virtual_address(shared)
+                if let Some(local_address) = me.virtual_address(shared_address)
                     && is_proxied(published, service, me)
                 {
-                    add(own.into(), &PortUse::Virtual(name.clone()));
+                    add_sockets(local_address.into(), &PortUse::Virtual(name.clone()));
                 }
-            } else if is_served(published, service, &reached) {
+            } else if is_served(published, service, &reachable_nodes) {
                 let port_use = PortUse::Published(name.clone());
                 for &ip in addresses {
                     if port.address.is_none_or(|only| only == ip) {
-                        add(ip, &port_use);
+                        add_sockets(ip, &port_use);
                     }
                 }
             }

@@ -158,8 +158,11 @@ pub(super) async fn check_node(run: Option<RunInfo>, has_containers: bool) -> Ve
     for problem in report.problems.iter().chain(&report.warnings) {
         checks.push(Check::new("node", Warning, problem));
     }
+    if !has_containers {
+        return checks;
+    }
+
     match report.broken_paths {
-        _ if !has_containers => {}
         None => checks.push(Check::new("paths", Skipped, "the node's probes have no results yet")),
         Some(broken) if broken.is_empty() => {
             checks.push(Check::new(

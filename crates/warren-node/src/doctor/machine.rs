@@ -51,21 +51,21 @@ pub(super) async fn kernel(config: &NodeConfig) -> Vec<Check> {
     }
 
     let may_tunnel = matches!(config.network, Backend::Auto | Backend::Vxlan);
-    let mut found = Vec::new();
-    for (module, is_used, status, purpose) in [
+    let mut available_modules = Vec::new();
+    for (module, is_used, status_if_missing, purpose) in [
         ("br_netfilter", true, Failed, "to keep apps apart"),
         ("vxlan", may_tunnel, Warning, "to reach containers on other nodes"),
         ("wireguard", config.network.may_encrypt(), Warning, "to encrypt traffic between nodes"),
     ] {
         match features::has_module(module) {
             _ if !is_used => {}
-            Some(true) => found.push(module),
+            Some(true) => available_modules.push(module),
             Some(false) => {
                 let message = format!(
                     "the kernel lacks {module}, which Warren needs {purpose}. Install your distribution's \
                      standard kernel with all of its modules"
                 );
-                checks.push(Check::new("kernel", status, message));
+                checks.push(Check::new("kernel", status_if_missing, message));
             }
             None => {
                 let message = format!("{module} isn't loaded, and there's no list of modules");
@@ -74,8 +74,11 @@ pub(super) async fn kernel(config: &NodeConfig) -> Vec<Check> {
         }
     }
 
-    if !found.is_empty() {
-        checks.insert(0, Check::new("kernel", Status::Ok, format!("has {}", found.join(", "))));
+    if !available_modules.is_empty() {
+        checks.insert(
+            0,
+            Check::new("kernel", Status::Ok, format!("has {}", available_modules.join(", "))),
+        );
     }
     checks
 }
@@ -128,22 +131,22 @@ fn other_manager<'a>(config: &'a NodeConfig, member: Option<&'a Member>) -> Opti
 
 /// Checks the ports of a node that isn't running.
 pub(super) fn ports(config: &NodeConfig, member: Option<&Member>) -> Vec<Check> {
-    // A worker can do without its port, and a machine only learns its role when it joins.
-    let is_first = config.join.is_none() && member.is_none();
-    let mut needed = vec![
+    // A taken --listen port only fails a cluster's first node. Any other may be a worker, which can do without it.
+    let creates_cluster = config.join.is_none() && member.is_none();
+    let mut needed_ports = vec![
         (
             config.listen,
-            if is_first { Failed } else { Warning },
+            if creates_cluster { Failed } else { Warning },
             "choose another address with --listen",
         ),
         (config.dns, Failed, "choose another address with --dns"),
     ];
     if let Some(http) = config.http {
-        needed.push((http, Failed, "choose another address with --http, or --http off"));
+        needed_ports.push((http, Failed, "choose another address with --http, or --http off"));
     }
     if config.ingress && config.publish_addresses.is_empty() {
         for port in [HTTP_PORT, HTTPS_PORT] {
-            needed.push((
+            needed_ports.push((
                 (Ipv4Addr::UNSPECIFIED, port).into(),
                 Warning,
                 "routes won't work on this node",
@@ -152,10 +155,10 @@ pub(super) fn ports(config: &NodeConfig, member: Option<&Member>) -> Vec<Check> 
     }
 
     let mut checks = Vec::new();
-    for (address, status, otherwise) in needed {
+    for (address, status, otherwise) in needed_ports {
         let Some(holder) = holder_of(address) else { continue };
 
-        // It may be this node's data plane, which keeps running while the node is stopped.
+        // On a member, ignore Warren itself: the data plane keeps running while the node is stopped.
         let is_warren = holder.starts_with("warren");
         if !is_warren || member.is_none() {
             let message = format!("{holder} already listens on {address}: stop it, or {otherwise}");
@@ -207,7 +210,7 @@ pub(super) async fn subnets(
         Err(error) => return Check::new("subnets", Skipped, error),
     };
 
-    // Docker adds the route to the node's own bridge.
+    // Don't count the route that Docker adds for the node's own bridge as an overlap.
     for interface in actual.addresses.values() {
         let is_bridge = interface.name.starts_with("warren") || interface.name.starts_with("br-");
         if member.is_some() && is_bridge && pool.contains(&interface.link) {
@@ -216,7 +219,7 @@ pub(super) async fn subnets(
     }
 
     if member.is_some() && config.network == Backend::None {
-        // The operator routes the pool.
+        // The operator routes the pool, so routes inside it are expected.
         actual.foreign.retain(|route| !pool.contains(route));
     }
 

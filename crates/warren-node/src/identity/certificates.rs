@@ -30,7 +30,7 @@ const SOON: Duration = Duration::from_secs(120);
 
 /// The delay after a failed renewal. Either the certificate is still valid for weeks, or the node can't do anything
 /// else anyway.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Timeout for one manager's response. Signing takes a millisecond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,16 +68,16 @@ impl CertificateHolder {
                     }
                     Err(failure) => {
                         tracing::warn!(why = %failure, "certificate not renewed, trying again");
-                        RETRY
+                        RETRY_DELAY
                     }
                 },
             };
 
-            // Check again after a renewal or a CA change.
+            // Cut a long wait short if the certificate or the CA changes, but never the delay after a failure.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = sleep(wait) => {}
-                Ok(()) = credentials.changed(), if wait > RETRY => {}
+                Ok(()) = credentials.changed(), if wait > RETRY_DELAY => {}
             }
         }
     }
@@ -179,7 +179,7 @@ impl CertificateHolder {
             if !lacks_port && let Some(role) = self.try_change_role().await {
                 return role;
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 

@@ -40,17 +40,17 @@ pub(crate) async fn join(
     })?;
 
     let authority = authority_of(&join.manager, token).await?;
-    let refused =
+    let unreachable =
         |error: ConnectError| Error::new(Kind::Unreachable, format!("{}: {error}", join.manager));
-    let channel = connect_by_ca(&join.manager, &authority).await.map_err(refused)?;
+    let channel = connect_by_ca(&join.manager, &authority).await.map_err(unreachable)?;
     let mut client = MembershipClient::new(channel);
 
     if has_pool {
         // Check before joining; afterwards, the cluster would be left waiting for this machine.
-        let known =
+        let cluster_info =
             call_with_timeout(&join.manager, client.get_managers(internal::GetManagersRequest {}))
                 .await?;
-        let pool: Ipv4Net = known.pool.parse().map_err(|_| invalid_response("pool"))?;
+        let pool: Ipv4Net = cluster_info.pool.parse().map_err(|_| invalid_response("pool"))?;
         network::check_free(pool).await.map_err(|failure| pool_taken(&failure.message))?;
     }
 
@@ -59,13 +59,13 @@ pub(crate) async fn join(
         certificate_request: identity.request()?,
         hello: Some(hello),
     };
-    let joined = call_with_timeout(&join.manager, client.join(request)).await?;
-    let member = member_of(&joined, &token.secret)?;
+    let response = call_with_timeout(&join.manager, client.join(request)).await?;
+    let member = member_of(&response, &token.secret)?;
 
-    if let Some(seal) = SealKeys::parse(&joined.seal_key) {
+    if let Some(seal) = SealKeys::parse(&response.seal_key) {
         identity.store_seal_keys(dir, &seal)?;
     }
-    identity.install_certificate(dir, authority, joined.certificate)?;
+    identity.install_certificate(dir, authority, response.certificate)?;
     // Write this file last: its presence marks the node as joined.
     identity.store_member(dir, &member)?;
     tracing::info!(node = %member.node, role = %member.role, cluster = member.cluster, "joined the cluster");

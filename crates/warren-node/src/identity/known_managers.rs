@@ -51,8 +51,8 @@ pub(crate) async fn follow_state(
     let mut discover_at = Instant::now() + RETRY;
     let mut advise_at = Instant::now() + ADVICE_INTERVAL;
     loop {
-        // A replay passes through every former list of managers and every former CA. Adopting one would lock out
-        // the leader that is sending the rest of the log.
+        // Adopt nothing from a stale state. A replay passes through every former list of managers and every former CA,
+        // and adopting one would lock out the leader that is sending the rest of the log.
         let is_stale = raft.is_stale();
         let state = Arc::clone(&states.borrow_and_update());
         if is_stale && advise_at <= Instant::now() {
@@ -188,7 +188,7 @@ impl TrustedManagers {
 
     /// Asks the remembered managers once. If the worker can trust none of them, returns the reason.
     async fn discover_once(&self) -> Result<Option<String>> {
-        let (known, Discovery { conclusion, ca, failures, .. }) =
+        let (known_managers, Discovery { conclusion, ca, failures, .. }) =
             query_known(&self.identity, &self.dir, &self.extra_addresses).await?;
 
         match conclusion {
@@ -200,7 +200,7 @@ impl TrustedManagers {
                         "too few managers respond, continuing to trust the known ones"
                     );
                 }
-                self.identity.trust(&self.dir, known)?;
+                self.identity.trust(&self.dir, known_managers)?;
             }
             Conclusion::Changed { managers, .. } => {
                 self.identity.trust(&self.dir, managers)?;

@@ -113,10 +113,11 @@ impl Components {
 
         let (manager, liveness_port) = match listener {
             Some(listener) if is_manager => {
-                let known = member.as_ref();
+                let stored_member = member.as_ref();
                 let address = SocketAddr::new(facts.address, facts.port).to_string();
                 let part =
-                    ManagerPart::prepare(config, dir, identity, known, listener, address).await?;
+                    ManagerPart::prepare(config, dir, identity, stored_member, listener, address)
+                        .await?;
                 (Some(part), None)
             }
             listener => (None, listener),
@@ -159,7 +160,7 @@ impl Components {
         if let Some(listener) = self.liveness_port {
             server::serve_liveness_probes(listener, self.identity.credentials(), tasks);
         }
-        let running = match (self.manager, self.member) {
+        let role = match (self.manager, self.member) {
             (Some(manager), member) => {
                 manager.start(config, dir, &self.identity, member, tasks).await?
             }
@@ -175,8 +176,8 @@ impl Components {
             (None, None) => return Err(Error::new(Kind::Failed, "a node is one of a cluster")),
         };
 
-        let containers = self.runtime.has_containers();
-        let owner = containers.then(|| running.member.owner());
+        let has_containers = self.runtime.has_containers();
+        let owner = has_containers.then(|| role.member.owner());
         let network = owner.clone().map(|owner| (owner, config.network));
         run_data_plane(self.data_plane, &self.published, network, &self.problems, tasks);
         let agent = self.agent;
@@ -185,9 +186,9 @@ impl Components {
         let holder = CertificateHolder {
             identity: Arc::clone(&self.identity),
             dir: Arc::clone(dir),
-            member: running.member.clone(),
+            member: role.member.clone(),
         };
-        run_certificate_renewal(&holder, &running, tasks);
+        run_certificate_renewal(&holder, &role, tasks);
 
         if let Some(owner) = owner {
             let network = ContainerNetwork {
@@ -203,12 +204,12 @@ impl Components {
         Ok(RunningNode {
             holder,
             port,
-            running,
+            role,
             ready,
             published: self.published,
             dns,
             http,
-            containers,
+            has_containers,
             runtime: self.runtime.info.kind.to_string(),
         })
     }
@@ -293,10 +294,10 @@ fn follow_managers(managers: TrustedManagers, published: &Published, tasks: &mut
 
 fn run_certificate_renewal(
     holder: &CertificateHolder,
-    running: &RunningRole,
+    role: &RunningRole,
     tasks: &mut BackgroundTasks,
 ) {
-    let signer = match &running.node_ca {
+    let signer = match &role.node_ca {
         Some(node_ca) => Signer::Itself(node_ca.clone()),
         None => Signer::Managers,
     };
@@ -369,13 +370,17 @@ async fn enroll(
     identity: &Identity,
     runtime: &NodeRuntime,
 ) -> Result<Enrollment> {
-    let known = identity.member(dir)?;
-    let port = server::bind(config.listen);
-    let bound = port.as_ref().ok().and_then(|port| port.local_addr().ok());
-    let mut facts =
-        facts(config, runtime, bound.map_or(0, |address| address.port()), known.as_ref());
+    let stored_member = identity.member(dir)?;
+    let bind_result = server::bind(config.listen);
+    let bound_address = bind_result.as_ref().ok().and_then(|listener| listener.local_addr().ok());
+    let mut facts = facts(
+        config,
+        runtime,
+        bound_address.map_or(0, |address| address.port()),
+        stored_member.as_ref(),
+    );
 
-    let member = match (known, &config.join) {
+    let member = match (stored_member, &config.join) {
         (Some(member), Some(join)) => {
             crate::identity::join::confirm(join, identity, dir, &member).await?;
             identity.member(dir)?
@@ -390,22 +395,23 @@ async fn enroll(
         (None, Some(join)) => {
             let hello = hello(config, runtime, &facts, identity.fingerprint().to_string());
             let has_pool = runtime.has_containers();
-            crate::identity::join::check_not_self(&join.manager, bound)?;
+            crate::identity::join::check_not_self(&join.manager, bound_address)?;
             Some(crate::identity::join::join(join, hello, identity, dir, has_pool).await?)
         }
     };
 
     let role = member.as_ref().map_or(Role::Manager, |member| member.role);
     // A worker only uses its port for liveness probes, and can do without it.
-    let listener = match (role, port) {
-        (Role::Manager, port) => Some(port?),
-        (Role::Worker, Ok(port)) => Some(port),
+    let listener = match (role, bind_result) {
+        (Role::Manager, bind_result) => Some(bind_result?),
+        (Role::Worker, Ok(listener)) => Some(listener),
         (Role::Worker, Err(why)) => {
             tracing::warn!(%why, "other nodes cannot check whether this one is alive");
             None
         }
     };
     if role == Role::Worker {
+        // Port 0 says that it serves no other nodes. `probe_port` keeps the bound port.
         facts.port = 0;
         dir.delete_manager_state();
     }

@@ -33,7 +33,7 @@ pub(crate) struct RunningNode {
     /// The port that the node needs as a manager.
     pub(crate) port: ManagerPort,
     /// The parts that depend on the role of the node.
-    pub(crate) running: RunningRole,
+    pub(crate) role: RunningRole,
     /// Checks all parts.
     pub(crate) ready: Ready,
     /// What the agent publishes.
@@ -43,7 +43,7 @@ pub(crate) struct RunningNode {
     /// The address for metrics.
     pub(crate) http: Option<SocketAddr>,
     /// Whether tasks have a network of their own.
-    pub(crate) containers: bool,
+    pub(crate) has_containers: bool,
     /// The runtime of the tasks.
     pub(crate) runtime: String,
 }
@@ -59,20 +59,20 @@ impl RunningNode {
         dir: &Arc<DataDir>,
         tasks: &mut BackgroundTasks,
     ) -> Result {
-        let Self { running, ready, published, dns, http, containers, runtime, .. } = self;
-        unless_failed(tasks, running.wait_for_log(config)).await?;
+        let Self { role, ready, published, dns, http, has_containers, runtime, .. } = self;
+        unless_failed(tasks, role.wait_for_log(config)).await?;
         let me = unless_failed(tasks, membership(&published)).await?;
 
         let mut all_dns = dns.clone();
-        if containers {
+        if has_containers {
             all_dns.push((me.gateway(), CONTAINER_PORT).into());
         }
-        let member = running.member.clone();
-        let address = running.address.clone();
-        running.serve(dir, &all_dns, tasks).await?;
+        let member = role.member.clone();
+        let address = role.address.clone();
+        role.serve(dir, &all_dns, tasks).await?;
         unless_failed(tasks, wait_ready(&ready)).await?;
 
-        let run = RunInfo {
+        let run_info = RunInfo {
             pid: std::process::id(),
             node_id: me.node.to_string(),
             role: member.role.to_string(),
@@ -85,8 +85,8 @@ impl RunningNode {
             dns_all: all_dns,
             version: env!("CARGO_PKG_VERSION").into(),
         };
-        dir.write_run_info(&run)?;
-        log_up(&run);
+        dir.write_run_info(&run_info)?;
+        log_up(&run_info);
         Ok(())
     }
 }
@@ -99,28 +99,28 @@ async fn membership(published: &Published) -> Result<Membership> {
 }
 
 async fn wait_ready(ready: &Ready) -> Result {
-    let mut logged = Vec::new();
+    let mut logged_problems = Vec::new();
     let mut waiting_since = Instant::now();
     loop {
         let mut problems = ready.unfinished();
-        let data_plane = ready.data_plane();
+        let data_plane_problem = ready.data_plane_problem();
         if !problems.is_empty() {
             // The timeouts below only start once everything but the data plane is ready.
             waiting_since = Instant::now();
-        } else if data_plane.is_none() {
+        } else if data_plane_problem.is_none() {
             return Ok(());
         } else if !ready.has_traffic() && waiting_since.elapsed() > TRAFFIC_TIMEOUT {
             tracing::info!("dns and published ports start when the leader sends traffic data");
             return Ok(());
         } else if waiting_since.elapsed() > DATA_PLANE_TIMEOUT {
-            tracing::error!(problem = data_plane, "the node starts without its data plane");
+            tracing::error!(problem = data_plane_problem, "the node starts without its data plane");
             return Ok(());
         }
 
-        problems.extend(data_plane);
-        if problems != logged {
+        problems.extend(data_plane_problem);
+        if problems != logged_problems {
             tracing::info!(?problems, "not ready yet");
-            logged = problems;
+            logged_problems = problems;
         }
         sleep(READY_CHECK_INTERVAL).await;
     }

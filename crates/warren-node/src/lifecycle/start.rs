@@ -28,7 +28,7 @@ enum StopReason {
     /// It was stopped, leaving its tasks running.
     Stopped,
     /// It was taken down along with its tasks, and optionally the images it pulled.
-    Down { images: bool },
+    Down { remove_images: bool },
     /// The cluster wants the node to have another role.
     NewRole,
 }
@@ -58,8 +58,8 @@ impl Signals {
             _ = self.terminate.recv() => StopReason::Stopped,
             _ = self.interrupt.recv() => StopReason::Stopped,
             _ = self.hangup.recv() => StopReason::Stopped,
-            _ = self.down.recv() => StopReason::Down { images: false },
-            _ = self.down_with_images.recv() => StopReason::Down { images: true },
+            _ = self.down.recv() => StopReason::Down { remove_images: false },
+            _ = self.down_with_images.recv() => StopReason::Down { remove_images: true },
         }
     }
 }
@@ -88,12 +88,12 @@ pub async fn run(config: NodeConfig) -> Result {
         }
         stop(tasks, &config, &dir).await;
 
-        // A part of the node may just have found out that the cluster continues without it.
+        // Check again, because a component may just have learned that the cluster continues without this node.
         let fence_check = check_not_fenced(&dir).await;
         match reason? {
             StopReason::Stopped => return Ok(()),
-            StopReason::Down { images } => {
-                return take_down(&config, &dir, &identity, images).await;
+            StopReason::Down { remove_images } => {
+                return take_down(&config, &dir, &identity, remove_images).await;
             }
             StopReason::NewRole => fence_check?,
         }
@@ -188,22 +188,23 @@ async fn take_down(
     config: &NodeConfig,
     dir: &DataDir,
     identity: &Identity,
-    images: bool,
+    remove_images: bool,
 ) -> Result {
     // Before it belongs to a cluster, a node has neither tasks nor a network.
     let Some(member) = identity.member(dir)? else {
         return end_data_plane(dir.path()).await.map(drop);
     };
 
-    let removed = remove_tasks(config, dir, &member, images).await.map_err(|failure| {
-        let message = format!("not all tasks were removed: {}", failure.message);
-        // `warren down` does not see the exit code of the node.
-        dir.write_down_problem(&message);
-        Error { message, ..failure }
-    });
-    // The tasks may need DNS until they've exited.
+    let removal_result =
+        remove_tasks(config, dir, &member, remove_images).await.map_err(|failure| {
+            let message = format!("not all tasks were removed: {}", failure.message);
+            // Leave the message in a file, because `warren down` doesn't see the node's exit code.
+            dir.write_down_problem(&message);
+            Error { message, ..failure }
+        });
+    // Stop the data plane even if that failed, but only now: tasks may need DNS until they've exited.
     end_data_plane(dir.path()).await?;
-    removed?;
+    removal_result?;
 
     if let Err(failure) = network::clear(dir.path(), &member, &config.wireguard_sockets).await {
         tracing::warn!(why = %failure, "cannot remove all of the network between nodes");
@@ -211,7 +212,12 @@ async fn take_down(
     Ok(())
 }
 
-async fn remove_tasks(config: &NodeConfig, dir: &DataDir, member: &Member, images: bool) -> Result {
+async fn remove_tasks(
+    config: &NodeConfig,
+    dir: &DataDir,
+    member: &Member,
+    remove_images: bool,
+) -> Result {
     let runtime = NodeRuntime::choose(config, dir, true).await?;
     let scope = Scope { cluster: member.cluster.clone(), node: member.node };
     let data_dir = dir.agent();
@@ -219,7 +225,7 @@ async fn remove_tasks(config: &NodeConfig, dir: &DataDir, member: &Member, image
     let opened = runtime.opener()(scope).await.map_err(failed)?;
 
     let removed =
-        warren_agent::remove_tasks(&*opened, &data_dir, files, DOWN_TIMEOUT, images).await;
+        warren_agent::remove_tasks(&*opened, &data_dir, files, DOWN_TIMEOUT, remove_images).await;
     let tasks = removed.map_err(failed)?;
     tracing::info!(tasks, "removed the tasks");
     Ok(())

@@ -65,7 +65,8 @@ pub(crate) async fn create(
 
     let cluster = id.to_string();
     let key = identity.fingerprint().to_string();
-    let itself = KnownManager { node: FIRST_NODE, address: address.to_owned(), key, votes: true };
+    let own_entry =
+        KnownManager { node: FIRST_NODE, address: address.to_owned(), key, votes: true };
     let pool = raft.state().borrow().cluster().map_or(config.pool, |cluster| cluster.pool);
     let election = raft.state().borrow().timings().election;
     let member = Member {
@@ -74,7 +75,7 @@ pub(crate) async fn create(
         cluster,
         pool,
         election,
-        managers: vec![itself.clone()],
+        managers: vec![own_entry.clone()],
         had_log: true,
         token: String::new(),
     };
@@ -89,7 +90,7 @@ pub(crate) async fn create(
 
     // Write this file last: its presence marks the node as a member.
     identity.store_member(dir, &member)?;
-    identity.trust(dir, vec![itself])?;
+    identity.trust(dir, vec![own_entry])?;
     Ok((member, node_ca))
 }
 
@@ -187,12 +188,12 @@ pub(crate) async fn resume(raft: &Raft, config: &NodeConfig) -> Result {
     let known = states.wait_for(|state| state.cluster().is_some()).await;
     let known = known.map_err(|_| Error::new(Kind::Failed, "the log was closed"))?;
     match known.cluster() {
-        Some(cluster) => check(cluster, config),
+        Some(cluster) => check_compatibility(cluster, config),
         None => Ok(()),
     }
 }
 
-fn check(cluster: &warren_core::Cluster, config: &NodeConfig) -> Result {
+fn check_compatibility(cluster: &warren_core::Cluster, config: &NodeConfig) -> Result {
     let version = env!("CARGO_PKG_VERSION");
     if let Some(why) = feature_level::too_old(FeatureLevel::OURS, cluster.level, version) {
         return Err(Error::new(Kind::Failed, why));

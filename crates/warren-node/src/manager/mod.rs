@@ -82,10 +82,11 @@ impl ManagerPart {
         address: String,
     ) -> Result<Self> {
         let sessions = listen_unix(dir, AGENT_SOCKET).await?;
-        let peers = RaftTransport::new(identity.dialer());
-        let epoch = peers.left_behind();
+        let transport = RaftTransport::new(identity.dialer());
+        let epoch = transport.left_behind();
 
-        // All managers need the same one, or a leader's lease could outlast its followers' promise not to vote.
+        // Use the cluster's election timeout. If the managers' differed, a leader's lease could outlast its followers'
+        // promise not to vote.
         let election_min = member.map_or(config.timings.election, |member| member.election);
         let options = warren_raft::Options {
             data_dir: config.data_dir.clone(),
@@ -98,20 +99,20 @@ impl ManagerPart {
             address: address.clone(),
             timers: Timers { election_min, ..TIMERS },
             snapshots: SNAPSHOTS,
-            transport: Arc::clone(&peers) as Arc<dyn warren_raft::Transport>,
+            transport: Arc::clone(&transport) as Arc<dyn warren_raft::Transport>,
         };
         let threads = DedicatedThreads::for_raft()?;
         let (raft, proposer) = threads.run(warren_raft::start(options)).await.map_err(failed)?;
 
         let options = warren_manager::Options::DEFAULT;
         let hooks = Arc::new(HttpHooks::new(config.hook_targets.clone()));
-        let servers = Arc::new(HttpMetricServers::new(
+        let metric_servers = Arc::new(HttpMetricServers::new(
             config.hook_targets.clone(),
             config.prometheus.clone(),
         ));
         let blobs =
             Blobs::new(config.data_dir.join("images"), config.image_space, identity.dialer());
-        let (manager, handle) = Manager::new(options, raft.clone(), hooks, servers, blobs);
+        let (manager, handle) = Manager::new(options, raft.clone(), hooks, metric_servers, blobs);
         let manager = manager.freezing(config.freeze_windows.clone()).ordering(acme(config)?);
         Ok(Self { threads, raft, proposer, manager, handle, sessions, listener, address, epoch })
     }
@@ -137,7 +138,7 @@ impl ManagerPart {
         let Self { threads, raft, proposer, manager, handle, sessions, listener, address, epoch } =
             self;
 
-        // This must be stored before other managers can rely on what this manager acknowledges.
+        // Store `had_log` before other managers can rely on what this manager acknowledges.
         let member = member.map(|member| Member { had_log: true, ..member });
         identity.change_member(dir, |member| member.had_log = true)?;
 
@@ -160,8 +161,8 @@ impl ManagerPart {
         let (member, node_ca) = match member {
             Some(member) => (member, cluster::node_ca(&raft, config, identity, dir)?),
             None => {
-                let created = cluster::create(&raft, config, &address, identity, dir);
-                unless_failed(tasks, created).await?
+                let creation = cluster::create(&raft, config, &address, identity, dir);
+                unless_failed(tasks, creation).await?
             }
         };
         // Other managers send the log to a manager that has just joined. So the port must be open before the node waits
@@ -259,7 +260,7 @@ impl ManagerServer {
         let credentials = identity.credentials();
         let raft = self.handle.raft().clone();
         let dialer = identity.dialer();
-        // A manager that has just joined has no state yet, but it knows the other managers.
+        // Also accept the managers that the dialer knows, because a manager that has just joined has no state yet.
         let is_node: IsNode = Arc::new(move |key| {
             raft.state().borrow().node_with_key(&key.to_string()).is_some() || dialer.knows(key)
         });
@@ -283,10 +284,10 @@ impl ManagerServer {
             let mut server = server().layer(auth);
             let incoming = ReceiverStream::new(incoming);
             let stopped = stopped(stop, end_streams);
-            let served = server.add_routes(routes).serve_with_incoming_shutdown(incoming, stopped);
-            let ended = served.await;
+            let serving = server.add_routes(routes).serve_with_incoming_shutdown(incoming, stopped);
+            let result = serving.await;
             drop(threads_guard);
-            ended
+            result
         });
         Ok(())
     }

@@ -77,15 +77,15 @@ impl ContainerNetwork {
             let view = Arc::clone(&traffic.borrow_and_update());
             bridge.mark_unchanged();
             if let Some(me) = me {
-                let mut found = self.apply(self.desired(&me, address, &view)).await;
+                let mut current_problems = self.apply(self.desired(&me, address, &view)).await;
 
                 // Without a backend, the operator may route the containers' own addresses.
                 let needs_nat = self.backend != Backend::None && bridge.borrow().is_some();
                 if needs_nat && features::lacks_masquerading().await {
-                    found.insert(NO_MASQUERADING.to_owned());
+                    current_problems.insert(NO_MASQUERADING.to_owned());
                 }
 
-                for problem in conditions::report(&problems, &mut reported, found) {
+                for problem in conditions::report(&problems, &mut reported, current_problems) {
                     tracing::warn!(problem, "the network between nodes has a problem");
                 }
             }
@@ -102,16 +102,16 @@ impl ContainerNetwork {
     }
 
     fn desired(&self, me: &Membership, address: Ipv4Addr, view: &TrafficView) -> DesiredNetwork {
-        let (own, peers): (Vec<&Host>, Vec<&Host>) =
+        let (own_hosts, peers): (Vec<&Host>, Vec<&Host>) =
             view.hosts.values().partition(|host| host.node == me.node);
 
-        // If the leader has not sent this node its own key yet, the other nodes do not have it either.
-        let published = own.first().and_then(|host| host.encryption.wireguard);
+        // Use WireGuard only once the view has this node's current key. Until then, the other nodes lack it too.
+        let published = own_hosts.first().and_then(|host| host.encryption.wireguard);
         let wireguard = published.filter(|published| {
             self.wireguard.as_ref().is_some_and(|local| local.public_identity() == *published)
         });
 
-        let peer = |host: &Host| match host.address {
+        let to_peer = |host: &Host| match host.address {
             IpAddr::V4(address) => Some(Peer {
                 node: host.node,
                 address,
@@ -126,7 +126,7 @@ impl ContainerNetwork {
             address,
             subnet: me.subnet,
             wireguard,
-            peers: peers.into_iter().filter_map(peer).collect(),
+            peers: peers.into_iter().filter_map(to_peer).collect(),
             virtual_pool: Some(VIRTUAL_POOL),
         }
     }

@@ -72,23 +72,23 @@ pub(crate) async fn run(
         .route("/prometheus/targets", get(targets_page))
         .with_state(AppState { metrics, ready });
 
-    // Only local processes can reach a loopback address, but those include browsers.
+    // Check the Host header on loopback, which a web page could reach through a local browser by DNS rebinding.
     let is_local = listener.local_addr().is_ok_and(|address| is_loopback(address.ip()));
     let router = if is_local { with_host_check(router) } else { router };
 
     let limits =
         Limits { nodes: 0, of_node: 0, guests: CONNECTIONS_MAX, of_address: CONNECTIONS_MAX };
     let connections = OpenConnections::new(limits);
-    let mut open = JoinSet::new();
+    let mut handlers = JoinSet::new();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            Some(_) = open.join_next(), if !open.is_empty() => {}
+            Some(_) = handlers.join_next(), if !handlers.is_empty() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, from)) => {
                     let (connection, slot) = connections.enter(from);
                     let router = router.clone();
-                    open.spawn(async move {
+                    handlers.spawn(async move {
                         tokio::select! {
                             () = connection.ends().cancelled() => {}
                             () = serve(stream, router) => {}

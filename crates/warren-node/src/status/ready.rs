@@ -60,8 +60,8 @@ impl Ready {
     /// The current state of the node.
     pub(crate) fn report(&self) -> Report {
         let mut problems = self.unfinished();
-        // It's not this node's fault if the leader hasn't sent a traffic view yet.
-        if let Some(problem) = self.data_plane()
+        // Only report the data plane once the leader has sent a traffic view, without which it can't serve.
+        if let Some(problem) = self.data_plane_problem()
             && self.has_traffic()
         {
             problems.push(problem);
@@ -133,7 +133,7 @@ impl Ready {
     }
 
     /// Why the data plane does not serve yet. `None` if it does.
-    pub(crate) fn data_plane(&self) -> Option<String> {
+    pub(crate) fn data_plane_problem(&self) -> Option<String> {
         // Every cluster has a traffic view. A data plane without one is at epoch 0, and does not respond yet.
         let wanted = self.agent.traffic.borrow().epoch.max(1);
         let acked = self.data_plane.borrow().epoch;

@@ -246,9 +246,9 @@ async fn acquire_lock(path: &Path) -> Result<File> {
     match try_lock(&lock).await {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            let by = read_pid(&mut lock).map(|pid| format!(" as process {pid}"));
+            let holder = read_pid(&mut lock).map(|pid| format!(" as process {pid}"));
             let why =
-                format!("Warren already runs on {}{}", path.display(), by.unwrap_or_default());
+                format!("Warren already runs on {}{}", path.display(), holder.unwrap_or_default());
             return Err(Error::new(Kind::Failed, why)
                 .hint("stop it with `warren down`, or choose another directory with --data-dir"));
         }

@@ -31,7 +31,7 @@ fn restrict_all(path: &Path) -> io::Result<()> {
         let name = entry.file_name();
         match name.to_str().unwrap_or_default() {
             LOST_AND_FOUND => {}
-            // This directory holds files that containers read, with the modes that their services ask for.
+            // Don't recurse here: containers read these files, with the modes that their services ask for.
             "agent" => {
                 private::directory(&entry.path(), private::OWN)?;
                 private::close(&entry.path().join("cache"))?;
@@ -39,6 +39,7 @@ fn restrict_all(path: &Path) -> io::Result<()> {
             own if own == "pki" || own == "proxy" || own.starts_with("raft") => {
                 private::close(&entry.path())?;
             }
+            // An unknown subdirectory means that other software shares the data directory.
             _ if entry.file_type()?.is_dir() => is_shared = true,
             _ => files.push(entry.path()),
         }

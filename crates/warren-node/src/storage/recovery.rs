@@ -92,20 +92,20 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
         )));
     }
 
-    let trust = state.trust().cloned();
-    let trust = trust.ok_or_else(|| refused("the backup contains no CA".to_owned()))?;
-    let kind: StoreKind = options
+    let trust =
+        state.trust().cloned().ok_or_else(|| refused("the backup contains no CA".to_owned()))?;
+    let store_kind: StoreKind = options
         .store
         .parse()
         .map_err(|error: warren_raft::UnknownStore| Error::usage(format!("--store: {error}")))?;
 
     let node = choose_node(&state, &options)?;
-    let known =
+    let stored_node =
         state.node(node).ok_or_else(|| refused(format!("the backup has no node {node}")))?;
     // Process tasks have a loopback subnet that the node picks itself, so it must get the same one again.
-    let runs_processes = known.facts.runtime.starts_with("process");
+    let runs_processes = stored_node.facts.runtime.starts_with("process");
     let runtime = runs_processes
-        .then(|| StoredRuntime { runtime: "process".to_owned(), subnet: Some(known.subnet) });
+        .then(|| StoredRuntime { runtime: "process".to_owned(), subnet: Some(stored_node.subnet) });
 
     let seal_keys = SealKeys::new(options.seal_key);
     let authority = open_authority(&trust, &seal_keys).map_err(failed)?;
@@ -124,15 +124,15 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
 
     let key = identity.fingerprint().to_string();
     let mut state = next_epoch(state, node, Some(key), "restore")?;
-    // Each epoch starts a new number range, so it can't collide with an earlier epoch that some node may still
-    // remember.
+    // Advance to the requested epoch. Each starts a new number range, which keeps this one from colliding with an
+    // earlier epoch that some node may still remember.
     while epoch_of(&state) < options.epoch {
         state = next_epoch(state, node, None, "restore")?;
     }
     let epoch = epoch_of(&state);
 
     let new_log = NewLog { state, node, address: String::new(), term: options.term + 1 };
-    create_log(path, &kind, &new_log).map_err(failed)?;
+    create_log(path, &store_kind, &new_log).map_err(failed)?;
     identity.store_seal_keys(&dir, &seal_keys)?;
     identity.install_certificate(&dir, to_pem(&trust.authority), certificate)?;
     if let Some(runtime) = &runtime {
@@ -246,11 +246,11 @@ impl Survivor {
             hostname.map_or_else(|| id.to_string(), |hostname| format!("{hostname} ({id})"))
         };
 
-        let mut others = Vec::new();
+        let mut other_managers = Vec::new();
         let mut tasks = 0;
         for other in state.nodes() {
             if other.role == Role::Manager && other.id != node {
-                others.push(name(&other.id));
+                other_managers.push(name(&other.id));
                 tasks += state.tasks_on(other.id).filter(|task| task.is_live()).count();
             }
         }
@@ -265,7 +265,7 @@ impl Survivor {
             counted(state.nodes().len(), "node"),
             u8::from(voters.contains_key(&node)),
             counted(voters.len(), "vote"),
-            if others.is_empty() { "nobody".to_owned() } else { others.join(", ") },
+            if other_managers.is_empty() { "nobody".to_owned() } else { other_managers.join(", ") },
             self.cluster.epoch + 1,
         )
     }

@@ -154,12 +154,12 @@ impl Sockets {
         });
     }
 
-    /// Opens and closes sockets as the cluster and the machine change. With `containers`, DNS also listens on the task
+    /// Opens and closes sockets as the cluster and the machine change. With containers, DNS also listens on the task
     /// network's gateway. Never returns.
     pub(super) async fn follow(
         mut self,
         agent: Published,
-        containers: bool,
+        has_containers: bool,
         problems: watch::Sender<Problems>,
     ) {
         let mut traffic = agent.traffic;
@@ -167,12 +167,12 @@ impl Sockets {
         let mut reported = Problems::new();
         loop {
             let gateway = network.borrow_and_update().as_ref().map(|network| network.gateway);
-            let mut found = Problems::new();
+            let mut current_problems = Problems::new();
             // Until the gateway is known, keep the DNS sockets that an earlier run opened there.
-            if !containers {
-                found.extend(self.serve_dns(None));
+            if !has_containers {
+                current_problems.extend(self.serve_dns(None));
             } else if let Some(gateway) = gateway {
-                found.extend(self.serve_dns(Some((gateway, CONTAINER_PORT).into())));
+                current_problems.extend(self.serve_dns(Some((gateway, CONTAINER_PORT).into())));
             }
 
             let addresses = self.addresses();
@@ -180,11 +180,11 @@ impl Sockets {
             let wanted = wanted(&view, self.settings.node, &addresses);
             // Before the node knows any traffic, it leaves the ports of an earlier run open.
             if view.epoch > 0 {
-                found.extend(self.publish(&wanted, Instant::now()));
+                current_problems.extend(self.publish(&wanted, Instant::now()));
             }
 
             self.notify();
-            for problem in conditions::report(&problems, &mut reported, found) {
+            for problem in conditions::report(&problems, &mut reported, current_problems) {
                 tracing::warn!(problem, "a port of the data plane is not open");
             }
 
@@ -237,7 +237,8 @@ impl Sockets {
         let mut cached = std::mem::take(&mut self.reasons);
         let mut problems = Problems::new();
         for (failure, addresses) in failures {
-            let reason = cached.remove(&failure).unwrap_or_else(|| reason(&failure, addresses[0]));
+            let reason =
+                cached.remove(&failure).unwrap_or_else(|| explain_failure(&failure, addresses[0]));
             problems.insert(problem(&failure, &addresses, &reason));
             self.reasons.insert(failure, reason);
         }
@@ -271,7 +272,7 @@ impl Sockets {
                 Ok(socket) => {
                     self.open.insert(*name, Arc::new(socket));
                 }
-                // The machine is in the middle of gaining or losing this address, and it wasn't explicitly configured.
+                // Don't report an address that the machine is just gaining or losing, unless it was configured.
                 Err(error)
                     if error.kind() == io::ErrorKind::AddrNotAvailable
                         && self.settings.publish_addresses.is_empty() => {}
@@ -365,7 +366,7 @@ fn open(name: &SocketName) -> io::Result<OwnedFd> {
         socket.set_reuse_address(true)?;
     }
     if name.is_redirected() {
-        // The route to the virtual addresses may come a moment later.
+        // Bind even without the route to the virtual addresses, which may come a moment later.
         socket.set_freebind_v4(true)?;
         address.set_port(0);
     }
@@ -378,10 +379,10 @@ fn open(name: &SocketName) -> io::Result<OwnedFd> {
 }
 
 /// Why a port cannot be opened, and what to do.
-fn reason(failure: &BindFailure, address: SocketAddr) -> String {
+fn explain_failure(failure: &BindFailure, address: SocketAddr) -> String {
     let BindFailure { port_use, protocol, port, errno } = failure;
     let error = io::Error::from_raw_os_error(*errno);
-    let instead = match port_use {
+    let alternative = match port_use {
         PortUse::Routes => ", or start this node with --ingress off",
         PortUse::Published(_) => ", or publish another port",
         PortUse::Virtual(_) => "; until then, requests to the service bypass the proxy here",
@@ -389,15 +390,15 @@ fn reason(failure: &BindFailure, address: SocketAddr) -> String {
 
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            let who = listener_at(address, *protocol);
-            let who = who.unwrap_or_else(|| "another process".to_owned());
-            format!("{who} already uses it; stop that{instead}")
+            let holder = listener_at(address, *protocol);
+            let holder = holder.unwrap_or_else(|| "another process".to_owned());
+            format!("{holder} already uses it; stop that{alternative}")
         }
         io::ErrorKind::AddrNotAvailable => {
             "this machine does not have the address; correct --publish-address".to_owned()
         }
         io::ErrorKind::PermissionDenied if *port < 1024 => format!(
-            "ports below 1024 need root or CAP_NET_BIND_SERVICE; start Warren as root{instead}"
+            "ports below 1024 need root or CAP_NET_BIND_SERVICE; start Warren as root{alternative}"
         ),
         _ if Errno::from_io_error(&error) == Some(Errno::MFILE) => {
             "services publish more ports than this process can open; raise its limit of open files with LimitNOFILE in \

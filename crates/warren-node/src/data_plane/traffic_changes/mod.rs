@@ -144,16 +144,16 @@ impl TrafficChanges {
     /// # Errors
     /// Why it is refused, and what to do.
     fn accept(&mut self, change: internal::TrafficChange, agent: &Published) -> Result<(), String> {
-        // An earlier change can always end, even if it has ended by itself in the meantime.
-        let is_new = !change.weights.is_empty();
-        if is_new && *agent.connected.borrow() {
+        // Empty weights only end an earlier change. That's always allowed, even if it has already ended.
+        let sets_weights = !change.weights.is_empty();
+        if sets_weights && *agent.connected.borrow() {
             return Err(
                 "this only works while no manager leads; use `warren service rollback` or \
                         `warren rollout`"
                     .to_owned(),
             );
         }
-        if is_new && self.changes.len() >= CHANGES_MAX {
+        if sets_weights && self.changes.len() >= CHANGES_MAX {
             return Err(format!("{CHANGES_MAX} earlier changes still wait for a leader"));
         }
 
@@ -163,7 +163,7 @@ impl TrafficChanges {
         let id = RequestId::generate().map_err(|error| error.to_string())?.to_string();
 
         self.end(|earlier| earlier.service == service);
-        if is_new {
+        if sets_weights {
             tracing::warn!(%service, ?weights, user, "root sets the traffic of a service");
             self.changes.push(Change { id, service, weights, user, begun: now(), ended: None });
             self.update();
@@ -215,11 +215,17 @@ fn validate_change(
     readiness: &BTreeMap<TaskId, bool>,
 ) -> Result<(ServiceName, Vec<(RevisionNumber, Weight)>), String> {
     let name = ServiceName::parse(&change.service).map_err(|error| error.to_string())?;
-    let service = view.services.get(&name);
-    let service = service.ok_or_else(|| format!("this node knows no service named {name}"))?;
+    let service = view
+        .services
+        .get(&name)
+        .ok_or_else(|| format!("this node knows no service named {name}"))?;
 
-    let weights = change.weights.into_iter().map(traffic::weight).collect::<Result<Vec<_>, _>>();
-    let weights = weights.map_err(|error| error.to_string())?;
+    let weights = change
+        .weights
+        .into_iter()
+        .map(traffic::weight)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| error.to_string())?;
     let total: u32 = weights.iter().map(|(_, weight)| u32::from(weight.per_mille())).sum();
     if !weights.is_empty() && total != u32::from(Weight::FULL.per_mille()) {
         return Err("the weights must add up to 100%".to_owned());

@@ -43,7 +43,7 @@ impl Diagnosis {
         )
     }
 
-    pub(super) fn peer(
+    pub(super) fn explain_peer(
         &self,
         me: &Host,
         name: &HostName,
@@ -64,13 +64,13 @@ impl Diagnosis {
                  them. For firewalld, add {} as a source to its trusted zone",
                 self.pool
             ),
-            Delivery::All | Delivery::Nothing => self.link(me, name, peer),
+            Delivery::All | Delivery::Nothing => self.explain_link(me, name, peer),
         };
         format!("containers can't reach those on {name}: {cause}")
     }
 
     /// Why nothing gets through between the two machines.
-    fn link(&self, me: &Host, name: &HostName, peer: &Host) -> String {
+    fn explain_link(&self, me: &Host, name: &HostName, peer: &Host) -> String {
         let own = &self.hostname;
         let route = peer.subnet.and_then(|subnet| self.actual.routes.get(&subnet));
         let port = match (route.map(|route| route.hop), me.encryption.wireguard) {

@@ -83,7 +83,7 @@ impl Prober {
         let socket = namespace.bind(ECHO_PORT).await?;
         conditions::report(&self.problems, reported, Problems::new());
 
-        // The probe of the virtual address is SNATed to the gateway.
+        // Echo to the gateway too, because the probe of the virtual address is SNATed to it.
         let is_prober = |sender| {
             let subnet = Ipv4Net::new_assert(sender, network.subnet.prefix_len());
             sender == network.gateway || sender == probe_address(subnet)
@@ -91,7 +91,7 @@ impl Prober {
         let rounds = async {
             let mut findings = Findings::default();
             while namespace.is_attached().await {
-                self.round(&namespace, network.subnet, &mut findings).await?;
+                self.run_round(&namespace, network.subnet, &mut findings).await?;
                 self.publish(&findings);
                 sleep(findings.pause()).await;
             }
@@ -104,7 +104,7 @@ impl Prober {
         }
     }
 
-    async fn round(
+    async fn run_round(
         &self,
         namespace: &ProbeNamespace,
         subnet: Ipv4Net,
@@ -118,36 +118,37 @@ impl Prober {
         let is_peer = |host: &&Host| {
             host.node != me.node && host.subnet.is_some() && self.backend != Backend::None
         };
-        let due =
+        let due_nodes =
             findings.peers.next_sample(view.hosts.values().filter(is_peer).map(|host| host.node));
-        let sample: Vec<_> =
-            view.hosts.iter().filter(|(_, host)| due.contains(&host.node)).collect();
+        let sampled_hosts: Vec<_> =
+            view.hosts.iter().filter(|(_, host)| due_nodes.contains(&host.node)).collect();
 
-        let (has_dns, has_virtual, deliveries) = tokio::try_join!(
+        let (dns_works, virtual_address_works, deliveries) = tokio::try_join!(
             packets::dns(namespace, first_host(subnet), &view.zone),
             packets::full_size_echo(namespace, VIRTUAL_POOL.network()),
-            try_join_all(sample.iter().map(|(_, host)| probe_peer(namespace, &view, host))),
+            try_join_all(sampled_hosts.iter().map(|(_, host)| probe_peer(namespace, &view, host))),
         )?;
 
-        for ((_, host), delivery) in sample.iter().zip(&deliveries) {
+        for ((_, host), delivery) in sampled_hosts.iter().zip(&deliveries) {
             findings.peers.record(host.node, *delivery == Delivery::All);
         }
-        findings.end_round(has_dns && has_virtual);
+        findings.end_round(dns_works && virtual_address_works);
         let Findings { local_failures, peers, paths, .. } = findings;
 
         // Reading the firewall takes several processes, so it waits until there's something to explain.
         let is_broken_here = *local_failures >= FAILURES_MIN;
-        if !is_broken_here && !sample.iter().any(|(_, host)| peers.is_broken(host.node)) {
+        if !is_broken_here && !sampled_hosts.iter().any(|(_, host)| peers.is_broken(host.node)) {
             return Ok(());
         }
         let diagnosis = Diagnosis::read(&self.owner, hostname.clone()).await;
 
         if is_broken_here {
-            paths.local = Some(if has_dns { diagnosis.virtual_address() } else { diagnosis.dns() });
+            paths.local =
+                Some(if dns_works { diagnosis.virtual_address() } else { diagnosis.dns() });
         }
-        for ((name, host), delivery) in sample.into_iter().zip(deliveries) {
+        for ((name, host), delivery) in sampled_hosts.into_iter().zip(deliveries) {
             if peers.is_broken(host.node) {
-                paths.broken.insert(host.node, diagnosis.peer(me, name, host, delivery));
+                paths.broken.insert(host.node, diagnosis.explain_peer(me, name, host, delivery));
             }
         }
         Ok(())
