@@ -29,29 +29,34 @@ pub(crate) enum Readiness {
 
 /// Transfers leadership to the first voter that is ready for it, and returns the new leader.
 pub(crate) async fn transfer_leader(shared: &Shared) -> Result<NodeId, TransferError> {
-    let raft = shared.metrics();
-    if raft.state != ServerState::Leader {
+    let metrics = shared.metrics();
+    if metrics.state != ServerState::Leader {
         return Err(TransferError::NotLeader);
     }
-    if is_only_voter(&raft) {
+    if is_only_voter(&metrics) {
         return Err(TransferError::Alone);
     }
 
-    let target = choose_target(shared, &raft).await?;
+    let target = choose_target(shared, &metrics).await?;
     shared.core.trigger().transfer_leader(target.0).await.map_err(|_| TransferError::NotLeader)?;
 
-    // Once an entry of the next leader is applied here, every write that was in flight has its response.
-    let term = raft.current_term;
-    let succeeded = |raft: &Metrics| raft.last_applied.is_some_and(|id| id.leader_id.term > term);
-    shared.wait_until(STEP_TIMEOUT, succeeded).await;
-    let Some(leader) = shared.metrics().current_leader.filter(|leader| *leader != raft.id) else {
+    // Wait until an entry of the next leader is applied here. By then, every write in flight has its response.
+    let old_term = metrics.current_term;
+    let has_applied_newer_term =
+        |metrics: &Metrics| metrics.last_applied.is_some_and(|id| id.leader_id.term > old_term);
+    shared.wait_until(STEP_TIMEOUT, has_applied_newer_term).await;
+    let Some(leader) = shared.metrics().current_leader.filter(|leader| *leader != metrics.id)
+    else {
         return Err(TransferError::NotTaken { why: format!("{target} did not win the election") });
     };
 
-    // The proposer publishes the change a moment later, and callers expect to see it when this returns.
+    // Wait for the proposer to publish the change, because callers expect to see it when this returns.
     let mut leadership = shared.leadership.clone();
-    let _ =
-        timeout(STEP_TIMEOUT, leadership.wait_for(|now| *now != Leadership::Leader { term })).await;
+    let _ = timeout(
+        STEP_TIMEOUT,
+        leadership.wait_for(|current| *current != Leadership::Leader { term: old_term }),
+    )
+    .await;
     tracing::info!(leader, "leadership transferred");
     Ok(NodeId(leader))
 }

@@ -248,11 +248,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let node = self.node.0;
         let term = request.vote.leader_id.term;
         let index = |id: Option<LogId>| id.map(|id| id.index);
-        let prev = index(request.prev_log_id);
+        let prev_index = index(request.prev_log_id);
 
-        // This is read before the request. What the follower acknowledges in the meantime may be newer than its
-        // response to this request.
-        let acked = peers.incarnations().acknowledged(node, term);
+        // Read this before sending. A later acknowledgement may be newer than the response to this request, and would
+        // make an ordinary conflict look like a lost entry.
+        let acked_index = peers.incarnations().acknowledged(node, term);
 
         let freshness = peers.freshness().report(Instant::now());
         let committed = self.metrics(|raft| index(raft.local_committed)).unwrap_or(0);
@@ -260,10 +260,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let append = Append { request, freshness, committed, silent };
         let response: AppendResponse = self.call(Rpc::Append, &append, self.append_timeout).await?;
 
-        match (&response, acked) {
+        match (&response, acked_index) {
             (Ok(Some(last)), _) => peers.incarnations().record_ack(node, term, last.index),
             // The follower no longer has an entry that it acknowledged in this term.
-            (Err(StreamAppendError::Conflict(_)), Some(entry)) if prev <= acked => {
+            (Err(StreamAppendError::Conflict(_)), Some(entry)) if prev_index <= acked_index => {
                 return Err(self.record_lost_entry(entry));
             }
             _ => {}

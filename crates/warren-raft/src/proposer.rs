@@ -112,7 +112,7 @@ impl Proposer {
 
         let mut progress = Progress::default();
         loop {
-            match next(&mut signals, &mut self.queue, &mut progress).await {
+            match next_wakeup(&mut signals, &mut self.queue, &mut progress).await {
                 Wakeup::Stop
                 | Wakeup::Metrics { open: false }
                 | Wakeup::Proposals { open: false } => {
@@ -149,24 +149,26 @@ impl Proposer {
     fn update_leadership(&self, raft: &Metrics, progress: &mut Progress) {
         let now = Instant::now();
         let is_leader = raft.state == ServerState::Leader;
-        let acked = if is_leader && is_only_voter(raft) {
+        let quorum_acked_at = if is_leader && is_only_voter(raft) {
             Some(now)
         } else {
             raft.last_quorum_acked.and_then(|at| now.checked_sub(at.elapsed()))
         };
+        // Never move it backwards. A new leader without an acknowledgement counts from now.
         progress.last_quorum_ack =
-            is_leader.then(|| acked.max(progress.last_quorum_ack).unwrap_or(now));
+            is_leader.then(|| quorum_acked_at.max(progress.last_quorum_ack).unwrap_or(now));
 
-        if let Some(acked) = acked
+        if let Some(quorum_acked_at) = quorum_acked_at
             && has_applied_own_entry(raft)
         {
             let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
             let committed = index(raft.local_committed);
             let applied = index(raft.last_applied);
-            self.shared.peers.freshness().record_quorum_ack(acked, committed, applied);
+            self.shared.peers.freshness().record_quorum_ack(quorum_acked_at, committed, applied);
         }
 
-        let has_lease = acked.is_some_and(|at| now < at + self.shared.timers.election_min);
+        let has_lease =
+            quorum_acked_at.is_some_and(|at| now < at + self.shared.timers.election_min);
         let current = leadership(raft, has_lease);
         self.leadership.send_if_modified(|published| {
             let changed = *published != current;
@@ -280,6 +282,7 @@ impl Proposer {
     async fn write(&self, progress: &mut Progress) {
         while progress.in_flight.len() < IN_FLIGHT_MAX && !progress.waiting.is_empty() {
             let proposals = take_batch(&mut progress.waiting);
+            // The batch is empty if all of its callers have stopped waiting.
             if proposals.is_empty() {
                 continue;
             }
@@ -337,10 +340,10 @@ impl Proposer {
             }
         }
 
-        let settled = timeout(SHUTDOWN_TIMEOUT, async {
+        let drain = timeout(SHUTDOWN_TIMEOUT, async {
             while progress.in_flight.join_next().await.is_some() {}
         });
-        if settled.await.is_err() {
+        if drain.await.is_err() {
             tracing::warn!("entries in flight were given up");
         }
         if let Err(error) = self.shared.core.shutdown().await {
@@ -353,11 +356,14 @@ impl Proposer {
         if timeout(SHUTDOWN_TIMEOUT, released.changed()).await.is_err() {
             tracing::warn!("the log is still in use");
         }
-        shared.faults.fault().map_or(Ok(()), Err)
+        match shared.faults.fault() {
+            Some(fault) => Err(fault),
+            None => Ok(()),
+        }
     }
 }
 
-async fn next(
+async fn next_wakeup(
     signals: &mut Signals,
     queue: &mut mpsc::Receiver<Proposal>,
     progress: &mut Progress,
@@ -394,7 +400,7 @@ async fn reply_to_callers(shared: Arc<Shared>, written: Written, callers: Vec<Ca
         Ok(Ok(Ok(response))) => Ok(response.data),
         Ok(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => Err(not_leader(forward)),
         // An entry that is discarded here may still be committed by another leader that has it.
-        Ok(Ok(Err(_)) | Err(_)) => Err(shared.cut_off()),
+        Ok(Ok(Err(_)) | Err(_)) => Err(shared.unknown_outcome_error()),
         Err(_) => Err(ProposeError::Timeout),
     };
 

@@ -168,8 +168,9 @@ impl Raft {
 
         // The semaphore bounds the queue in bytes, and the channel bounds it in proposals.
         let permits = u32::try_from(bytes).map_err(|_| ProposeError::Overloaded)?;
-        let space = Arc::clone(&self.shared.queue_space).try_acquire_many_owned(permits);
-        let space = space.map_err(|_| ProposeError::Overloaded)?;
+        let space = Arc::clone(&self.shared.queue_space)
+            .try_acquire_many_owned(permits)
+            .map_err(|_| ProposeError::Overloaded)?;
 
         let (reply, response) = oneshot::channel();
         let proposal = Proposal { commands, bytes, reply, _space: space };
@@ -180,7 +181,7 @@ impl Raft {
 
         match timeout_at(deadline, response).await {
             Ok(Ok(response)) => response,
-            Ok(Err(_)) => Err(self.shared.cut_off()),
+            Ok(Err(_)) => Err(self.shared.unknown_outcome_error()),
             Err(_) => Err(ProposeError::Timeout),
         }
     }
@@ -259,8 +260,13 @@ impl Raft {
             _ => None,
         };
 
-        let followers = raft.replication.iter().flatten().filter(|(id, _)| **id != raft.id);
-        let followers = followers.map(|(id, matched)| (NodeId(*id), index(*matched))).collect();
+        let followers = raft
+            .replication
+            .iter()
+            .flatten()
+            .filter(|(id, _)| **id != raft.id)
+            .map(|(id, matched)| (NodeId(*id), index(*matched)))
+            .collect();
 
         let mut silent = self.shared.peers.contacts().silent(Instant::now());
         // This leaves out removed managers, and lost ones that no longer have an address.
@@ -367,7 +373,7 @@ impl Raft {
                 Err(MembershipError::Refused(error.to_string()))
             }
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
-                Err(self.shared.cut_off().into())
+                Err(self.shared.unknown_outcome_error().into())
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(not_leader(forward).into())

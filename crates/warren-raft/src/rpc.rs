@@ -160,11 +160,11 @@ impl PeerRpc {
         let timeout = timeout + TIMEOUT_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX);
         let bytes = self.transport.call(node, address, rpc, body, timeout).await?;
 
-        let (response, rest): (ResponseHeader, _) = decode(&bytes).map_err(malformed)?;
-        if self.incarnations().accept(Instant::now(), &response.from, Some(address)).is_err() {
+        let (header, payload): (ResponseHeader, _) = decode(&bytes).map_err(malformed)?;
+        if self.incarnations().accept(Instant::now(), &header.from, Some(address)).is_err() {
             return Err(unreachable("a stale or duplicate process of that manager responds there"));
         }
-        if let Some(why) = response.refused {
+        if let Some(why) = header.refused {
             self.record_refusal(node, &why);
             return Err(unreachable(match why {
                 StaleIncarnation::WrongReceiver => "the process there is not the expected one",
@@ -173,7 +173,7 @@ impl PeerRpc {
                 }
             }));
         }
-        read(rest).map_err(malformed)
+        read(payload).map_err(malformed)
     }
 
     /// Whether `node` may be running at `address`: see [`Transport::listens`].
@@ -184,7 +184,7 @@ impl PeerRpc {
     fn record_refusal(&self, by: NodeId, why: &StaleIncarnation) {
         let me = NodeId(self.me.node);
         tracing::debug!(%by, ?why, "another manager refuses the messages of this one");
-        let duplicate = self.incarnations().refused(Instant::now(), me, by.0, why);
+        let duplicate = self.incarnations().record_refusal(Instant::now(), me, by.0, why);
         if let Some(duplicate) = duplicate {
             self.duplicate.send_if_modified(|known| {
                 let is_first = known.is_none();

@@ -108,7 +108,7 @@ impl Shared {
     }
 
     /// The error for a change whose result is unknown.
-    pub(crate) fn cut_off(&self) -> ProposeError {
+    pub(crate) fn unknown_outcome_error(&self) -> ProposeError {
         self.faults.fault().map_or(ProposeError::CutOff, ProposeError::Storage)
     }
 

@@ -123,11 +123,13 @@ fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Confi
         cluster_name: "warren".to_owned(),
         // See `heartbeat.rs`. Without openraft's timer, the interval is only the timeout of a heartbeat.
         enable_heartbeat: false,
+        // openraft requires it to be less than `election_timeout_min`.
         heartbeat_interval: response_timeout - 1,
         // The watchdog turns elections on.
         enable_elect: false,
         enable_pre_vote: Some(true),
         election_timeout_min: response_timeout,
+        // openraft also uses this as the leader's lease.
         election_timeout_max: lease,
         // The leader replicates an entry while it's still writing it to its own disk.
         broadcast_submitted_on_append: Some(true),
@@ -180,7 +182,10 @@ pub(crate) fn open_dir(
     purpose: Purpose,
     faults: FaultCell,
 ) -> Result<Opened, StartError> {
-    let had_log = purpose != Purpose::Participate { had_log: false };
+    let had_log = match purpose {
+        Purpose::Participate { had_log } => had_log,
+        Purpose::Read => true,
+    };
     let mut known = Known { had_log, last: None, vote: None };
     let root = data_dir.join("raft");
     let check_may_start_empty = |known: &Known<Vote>| {
@@ -192,18 +197,17 @@ pub(crate) fn open_dir(
         check_may_start_empty(&known)?;
     }
 
-    let claimed = StoreDir::claim(data_dir, node, kind)?;
-    let path = claimed.log(kind);
+    let store_dir = StoreDir::claim(data_dir, node, kind)?;
+    let path = store_dir.log(kind);
     dir::check_space_to_open(&path)?;
 
     let watermark = match purpose {
         Purpose::Participate { .. } => {
-            let watermark_path = claimed.watermark();
+            let watermark_path = store_dir.watermark();
             let opened = WatermarkFile::open(&watermark_path);
             Some(opened.map_err(|error| dir::io_fault("open", &watermark_path, error))?)
         }
-        // The watermark is not opened, so it still shows what was lost. The manager then does not start with such a
-        // log.
+        // Leave the watermark untouched, so that the manager still refuses to start if this log has lost entries.
         Purpose::Read => None,
     };
     if let Some((_, watermark)) = &watermark {
@@ -214,15 +218,15 @@ pub(crate) fn open_dir(
     let unusable = |error| dir::io_fault("open", &path, error);
     if !path.exists() {
         check_may_start_empty(&known)?;
-        claimed.make_log(kind, |new| open_engine(kind, new).map(drop)).map_err(unusable)?;
+        store_dir.make_log(kind, |new| open_engine(kind, new).map(drop)).map_err(unusable)?;
     }
     let db = open_engine(kind, &path).map_err(unusable)?;
 
     let (state_machine, state) =
-        StateMachine::open(SnapshotStore::Dir(claimed.snapshots()), faults.clone())?;
+        StateMachine::open(SnapshotStore::Dir(store_dir.snapshots()), faults.clone())?;
     let (alive, released) = watch::channel(());
     let applied = state_machine.applied();
-    let log = LogStore::open(db, path.clone(), watermark, applied, faults, Some(claimed), alive)?;
+    let log = LogStore::open(db, path.clone(), watermark, applied, faults, Some(store_dir), alive)?;
     Ok(Opened { log, state_machine, state, path, released })
 }
 

@@ -32,15 +32,15 @@ struct ElectionState {
 
 /// Runs until it's dropped, or until consensus stops. This manager doesn't campaign before it runs.
 pub(crate) async fn run(shared: &Shared) -> Result<Infallible, Fatal> {
-    let overdue = overdue(&shared.timers);
-    let mut exited_leader = None;
+    let silence_max = overdue_after(&shared.timers);
+    let mut exited_leader_vote = None;
     loop {
         let node = shared.node.0;
-        let is_full = shared.is_full();
+        let is_disk_full = shared.is_full();
         let last = shared.last_log();
         let state = shared
             .core
-            .with_raft_state(move |raft| ElectionState::new(node, raft, last, is_full))
+            .with_raft_state(move |raft| ElectionState::new(node, raft, last, is_disk_full))
             .await?;
         let ElectionState { vote, silence, .. } = state;
 
@@ -48,20 +48,21 @@ pub(crate) async fn run(shared: &Shared) -> Result<Infallible, Fatal> {
         shared.core.runtime_config().elect(may_campaign);
         if may_campaign && state.is_only_voter && state.is_follower {
             // A single manager that has restarted needn't wait for the timer.
-            shared.core.trigger().elect(false).await?;
+            let pre_vote = false;
+            shared.core.trigger().elect(pre_vote).await?;
         }
 
-        if silence < overdue {
-            sleep(overdue - silence).await;
+        if silence < silence_max {
+            sleep(silence_max - silence).await;
             continue;
         }
 
-        if exited_leader != Some(vote) && leader_has_exited(shared, &vote).await {
+        if exited_leader_vote != Some(vote) && leader_has_exited(shared, &vote).await {
             // A transfer to nobody ends the lease without starting an election. openraft ignores it if another leader
             // has been elected in the meantime.
             let request = TransferLeaderRequest::new(vote, NOBODY, None);
             let lease_dropped = shared.core.handle_transfer_leader(request).await?.is_ok();
-            exited_leader = lease_dropped.then_some(vote);
+            exited_leader_vote = lease_dropped.then_some(vote);
         }
         sleep(shared.timers.heartbeat).await;
     }
@@ -96,13 +97,13 @@ impl ElectionState {
             // With a full disk it couldn't write anything as the leader, so it lets the others go first. It still
             // campaigns in the end: it may be the only one with the whole log, and reads need a leader too.
             (false, true) => self.is_voter && self.silence >= timers.election_max() * 2,
-            (false, false) => self.is_voter && self.silence >= overdue(timers),
+            (false, false) => self.is_voter && self.silence >= overdue_after(timers),
         }
     }
 }
 
 /// The silence after which a heartbeat is overdue. It's shorter than any election timeout.
-fn overdue(timers: &Timers) -> Duration {
+fn overdue_after(timers: &Timers) -> Duration {
     timers.heartbeat * 3 / 2
 }
 

@@ -142,36 +142,36 @@ impl Incarnations {
         sender: &Sender,
         member_address: Option<&str>,
     ) -> Result<(), StaleIncarnation> {
-        let Some(known) = self.known.get_mut(&sender.node) else {
-            let known = KnownPeer {
+        let Some(peer) = self.known.get_mut(&sender.node) else {
+            let peer = KnownPeer {
                 sender: sender.clone(),
                 last_seen: now,
                 acknowledged: None,
                 lost: None,
             };
-            self.known.insert(known.sender.node, known);
+            self.known.insert(peer.sender.node, peer);
             return Ok(());
         };
 
-        if let Some(LostEntries { incarnation, acknowledged }) = known.lost
+        if let Some(LostEntries { incarnation, acknowledged }) = peer.lost
             && incarnation == sender.incarnation
         {
             return Err(StaleIncarnation::LostEntries { acknowledged });
         }
 
-        if known.sender.incarnation != sender.incarnation {
-            let is_active = now.saturating_duration_since(known.last_seen) < self.lease;
+        if peer.sender.incarnation != sender.incarnation {
+            let is_active = now.saturating_duration_since(peer.last_seen) < self.lease;
             // The other managers use the committed address, so the incarnation there replaces a copy at another
             // address.
             let replaces_copy = member_address == Some(sender.address.as_str())
-                && member_address != Some(known.sender.address.as_str());
+                && member_address != Some(peer.sender.address.as_str());
             if is_active && !replaces_copy {
-                return Err(StaleIncarnation::RunsTwice { address: known.sender.address.clone() });
+                return Err(StaleIncarnation::RunsTwice { address: peer.sender.address.clone() });
             }
         }
 
-        known.sender.clone_from(sender);
-        known.last_seen = known.last_seen.max(now);
+        peer.sender.clone_from(sender);
+        peer.last_seen = peer.last_seen.max(now);
         Ok(())
     }
 
@@ -220,7 +220,7 @@ impl Incarnations {
 
     /// Records that the manager `by` refuses this incarnation of `me`. Returns why this manager must stop, once that is
     /// certain.
-    pub(crate) fn refused(
+    pub(crate) fn record_refusal(
         &mut self,
         now: Instant,
         me: NodeId,

@@ -80,18 +80,24 @@ fn incarnation_stops_after_continuous_refusal() {
     let gap = TIMERS.election_max();
     let mut at = now;
     while at < now + CERTAIN_AFTER {
-        assert_eq!(incarnations.refused(at, ME, 2, &runs_twice("home")), None, "{:?}", at - now);
-        assert_eq!(incarnations.refused(at, ME, 2, &StaleIncarnation::WrongReceiver), None);
+        assert_eq!(
+            incarnations.record_refusal(at, ME, 2, &runs_twice("home")),
+            None,
+            "{:?}",
+            at - now
+        );
+        assert_eq!(incarnations.record_refusal(at, ME, 2, &StaleIncarnation::WrongReceiver), None);
         at += gap;
     }
-    let why = incarnations.refused(at, ME, 2, &runs_twice("home")).unwrap();
+    let why = incarnations.record_refusal(at, ME, 2, &runs_twice("home")).unwrap();
     let address = "home".to_owned();
     assert_eq!(why, DuplicateNode::RunsTwice { node: ME, address, by: NodeId(2) });
     // A refusal from a manager that was suspended for a while starts a new series.
     let after_a_break = at + TIMERS.election_max() * 4;
-    assert_eq!(incarnations.refused(after_a_break, ME, 2, &runs_twice("home")), None);
+    assert_eq!(incarnations.record_refusal(after_a_break, ME, 2, &runs_twice("home")), None);
     // Lost entries stay lost.
-    let older = incarnations.refused(at, ME, 3, &StaleIncarnation::LostEntries { acknowledged: 7 });
+    let older =
+        incarnations.record_refusal(at, ME, 3, &StaleIncarnation::LostEntries { acknowledged: 7 });
     let acknowledged = LogIndex(7);
     assert_eq!(older, Some(DuplicateNode::LostEntries { node: ME, acknowledged, by: NodeId(3) }));
 }

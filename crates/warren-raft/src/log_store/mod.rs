@@ -292,7 +292,8 @@ impl Shared {
             }
         })?;
 
-        // An entry can be committed before it's durable here. Earlier entries of the same leader are committed too.
+        // An entry can be committed before it's durable here, so the commit point may be past the end of the log. Clamp
+        // it if both are from the same leader, whose earlier entries are committed too. Otherwise, forget it.
         let committed = match (expected.committed, last) {
             (Some(committed), Some(last)) if committed <= last => Some(committed),
             (Some(committed), Some(last)) if committed.leader_id == last.leader_id => Some(last),
@@ -309,11 +310,11 @@ impl Shared {
         applied: Option<LogId>,
     ) -> Result<Option<LogId>, StorageFault> {
         let mut last = purged;
-        let mut next = purged.map_or(0, |id| id.index + 1);
+        let mut next_index = purged.map_or(0, |id| id.index + 1);
         loop {
             let records = self
                 .db
-                .read(next..u64::MAX, CHECK_BYTES)
+                .read(next_index..u64::MAX, CHECK_BYTES)
                 .map_err(|error| self.unreadable(error))?;
             if records.is_empty() {
                 return Ok(last);
@@ -325,13 +326,13 @@ impl Shared {
                 }
 
                 let entry = self.entry(index, &record)?;
-                if entry.log_id.index != next {
+                if entry.log_id.index != next_index {
                     let found = entry.log_id.index;
-                    let what = format!("log entry {next} is missing (the next is {found})");
+                    let what = format!("log entry {next_index} is missing (the next is {found})");
                     return Err(StorageFault::damaged(&self.path, what));
                 }
                 last = Some(entry.log_id);
-                next += 1;
+                next_index += 1;
             }
         }
     }
@@ -417,18 +418,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let shared = Arc::clone(&self.shared);
         let mut records = Vec::new();
-        let mut sized = Vec::new();
+        let mut sized_entries = Vec::new();
         for entry in entries {
             let index = entry.log_id.index;
             let record =
                 shared.encode(index, &entry).map_err(|fault| shared.faults.fatal(fault))?;
-            sized.push((entry, record.len()));
+            sized_entries.push((entry, record.len()));
             records.push((index, record));
         }
 
-        let bytes: usize = sized.iter().map(|(_, bytes)| bytes).sum();
+        let bytes: usize = sized_entries.iter().map(|(_, bytes)| bytes).sum();
         shared.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        shared.lock_recent().push(sized);
+        shared.lock_recent().push(sized_entries);
 
         let (is_first, is_full) = {
             let mut unflushed = shared.lock_unflushed();
@@ -443,7 +444,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         // If other appends are waiting, the flush that the first one started will take these entries too.
         if is_first {
-            // The callbacks report the result. A shutdown waits for this task, because it keeps the engine open.
+            // Detach the task: the callbacks report its result, and a shutdown waits until it releases the engine.
             drop(tokio::task::spawn_blocking(move || shared.flush()));
         }
         Ok(())

@@ -88,17 +88,21 @@ pub async fn read_log(
     let last = log_state.last_log_id.map_or(0, |id| id.index);
 
     // Replay everything after the snapshot, committed or not.
-    let mut next = state_machine.applied().map_or(0, |id| id.index + 1);
-    while next <= last {
-        let entries = log.try_get_log_entries(next..next + READ_ENTRIES).await;
-        let entries = entries.map_err(unreadable)?;
+    let mut next_index = state_machine.applied().map_or(0, |id| id.index + 1);
+    while next_index <= last {
+        let entries = log
+            .try_get_log_entries(next_index..next_index + READ_ENTRIES)
+            .await
+            .map_err(unreadable)?;
         let Some(end) = entries.last().map(|entry| entry.log_id.index) else {
             let path = data_dir.join("raft");
-            return Err(StorageFault::damaged(&path, format!("log entry {next} is missing")).into());
+            return Err(
+                StorageFault::damaged(&path, format!("log entry {next_index} is missing")).into()
+            );
         };
         let entries = stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
         state_machine.apply(entries).await.map_err(unreadable)?;
-        next = end + 1;
+        next_index = end + 1;
     }
 
     let (_, members) = state_machine.applied_state().await.map_err(unreadable)?;
@@ -132,17 +136,17 @@ pub struct NewLog {
 /// # Errors
 /// There is already a log, or the new one cannot be written.
 pub fn create_log(data_dir: &Path, kind: &StoreKind, new_log: &NewLog) -> Result<(), StartError> {
-    let raft = data_dir.join("raft");
-    if raft.exists() {
+    let raft_dir = data_dir.join("raft");
+    if raft_dir.exists() {
         let source = std::io::Error::from(std::io::ErrorKind::AlreadyExists);
-        return Err(StartError::NotWritable { path: raft, source });
+        return Err(StartError::NotWritable { path: raft_dir, source });
     }
 
-    let claimed = StoreDir::claim(data_dir, new_log.node, kind)?;
-    let path = claimed.log(kind);
+    let store_dir = StoreDir::claim(data_dir, new_log.node, kind)?;
+    let path = store_dir.log(kind);
     dir::check_space(&path)?;
     let unusable = |error| dir::io_fault("write to", &path, error);
-    claimed.make_log(kind, |new| open_engine(kind, new).map(drop)).map_err(unusable)?;
+    store_dir.make_log(kind, |new| open_engine(kind, new).map(drop)).map_err(unusable)?;
     let db = open_engine(kind, &path).map_err(unusable)?;
 
     // The state becomes a snapshot in which this node is the only voter.
@@ -152,23 +156,23 @@ pub fn create_log(data_dir: &Path, kind: &StoreKind, new_log: &NewLog) -> Result
     let last = LogId::new(leader, index);
     let peer = Peer { address: new_log.address.clone() };
     let members =
-        openraft::Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, peer)]));
-    let members = members.map_err(|error| StartError::Engine(error.to_string()))?;
+        openraft::Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, peer)]))
+            .map_err(|error| StartError::Engine(error.to_string()))?;
     let meta = SnapshotMeta {
         last_log_id: Some(last),
         last_membership: Membership::new(Some(last), members),
     };
     let bytes = snapshot::encode(&meta, &new_log.state).map_err(unusable)?;
-    SnapshotStore::Dir(claimed.snapshots()).save(index, bytes)?;
+    SnapshotStore::Dir(store_dir.snapshots()).save(index, bytes)?;
 
     // The log itself stays empty, as if it had been purged up to the snapshot.
-    let sealed = |value: Result<Vec<u8>, record::RecordError>| {
+    let or_fault = |value: Result<Vec<u8>, record::RecordError>| {
         value.map_err(|error| dir::io_fault("encode for", &path, std::io::Error::other(error)))
     };
     let vote = Vote::new(new_log.term, node);
     let values = vec![
-        Op::Set(Key::Vote, sealed(record::seal(VALUE_PLACE, &vote))?),
-        Op::Set(Key::Purged, sealed(record::seal(VALUE_PLACE, &last))?),
+        Op::Set(Key::Vote, or_fault(record::seal(VALUE_PLACE, &vote))?),
+        Op::Set(Key::Purged, or_fault(record::seal(VALUE_PLACE, &last))?),
     ];
     db.commit(values).map_err(unusable)?;
     Ok(())
@@ -183,10 +187,10 @@ pub fn replace_log(
     kind: &StoreKind,
     new_log: &NewLog,
 ) -> Result<PathBuf, StartError> {
-    let raft = data_dir.join("raft");
+    let raft_dir = data_dir.join("raft");
     let staging_dir = data_dir.join(STAGING_DIR);
     let staged = staging_dir.join("raft");
-    let failed = |error| StartError::Storage(dir::io_fault("replace", &raft, error));
+    let failed = |error| StartError::Storage(dir::io_fault("replace", &raft_dir, error));
 
     // An interrupted attempt may have left the original log here, so it is kept.
     if staged.exists() {
@@ -198,10 +202,10 @@ pub fn replace_log(
     // Swap the directories atomically. From here on, `staged` holds the old log.
     let exchange = nix::fcntl::RenameFlags::RENAME_EXCHANGE;
     let cwd = nix::fcntl::AT_FDCWD;
-    nix::fcntl::renameat2(cwd, &staged, cwd, &raft, exchange)
+    nix::fcntl::renameat2(cwd, &staged, cwd, &raft_dir, exchange)
         .map_err(|errno| failed(errno.into()))?;
-    // The watermark belongs to the old log.
-    match fs::remove_file(raft.with_extension("mark")) {
+    // Delete the watermark, which describes the old log.
+    match fs::remove_file(raft_dir.with_extension("mark")) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         Ok(()) | Err(_) => {}
     }
