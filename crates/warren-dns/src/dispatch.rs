@@ -29,7 +29,7 @@ pub(crate) async fn respond(
     protocol: Protocol,
 ) -> Option<Vec<u8>> {
     if !shared.is_valid(Instant::now()) {
-        // The view has expired. When the client retries, the answer comes from a valid one.
+        // Drop the query, because the view has expired. The client's retry is answered from a valid one.
         return None;
     }
     let header = Header::from_bytes(&packet).ok()?;
@@ -63,7 +63,7 @@ fn reject_malformed(request: &Metadata, protocol: Protocol) -> Option<Vec<u8>> {
         OpCode::Query => ResponseCode::FormErr,
         _ => ResponseCode::NotImp,
     };
-    metrics::answered(protocol, None, &Reply::code(code));
+    metrics::record_answer(protocol, None, &Reply::code(code));
 
     let mut response = Message::error_msg(request.id, request.op_code, code);
     response.metadata.recursion_desired = request.recursion_desired;

@@ -79,7 +79,7 @@ impl Forwarder {
             return Reply::code(ResponseCode::Refused);
         }
         let Ok(_permit) = self.permits.try_acquire() else {
-            metrics::forwarded("busy", Duration::ZERO);
+            metrics::record_forward("busy", Duration::ZERO);
             return Reply::code(ResponseCode::ServFail);
         };
 
@@ -104,7 +104,7 @@ impl Forwarder {
             }
             Err(_) => (Reply::code(ResponseCode::ServFail), "timeout"),
         };
-        metrics::forwarded(result, start.elapsed());
+        metrics::record_forward(result, start.elapsed());
         reply
     }
 }

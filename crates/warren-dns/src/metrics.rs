@@ -72,8 +72,8 @@ impl Tally {
         }
     }
 
-    pub(crate) fn answered(&mut self, answered: Answered) {
-        let count = match (answered.v6, answered.found) {
+    pub(crate) fn record_answer(&mut self, answered: Answered) {
+        let count = match (answered.is_aaaa, answered.found) {
             (true, _) => &mut self.empty_v6,
             (false, true) => &mut self.found,
             (false, false) => &mut self.empty,
@@ -81,7 +81,7 @@ impl Tally {
         count.unflushed += 1;
     }
 
-    pub(crate) fn dropped(&mut self, reason: Dropped, count: usize) {
+    pub(crate) fn record_drops(&mut self, reason: Dropped, count: usize) {
         let counter = match reason {
             Dropped::Busy => &mut self.busy,
             Dropped::Limited => &mut self.limited,
@@ -112,7 +112,7 @@ impl Count {
 }
 
 /// Counts a response. `kind` is `None` if the question couldn't be read.
-pub(crate) fn answered(protocol: Protocol, kind: Option<RecordType>, reply: &Reply) {
+pub(crate) fn record_answer(protocol: Protocol, kind: Option<RecordType>, reply: &Reply) {
     let qtype = match kind {
         Some(RecordType::A) => "A",
         Some(RecordType::AAAA) => "AAAA",
@@ -146,12 +146,12 @@ fn name(code: ResponseCode) -> &'static str {
     }
 }
 
-pub(crate) fn forwarded(result: &'static str, took: Duration) {
+pub(crate) fn record_forward(result: &'static str, took: Duration) {
     warren_dns_forwarded_total(result).increment(1);
     warren_dns_forward_seconds().record(took);
 }
 
-pub(crate) fn published(epoch: u64, services: usize, cut_off: bool) {
+pub(crate) fn record_view(epoch: u64, services: usize, cut_off: bool) {
     warren_dns_cut_off().set(f64::from(cut_off));
     warren_dns_epoch().set(epoch as f64);
     warren_dns_services().set(services as f64);

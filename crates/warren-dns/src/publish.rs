@@ -65,30 +65,31 @@ impl TrafficLease {
 impl Publisher {
     pub(crate) async fn run(mut self) {
         let mut expiry = self.lease.expiry();
-        let mut cut_off = expiry.is_some_and(|at| at <= Instant::now());
-        self.publish(cut_off, expiry).await;
+        let mut is_cut_off = expiry.is_some_and(|at| at <= Instant::now());
+        self.publish(is_cut_off, expiry).await;
 
         loop {
             // If a sender is gone, its last value stays valid.
-            let lapse = expiry.unwrap_or_else(Instant::now);
-            let renewed = tokio::select! {
+            let expires_at = expiry.unwrap_or_else(Instant::now);
+            let lease_changed = tokio::select! {
                 Ok(()) = self.views.changed() => false,
                 Ok(()) = self.readiness.changed() => false,
                 () = self.lease.changed() => true,
-                () = sleep_until(lapse), if expiry.is_some() && !cut_off => {
+                () = sleep_until(expires_at), if expiry.is_some() && !is_cut_off => {
                     tracing::warn!("no leader responds, answering with stable versions only");
                     false
                 }
             };
 
-            let was_cut_off = cut_off;
+            let was_cut_off = is_cut_off;
             expiry = self.lease.expiry();
-            cut_off = expiry.is_some_and(|at| at <= Instant::now());
+            is_cut_off = expiry.is_some_and(|at| at <= Instant::now());
 
-            if renewed && cut_off == was_cut_off {
-                self.shared.set_valid_until(if cut_off { None } else { expiry });
+            // If only the lease's expiry has moved, the answers stay the same and needn't be rebuilt.
+            if lease_changed && is_cut_off == was_cut_off {
+                self.shared.set_valid_until(if is_cut_off { None } else { expiry });
             } else {
-                self.publish(cut_off, expiry).await;
+                self.publish(is_cut_off, expiry).await;
             }
         }
     }
@@ -112,7 +113,7 @@ impl Publisher {
             sleep(IN_FLIGHT_POLL_INTERVAL).await;
         }
         self.acked.send_replace(view.epoch);
-        metrics::published(view.epoch, view.services.len(), cut_off);
+        metrics::record_view(view.epoch, view.services.len(), cut_off);
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Answered {
     /// Its length.
     pub(crate) length: usize,
     /// Whether the client asked for IPv6 addresses.
-    pub(crate) v6: bool,
+    pub(crate) is_aaaa: bool,
     /// Whether it has records.
     pub(crate) found: bool,
     /// Whether it contains task addresses rather than a virtual address.

@@ -29,7 +29,7 @@ impl RequestHandler for Resolver {
     ) -> ResponseInfo {
         let reply = self.resolve(request).await;
         let query_type = request.queries.queries().first().map(LowerQuery::query_type);
-        metrics::answered(request.protocol(), query_type, &reply);
+        metrics::record_answer(request.protocol(), query_type, &reply);
 
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = reply.code;
@@ -77,11 +77,11 @@ impl Resolver {
             return reply;
         }
 
-        // An open resolver could be abused for amplification attacks.
+        // Forward only for local clients, because an open resolver could be abused for amplification attacks.
         let client = request.src().ip().to_canonical();
         let may_forward = request.metadata.recursion_desired
             && self.shared.options.is_local(client)
-            && !self.shared.own_dns.load().contains(&client);
+            && !self.shared.no_forward_clients.load().contains(&client);
         match self.shared.forwarder.load_full() {
             Some(forwarder) if may_forward => forwarder.forward(query).await,
             _ => Reply::code(ResponseCode::Refused),
@@ -104,7 +104,7 @@ impl Resolver {
             return None;
         }
 
-        // A client may cache a task's address, so the task has to drain before it stops.
+        // Record answers that name tasks: a client may cache them, so those tasks have to drain before they stop.
         if let Answer::Records { data, .. } = &answer
             && let Some(service) = published.service_of(&question.labels)
         {

@@ -77,7 +77,7 @@ impl Server {
 
     /// Answers REFUSED when these clients ask for names outside the cluster, so that they try their next DNS server.
     pub fn refuse_foreign_names(&self, clients: Vec<std::net::IpAddr>) {
-        self.shared.own_dns.store(Arc::new(clients));
+        self.shared.no_forward_clients.store(Arc::new(clients));
     }
 
     /// Rebuilds the forwarder, excluding this server's own addresses.

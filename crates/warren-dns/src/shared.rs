@@ -26,7 +26,7 @@ pub(crate) struct Shared {
     pub(crate) published: ArcSwap<Published>,
     pub(crate) forwarder: ArcSwapOption<Forwarder>,
     /// Clients whose queries are never forwarded.
-    pub(crate) own_dns: ArcSwap<Vec<std::net::IpAddr>>,
+    pub(crate) no_forward_clients: ArcSwap<Vec<std::net::IpAddr>>,
     /// One permit for each query that the resolver is working on.
     pub(crate) in_flight: Arc<Semaphore>,
     /// The seed with which the resolver chooses the endpoints of its next answer.
@@ -47,7 +47,7 @@ impl Shared {
             options,
             published: ArcSwap::from_pointee(Published::new(view, readiness, None)),
             forwarder: ArcSwapOption::empty(),
-            own_dns: ArcSwap::default(),
+            no_forward_clients: ArcSwap::default(),
             next_draw: AtomicU64::new(RandomState::new().hash_one(0)),
             in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             last_answers: LastAnswers::default(),

@@ -80,7 +80,7 @@ impl Worker {
                 Ok(()) => {
                     let now = Instant::now();
                     let lost = self.answer(&mut batch, now);
-                    self.tally.dropped(Dropped::Unsendable, lost);
+                    self.tally.record_drops(Dropped::Unsendable, lost);
                     self.tally.flush(now.elapsed());
                 }
                 Err(error) if is_transient(&error) => {}
@@ -99,11 +99,11 @@ impl Worker {
         let published = self.shared.published.load();
         let socket = self.socket.clone();
         let recursion = self.shared.forwarder.load().is_some();
-        let is_valid = self.shared.is_valid(now);
+        let is_view_valid = self.shared.is_valid(now);
 
         batch.answer(socket.as_raw_fd(), |packet, client, out| {
-            if !is_valid {
-                self.tally.dropped(Dropped::Outdated, 1);
+            if !is_view_valid {
+                self.tally.record_drops(Dropped::Outdated, 1);
                 return None;
             }
 
@@ -115,24 +115,24 @@ impl Worker {
             match action {
                 RateLimitAction::Answer => {}
                 RateLimitAction::Truncate => {
-                    self.tally.dropped(Dropped::Limited, 1);
+                    self.tally.record_drops(Dropped::Limited, 1);
                     return fast::truncated(packet, out);
                 }
                 RateLimitAction::Drop => {
-                    self.tally.dropped(Dropped::Limited, 1);
+                    self.tally.record_drops(Dropped::Limited, 1);
                     return None;
                 }
             }
 
             if !self.shared.options.fast_path {
-                self.resolve(packet, client);
+                self.spawn_resolver(packet, client);
                 return None;
             }
 
             self.draw = self.draw.wrapping_add(1);
             let answered = fast::answer(packet, client.ip(), &published, recursion, self.draw, out);
             let Some(answered) = answered else {
-                self.resolve(packet, client);
+                self.spawn_resolver(packet, client);
                 return None;
             };
 
@@ -140,13 +140,13 @@ impl Worker {
                 let slot = published.slots[answered.service];
                 self.shared.last_answers.note(slot, published.index.epoch());
             }
-            self.tally.answered(answered);
+            self.tally.record_answer(answered);
             Some(answered.length)
         })
     }
 
     /// Passes a packet to the resolver, which responds in a task of its own.
-    fn resolve(&mut self, packet: &[u8], client: SocketAddr) {
+    fn spawn_resolver(&mut self, packet: &[u8], client: SocketAddr) {
         while self.resolving.try_join_next().is_some() {}
 
         let in_flight = self.shared.in_flight.clone();
@@ -158,7 +158,7 @@ impl Worker {
             self.runtime.block_on(in_flight.acquire_owned()).ok()
         };
         let Some(permit) = permit else {
-            self.tally.dropped(Dropped::Busy, 1);
+            self.tally.record_drops(Dropped::Busy, 1);
             return;
         };
 

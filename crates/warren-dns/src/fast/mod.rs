@@ -36,42 +36,45 @@ pub(crate) fn answer(
     packet: &[u8],
     client: IpAddr,
     published: &Published,
-    recursion: bool,
+    recursion_available: bool,
     draw: u64,
     out: &mut [u8; RESPONSE_BYTES_MAX],
 ) -> Option<Answered> {
     let question = Question::read(packet)?;
-    let v6 = match question.kind {
+    let is_aaaa = match question.kind {
         TYPE_A => false,
         TYPE_AAAA => true,
         _ => return None,
     };
 
     let index = &published.index;
-    let (zone, pool) = match question.before_zone(&published.zone) {
-        Some((zone, [Some(service), None])) => {
-            (zone, index.pool(index.unalias(client, service), None))
+    let (zone_offset, pool) = match question.before_zone(&published.zone) {
+        // `<service>.<zone>`
+        Some((zone_offset, [Some(service), None])) => {
+            (zone_offset, index.pool(index.unalias(client, service), None))
         }
-        Some((zone, [qualifier, Some(service)])) => {
-            (zone, index.pool(index.unalias(client, service), qualifier))
+        // `<qualifier>.<service>.<zone>`
+        Some((zone_offset, [qualifier, Some(service)])) => {
+            (zone_offset, index.pool(index.unalias(client, service), qualifier))
         }
-        // A short name is the apex of its own zone.
+        // `<service>`: a short name is the apex of its own zone, so the offset is 0.
         _ => (0, index.short_pool(index.unalias(client, question.only_label()?))),
     };
     let (pool, ttl, service) = pool?;
 
-    let found = !v6 && pool.ready() > 0;
+    // Pools only have IPv4 addresses, so an AAAA query gets an empty answer.
+    let found = !is_aaaa && pool.ready() > 0;
     let mut writer = Writer { out, at: 0 };
-    writer.head(packet, &question, recursion);
+    writer.head(packet, &question, recursion_available);
     if found {
         writer.addresses(pool, u32::try_from(ttl.as_secs()).unwrap_or(0), draw);
     } else {
-        writer.soa(zone, published.index.epoch());
+        writer.soa(zone_offset, published.index.epoch());
     }
     writer.opt(question.opt);
 
     let names_tasks = found && pool.has_tasks();
-    Some(Answered { length: writer.at, v6, found, names_tasks, service })
+    Some(Answered { length: writer.at, is_aaaa, found, names_tasks, service })
 }
 
 /// Writes an empty answer with the TC bit set, so that the client retries over TCP. Returns its length, or `None` if
@@ -103,15 +106,15 @@ impl Question {
     /// Parses a packet with one question of class IN and at most an OPT record of version 0.
     fn read(packet: &[u8]) -> Option<Self> {
         let (header, rest) = packet.split_at_checked(HEADER_BYTES)?;
-        // A standard query that is not truncated, with one question and at most an OPT record.
-        let plain = header[2] & 0b1111_1010 == 0 && header[4..10] == [0, 1, 0, 0, 0, 0];
-        let extra = u16::from_be_bytes([header[10], header[11]]);
-        if !plain || extra > 1 {
+        // QR, OPCODE and TC are zero, and the counts are one question, no answers and no authority records.
+        let is_plain_query = header[2] & 0b1111_1010 == 0 && header[4..10] == [0, 1, 0, 0, 0, 0];
+        let additional_count = u16::from_be_bytes([header[ARCOUNT], header[ARCOUNT + 1]]);
+        if !is_plain_query || additional_count > 1 {
             return None;
         }
 
         let name_bytes = name_bytes(rest)?;
-        let (raw, rest) = rest.split_at_checked(name_bytes)?;
+        let (raw_name, rest) = rest.split_at_checked(name_bytes)?;
         let (fixed, rest) = rest.split_first_chunk::<4>()?;
         let kind = u16::from_be_bytes([fixed[0], fixed[1]]);
         let class = u16::from_be_bytes([fixed[2], fixed[3]]);
@@ -119,14 +122,14 @@ impl Question {
             return None;
         }
 
-        let opt = match (extra, rest) {
+        let opt = match (additional_count, rest) {
             (0, []) => None,
             (1, rest) => Some(Opt::read(rest)?),
             _ => return None,
         };
 
         let mut name = [0; NAME_BYTES_MAX];
-        name[..name_bytes].copy_from_slice(raw);
+        name[..name_bytes].copy_from_slice(raw_name);
         // Length bytes are below the ASCII letters, so this only changes the labels.
         name[..name_bytes].make_ascii_lowercase();
         Some(Self { name, name_bytes, kind, opt })
