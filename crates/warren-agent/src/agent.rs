@@ -3,7 +3,7 @@
 use crate::blobs::Managers;
 use crate::cache::Cache;
 use crate::connection::{Connection, ConnectionEvent};
-use crate::prober::{PROBED_QUEUED, ProbeResult};
+use crate::prober::{PROBE_RESULTS_QUEUED, ProbeResult};
 use crate::published::{Acked, Published, Publisher};
 use crate::runtime::OpenRuntime;
 use crate::scope_gate::ScopeGate;
@@ -102,19 +102,24 @@ impl Agent {
         let (to_cache, cache_updates) = watch::channel(Arc::clone(&cached));
         children.spawn(cache.run(cache_updates, stop.clone()));
 
-        let (subjects, measured) = watch::channel(None);
-        let meter = usage::measure(measured, self.publish.usage.clone());
+        let (usage_subjects, usage_subjects_rx) = watch::channel(None);
+        let meter = usage::measure(usage_subjects_rx, self.publish.usage.clone());
         let until_stop = stop.clone().run_until_cancelled_owned(meter);
         children.spawn(async { until_stop.await.unwrap_or_default() });
 
         let (connection_events, connection) = mpsc::channel(MESSAGES_QUEUED);
         let link = self.publish.leader.clone();
         let leader_channel = link.subscribe();
-        let relays = leader_channel.clone();
         let gate =
             ScopeGate { traffic: self.publish.traffic.subscribe(), acked: self.acked.clone() };
-        let session =
-            LeaderSession::new(self.options, self.boot, &cached, self.publish, to_cache, relays);
+        let session = LeaderSession::new(
+            self.options,
+            self.boot,
+            &cached,
+            self.publish,
+            to_cache,
+            leader_channel.clone(),
+        );
 
         let hello = session.hello();
         let managers = session.options().managers.clone();
@@ -126,13 +131,13 @@ impl Agent {
         children.spawn(leader_connection.run(stop.clone()));
 
         let (progress_sender, progress) = mpsc::channel(PROGRESS_QUEUED);
-        let (probed_sender, probed) = mpsc::channel(PROBED_QUEUED);
-        let worker = Worker::new(self.open, &cached, task_files, progress_sender, probed_sender);
+        let (probe_sender, probe_results) = mpsc::channel(PROBE_RESULTS_QUEUED);
+        let worker = Worker::new(self.open, &cached, task_files, progress_sender, probe_sender);
         let inbox = Inbox {
             shutdown,
             connection,
             progress,
-            probed,
+            probe_results,
             acked: self.acked,
             counts: self.counts,
         };
@@ -144,13 +149,13 @@ impl Agent {
             session,
             worker,
             inbox,
-            subjects,
+            usage_subjects,
         };
         event_loop.run().await;
 
         stop.cancel();
-        let ended = async { while children.join_next().await.is_some() {} };
-        if timeout(LAST_WRITE_TIMEOUT, ended).await.is_err() {
+        let join_children = async { while children.join_next().await.is_some() {} };
+        if timeout(LAST_WRITE_TIMEOUT, join_children).await.is_err() {
             tracing::warn!("writing the local cache timed out");
         }
     }
@@ -177,7 +182,7 @@ struct Inbox {
     shutdown: CancellationToken,
     connection: mpsc::Receiver<ConnectionEvent>,
     progress: mpsc::Receiver<Progress>,
-    probed: mpsc::Receiver<ProbeResult>,
+    probe_results: mpsc::Receiver<ProbeResult>,
     acked: Option<watch::Receiver<Acked>>,
     counts: Option<mpsc::Receiver<internal::RequestCounts>>,
 }
@@ -191,7 +196,7 @@ struct EventLoop {
     worker: Worker,
     inbox: Inbox,
     /// The containers whose usage is measured.
-    subjects: watch::Sender<Option<usage::Subjects>>,
+    usage_subjects: watch::Sender<Option<usage::Subjects>>,
 }
 
 impl EventLoop {
@@ -213,15 +218,15 @@ impl EventLoop {
 
     /// Waits for the next event. Cancel safe.
     async fn next(&mut self) -> AgentEvent {
-        let wake_at = [self.session.wake_at(), self.worker.wake_at(self.session.desired())];
-        let wake_at = wake_at.into_iter().flatten().min();
+        let deadlines = [self.session.wake_at(), self.worker.wake_at(self.session.desired())];
+        let wake_at = deadlines.into_iter().flatten().min();
         debug_assert!(
             wake_at.is_none_or(|at| at > self.last_turn),
             "a turn must finish or postpone everything that was due, or the loop would spin"
         );
 
         let started_at = self.started_at;
-        let time = async {
+        let timer = async {
             match wake_at {
                 Some(at) => sleep_until(started_at + Duration::from_millis(at.as_ms())).await,
                 None => std::future::pending().await,
@@ -233,13 +238,13 @@ impl EventLoop {
         tokio::select! {
             biased;
             () = inbox.shutdown.cancelled() => AgentEvent::Shutdown,
-            Some(event) = inbox.probed.recv() => AgentEvent::ProbeResult(event),
+            Some(event) = inbox.probe_results.recv() => AgentEvent::ProbeResult(event),
             Some(progress) = inbox.progress.recv() => AgentEvent::Progress(progress),
             work = self.worker.next() => AgentEvent::Work(work),
             Some(event) = inbox.connection.recv() => AgentEvent::Connection(event),
             () = changed(&mut inbox.acked) => AgentEvent::Acked,
             counts = next_counts(&mut inbox.counts, outbound) => AgentEvent::Counts(counts),
-            () = time => AgentEvent::Time,
+            () = timer => AgentEvent::Time,
         }
     }
 
@@ -250,7 +255,7 @@ impl EventLoop {
             AgentEvent::Shutdown | AgentEvent::Time | AgentEvent::Acked => {}
             AgentEvent::Connection(event) => self.session.handle(event, &self.worker, now),
             AgentEvent::Progress(progress) => self.worker.handle_progress(progress),
-            AgentEvent::ProbeResult(probed) => self.worker.handle_probed(probed),
+            AgentEvent::ProbeResult(result) => self.worker.handle_probe_result(result),
             AgentEvent::Work(work) => self.worker.handle_work(work, now),
             AgentEvent::Counts(counts) => self.session.send_counts(counts),
         }
@@ -266,7 +271,7 @@ impl EventLoop {
             Some(acked) => acked.borrow().clone(),
             None => Acked { epoch: u64::MAX, ..Acked::default() },
         };
-        self.session.acknowledged(acked, now);
+        self.session.handle_data_plane_ack(acked, now);
 
         let state = self.worker.turn(self.session.desired(), now);
         self.session.publish_worker_state(state, &self.worker, now);
@@ -274,7 +279,8 @@ impl EventLoop {
 
         let containers = Arc::clone(self.worker.containers());
         let runtime = self.worker.runtime().cloned();
-        self.subjects.send_replace(runtime.map(|runtime| usage::Subjects { runtime, containers }));
+        self.usage_subjects
+            .send_replace(runtime.map(|runtime| usage::Subjects { runtime, containers }));
         metrics::warren_agent_session_connected().set(f64::from(self.session.is_connected()));
     }
 }

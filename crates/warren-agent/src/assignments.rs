@@ -74,28 +74,29 @@ impl AssignmentSet {
             Some(assignment) => assignment.want == Want::Run,
             None => restored,
         };
-        let was_running = |task: &TaskId| match self.assignments.get(task) {
+        let was_meant_to_run = |task: &TaskId| match self.assignments.get(task) {
             Some(assignment) => assignment.want == Want::Run,
-            // If the assignments were lost, assume that the task was meant to run.
+            // 0 means that the node has no assignments. If it lost them, assume that the task was meant to run.
             None => self.revision == 0,
         };
-        let stops = running.iter().filter(|task| was_running(task) && !will_run(task)).count();
+        let stop_count =
+            running.iter().filter(|task| was_meant_to_run(task) && !will_run(task)).count();
 
         let is_stale = snapshot.revision < self.revision && !restored;
-        let allowed = match snapshot.stop_allowance {
+        let limit = match snapshot.stop_allowance {
             _ if is_stale => 0,
             Some(allowance) => allowance as usize,
             None => stop_limit(running.len()),
         };
-        if stops > allowed {
+        if stop_count > limit {
             let why = match (restored, is_stale) {
                 (true, _) => ", and the cluster was restored since they were started",
                 (false, true) => ", and it is older than the assignments of this node",
                 (false, false) => "",
             };
             return Err(Refusal::Held(format!(
-                "revision {} of the assignments would stop {stops} of {} running tasks, {allowed} may be stopped at \
-                 once{why}: they keep running until the manager allows it",
+                "revision {} of the assignments would stop {stop_count} of {} running tasks, {limit} may be stopped \
+                 at once{why}: they keep running until the manager allows it",
                 snapshot.revision,
                 running.len(),
             )));
@@ -106,7 +107,7 @@ impl AssignmentSet {
     }
 
     /// Applies a delta to the assignments.
-    pub(crate) fn change(&mut self, delta: internal::AssignmentDelta) -> Result<(), Refusal> {
+    pub(crate) fn apply_delta(&mut self, delta: internal::AssignmentDelta) -> Result<(), Refusal> {
         if delta.applies_to != self.revision {
             return Err(Refusal::Diverged { wanted: delta.applies_to, held: self.revision });
         }
@@ -201,13 +202,13 @@ pub(crate) mod tests {
         };
         let before = assigned.clone();
         let wrong = internal::AssignmentDelta { digest: vec![0; 32], ..change.clone() };
-        assert_eq!(assigned.change(wrong), Err(Refusal::Digest { revision: 6 }));
+        assert_eq!(assigned.apply_delta(wrong), Err(Refusal::Digest { revision: 6 }));
         let wrong = internal::AssignmentDelta { remove: vec!["x".to_owned()], ..change.clone() };
-        assert!(matches!(assigned.change(wrong), Err(Refusal::Unreadable(_))));
+        assert!(matches!(assigned.apply_delta(wrong), Err(Refusal::Unreadable(_))));
         assert_eq!(assigned, before);
-        assert_eq!(assigned.change(change.clone()), Ok(()));
+        assert_eq!(assigned.apply_delta(change.clone()), Ok(()));
         assert_eq!((assigned.revision(), &**assigned.assignments()), (6, &result));
-        assert_eq!(assigned.change(change), Err(Refusal::Diverged { wanted: 5, held: 6 }));
+        assert_eq!(assigned.apply_delta(change), Err(Refusal::Diverged { wanted: 5, held: 6 }));
     }
 
     #[test]

@@ -26,13 +26,13 @@ const OUTBOUND: usize = 64;
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(20);
 /// The initial reconnect backoff, which doubles after each round of all managers. A manager in the same process starts
 /// faster than this.
-const RETRY: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The maximum backoff between rounds. A node reconnects this soon after its managers are back, and 1,000 nodes with
 /// three managers make 1,200 attempts per second.
-const RETRY_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A session that lasts this long resets the backoff. If leaders change often, a node must not wait longer each time,
 /// or the leader would consider it lost.
-const SETTLED: Duration = Duration::from_secs(2);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(2);
 /// The minimum lease. Without a lease, the agent would never notice a dead session.
 const LEASE_MIN: Duration = Duration::from_millis(100);
 
@@ -102,7 +102,7 @@ fn cause(error: &dyn std::error::Error) -> String {
 impl Connection {
     /// Tries the managers in turn until `shutdown`.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        let mut backoff = RETRY;
+        let mut backoff = BACKOFF_MIN;
         let mut cursor = 0;
         let mut leader = None;
 
@@ -134,13 +134,14 @@ impl Connection {
                 return;
             }
 
-            // If only one of several managers is left, it must hear from this node before it considers it lost.
-            if started_at.elapsed() >= SETTLED {
-                backoff = RETRY;
+            // Back off only between rounds, not between managers: if only one of them is left, this node must reach it
+            // before being considered lost.
+            if started_at.elapsed() >= BACKOFF_RESET_AFTER {
+                backoff = BACKOFF_MIN;
             } else if ends_round {
-                backoff = (backoff * 2).min(RETRY_MAX);
+                backoff = (backoff * 2).min(BACKOFF_MAX);
             }
-            let pause = if ends_round { backoff } else { RETRY };
+            let pause = if ends_round { backoff } else { BACKOFF_MIN };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(jittered(pause)) => {}
@@ -188,7 +189,7 @@ impl Connection {
         let hello = AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
         outbound.send(hello).await.map_err(|_| ConnectionError::Ended)?;
 
-        let attached = timeout(WELCOME_TIMEOUT, async {
+        let handshake = timeout(WELCOME_TIMEOUT, async {
             let response = client.attach(ReceiverStream::new(queue)).await;
             let mut inbound = response.map_err(ConnectionError::Refused)?.into_inner();
             let first = inbound.message().await.map_err(ConnectionError::Refused)?;
@@ -199,7 +200,7 @@ impl Connection {
             }
         });
         let (welcome, inbound) =
-            attached.await.map_err(|_| ConnectionError::Silent(WELCOME_TIMEOUT))??;
+            handshake.await.map_err(|_| ConnectionError::Silent(WELCOME_TIMEOUT))??;
         Ok(Attached { channel, welcome, outbound, inbound })
     }
 
@@ -227,7 +228,7 @@ impl Connection {
                 Ok(Ok(Some(message))) => message.message,
             };
 
-            // An unrecognized message comes from a newer manager.
+            // Skip unrecognized messages, which come from a newer manager.
             let Some(message) = message else { continue };
             if let Message::HeartbeatAck(ack) = &message {
                 lease = self::lease(ack.lease_ms);

@@ -22,9 +22,9 @@ pub(crate) fn remember(
     resolved: &BTreeMap<TaskId, PinnedImage>,
     exists: impl Fn(&ServiceName) -> bool,
 ) {
-    let mut assigned = BTreeSet::new();
+    let mut assigned_services = BTreeSet::new();
     for assignment in assignments.values() {
-        assigned.insert(&assignment.name);
+        assigned_services.insert(&assignment.name);
         let pinned = assignment.template.pinned.as_ref();
         let Some(image) = pinned.or_else(|| resolved.get(&assignment.task)) else { continue };
         let images = recent.entry(assignment.name.clone()).or_default();
@@ -35,11 +35,11 @@ pub(crate) fn remember(
         }
     }
 
-    recent.retain(|name, _| assigned.contains(name) || exists(name));
+    recent.retain(|name, _| assigned_services.contains(name) || exists(name));
     while recent.len() > SERVICES_KEPT {
-        let idle = recent.keys().find(|name| !assigned.contains(name)).cloned();
-        let Some(idle) = idle else { break };
-        recent.remove(&idle);
+        let idle_service = recent.keys().find(|name| !assigned_services.contains(name)).cloned();
+        let Some(idle_service) = idle_service else { break };
+        recent.remove(&idle_service);
     }
 }
 

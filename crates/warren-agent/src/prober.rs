@@ -23,11 +23,13 @@ use warren_drivers::runtime::{ContainerKey, ContainerRuntime};
 const CONCURRENT_MAX: usize = 64;
 /// A probe that takes this long gives up its permit: by then it's only waiting for its task, and must not hold up other
 /// probes.
-const SLOW: Duration = Duration::from_secs(2);
+const SLOW_AFTER: Duration = Duration::from_secs(2);
 /// Capacity of the result queue: two per task on a node.
-pub(crate) const PROBED_QUEUED: usize = 512;
+pub(crate) const PROBE_RESULTS_QUEUED: usize = 512;
 /// Probes of tasks that started together are staggered over one part in this many of their interval.
-const SPREAD: u32 = 10;
+const STAGGER_DIVISOR: u32 = 10;
+/// The number of different delays. A task's ID selects one.
+const STAGGER_STEPS: u32 = 16;
 
 /// A running task and its probe.
 #[derive(Clone, PartialEq, Debug)]
@@ -59,7 +61,7 @@ pub(crate) struct Prober {
     loops: JoinSet<()>,
     active: BTreeMap<(TaskId, Check), ActiveProbe>,
     permits: Arc<Semaphore>,
-    probed: mpsc::Sender<ProbeResult>,
+    result_sender: mpsc::Sender<ProbeResult>,
 }
 
 /// A running [`ProbeLoop`].
@@ -69,10 +71,10 @@ struct ActiveProbe {
 }
 
 impl Prober {
-    /// A prober without tasks. It sends results to `probed`.
-    pub(crate) fn new(probed: mpsc::Sender<ProbeResult>) -> Self {
+    /// A prober without tasks. It sends results to `result_sender`.
+    pub(crate) fn new(result_sender: mpsc::Sender<ProbeResult>) -> Self {
         let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
-        Self { loops: JoinSet::new(), active: BTreeMap::new(), permits, probed }
+        Self { loops: JoinSet::new(), active: BTreeMap::new(), permits, result_sender }
     }
 
     /// Stops all exec probes until they're requested again.
@@ -92,14 +94,15 @@ impl Prober {
         targets: ProbeTargets,
         runtime: &Arc<dyn ContainerRuntime>,
     ) {
+        // Reap the loops that have exited.
         while self.loops.try_join_next().is_some() {}
 
         self.active.retain(|key, ActiveProbe { target, handle }| {
-            let stays = targets.get(key).is_some_and(|wanted| wanted == target);
-            if !stays {
+            let is_wanted = targets.get(key).is_some_and(|wanted| wanted == target);
+            if !is_wanted {
                 handle.abort();
             }
-            stays
+            is_wanted
         });
 
         for ((task, check), target) in targets {
@@ -112,7 +115,7 @@ impl Prober {
                 target: target.clone(),
                 runtime: Arc::clone(runtime),
                 permits: Arc::clone(&self.permits),
-                probed: self.probed.clone(),
+                result_sender: self.result_sender.clone(),
             };
             let handle = self.loops.spawn(probe_loop.run());
             self.active.insert((task, check), ActiveProbe { target, handle });
@@ -127,30 +130,32 @@ struct ProbeLoop {
     target: ProbeTarget,
     runtime: Arc<dyn ContainerRuntime>,
     permits: Arc<Semaphore>,
-    probed: mpsc::Sender<ProbeResult>,
+    result_sender: mpsc::Sender<ProbeResult>,
 }
 
 impl ProbeLoop {
     async fn run(self) {
         let check = &self.target.check;
-        let age = unix_nanos(SystemTime::now()).saturating_sub(self.target.run);
-        let age = Duration::from_nanos(age);
-        let begin = Instant::now();
-        // Time counts from the start of the run.
-        let tick = || Tick::from_ms(0).after(age).after(begin.elapsed());
-        let started = Tick::from_ms(0);
-        let spread = check.interval / SPREAD / 16 * u32::try_from(self.task.0 % 16).unwrap_or(0);
+        // Count ticks from the start of the run. `target.run` is that time, in Unix nanoseconds.
+        let age_ns = unix_nanos(SystemTime::now()).saturating_sub(self.target.run);
+        let age = Duration::from_nanos(age_ns);
+        let loop_start = Instant::now();
+        let current_tick = || Tick::from_ms(0).after(age).after(loop_start.elapsed());
+        let run_start = Tick::from_ms(0);
+        let step = u32::try_from(self.task.0 % u64::from(STAGGER_STEPS)).unwrap_or(0);
+        let stagger = check.interval / STAGGER_DIVISOR / STAGGER_STEPS * step;
 
         let mut fold = HealthFold::default();
         let mut last_detail = String::new();
         loop {
+            // Let a slow probe finish without its permit, so that it doesn't hold up the others.
             let Ok(permit) = self.permits.acquire().await else { return };
-            let mut running = pin!(stall::measure(self.probe_once()));
-            let fast_result = timeout(SLOW, &mut running).await;
+            let mut attempt = pin!(stall::measure(self.probe_once()));
+            let fast_result = timeout(SLOW_AFTER, &mut attempt).await;
             drop(permit);
             let (outcome, stalled) = match fast_result {
                 Ok(measured) => measured,
-                Err(_) => running.await,
+                Err(_) => attempt.await,
             };
 
             if !outcome.passed() && fold.try_excuse(check, stalled) {
@@ -158,23 +163,23 @@ impl ProbeLoop {
                 continue;
             }
 
-            let now = tick();
-            let status = fold.observe(check, started, now, outcome.passed());
+            let now = current_tick();
+            let new_status = fold.observe(check, run_start, now, outcome.passed());
             let detail = match outcome {
                 ProbeOutcome::Pass => String::new(),
                 ProbeOutcome::Fail(reason) => reason,
             };
             let has_new_reason = fold.status() == HealthStatus::Unknown && detail != last_detail;
-            if status.is_some() || has_new_reason {
+            if new_status.is_some() || has_new_reason {
                 last_detail.clone_from(&detail);
-                if !self.report(status, detail).await {
+                if !self.report(new_status, detail).await {
                     return;
                 }
             }
 
-            let wait = fold.next_at(check, started, now).since(now);
+            let wait = fold.next_at(check, run_start, now).since(now);
             let healthy = fold.status() == HealthStatus::Healthy;
-            tokio::time::sleep(if healthy { wait + spread } else { wait }).await;
+            tokio::time::sleep(if healthy { wait + stagger } else { wait }).await;
         }
     }
 
@@ -190,8 +195,8 @@ impl ProbeLoop {
 
     async fn report(&self, status: Option<HealthStatus>, detail: String) -> bool {
         let Self { task, kind, .. } = *self;
-        let probed = ProbeResult { task, check: kind, run: self.target.run, status, detail };
-        self.probed.send(probed).await.is_ok()
+        let result = ProbeResult { task, check: kind, run: self.target.run, status, detail };
+        self.result_sender.send(result).await.is_ok()
     }
 }
 
@@ -217,8 +222,8 @@ mod tests {
         let hanging = (1..last).map(|id| target(id, http()));
         let targets = hanging.chain([target(last, Probe::Tcp { port })]).collect();
         let runtime: Arc<dyn ContainerRuntime> = Arc::new(Sim::new());
-        let (probed, mut results) = mpsc::channel(PROBED_QUEUED);
-        let mut prober = Prober::new(probed);
+        let (result_sender, mut results) = mpsc::channel(PROBE_RESULTS_QUEUED);
+        let mut prober = Prober::new(result_sender);
         prober.set_targets(targets, &runtime);
         assert_eq!(results.recv().await.unwrap().task, TaskId(last));
     }
@@ -234,8 +239,8 @@ mod tests {
         let target = ProbeTarget { check, run: 1, address: Ipv4Addr::LOCALHOST, container };
 
         let runtime: Arc<dyn ContainerRuntime> = Arc::new(Sim::new());
-        let (probed, mut results) = mpsc::channel(PROBED_QUEUED);
-        let mut prober = Prober::new(probed);
+        let (result_sender, mut results) = mpsc::channel(PROBE_RESULTS_QUEUED);
+        let mut prober = Prober::new(result_sender);
         prober.set_targets([((TaskId(1), Check::Health), target)].into(), &runtime);
 
         // The clock jumps past the timeout while the probe is under way.

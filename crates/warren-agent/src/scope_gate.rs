@@ -29,14 +29,17 @@ impl ScopeGate {
         }
 
         let Self { mut traffic, acked } = self.clone();
-        let scope = |view: &TrafficView| {
+        let scope_in = |view: &TrafficView| {
             let scope = view.services.get(&task.name)?.scope.clone();
             scope.filter(|scope| scope.addresses.contains(&task.address))
         };
+        // Wait for a view whose scope includes the task, and then for this node to enforce that view. If nothing
+        // acknowledges views, or a channel closes, fail as after a timeout.
         let enforced = async {
-            let view = Arc::clone(&*traffic.wait_for(|view| scope(view).is_some()).await.ok()?);
-            acked?.wait_for(|acked| acked.isolates && acked.epoch >= view.epoch).await.ok()?;
-            scope(&view)
+            let view = Arc::clone(&*traffic.wait_for(|view| scope_in(view).is_some()).await.ok()?);
+            let mut acks = acked?;
+            acks.wait_for(|acked| acked.isolates && acked.epoch >= view.epoch).await.ok()?;
+            scope_in(&view)
         };
         let Ok(Some(scope)) = timeout(TIMEOUT, enforced).await else {
             let message = "this node doesn't enforce the service's networks yet. That needs Docker, nftables and \

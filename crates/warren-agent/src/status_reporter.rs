@@ -21,12 +21,12 @@ pub(crate) struct StatusReporter {
     statuses: BTreeMap<TaskId, TaskStatus>,
     /// The last status sent in this session.
     sent: BTreeMap<TaskId, SentStatus>,
-    acked: u64,
+    acked_seq: u64,
     seq: u64,
     /// When to send the coalesced changes.
-    due: Option<Tick>,
+    send_at: Option<Tick>,
     /// When to resend unacknowledged statuses.
-    resend: Option<Tick>,
+    resend_at: Option<Tick>,
 }
 
 #[derive(Debug)]
@@ -45,8 +45,8 @@ impl StatusReporter {
             };
             let readiness_changed =
                 statuses.keys().any(|task| ready(&statuses, task) != ready(&self.statuses, task));
-            let due = if readiness_changed { now } else { now.after(COALESCE) };
-            self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+            let send_at = if readiness_changed { now } else { now.after(COALESCE) };
+            self.send_at = Some(self.send_at.map_or(send_at, |earlier| earlier.min(send_at)));
 
             self.statuses = statuses;
             self.sent.retain(|task, _| self.statuses.contains_key(task));
@@ -59,57 +59,64 @@ impl StatusReporter {
     }
 
     /// Starts with a new session, whose leader knows no statuses yet.
-    pub(crate) fn connected(&mut self, now: Tick) {
+    pub(crate) fn start_session(&mut self, now: Tick) {
         self.sent.clear();
-        self.resend = None;
-        self.due = Some(now);
+        self.resend_at = None;
+        self.send_at = Some(now);
     }
 
     /// Records that the leader has all messages up to `seq`.
-    pub(crate) fn acknowledged(&mut self, seq: u64) {
-        self.acked = self.acked.max(seq.min(self.seq));
+    pub(crate) fn record_ack(&mut self, seq: u64) {
+        self.acked_seq = self.acked_seq.max(seq.min(self.seq));
         if self.unacknowledged() == 0 {
-            self.resend = None;
+            self.resend_at = None;
         }
     }
 
     /// The number of tasks whose latest status the leader has not acknowledged.
     pub(crate) fn unacknowledged(&self) -> usize {
         let known = |task: &TaskId, status: &TaskStatus| {
-            self.sent.get(task).is_some_and(|sent| sent.status == *status && sent.seq <= self.acked)
+            self.sent
+                .get(task)
+                .is_some_and(|sent| sent.status == *status && sent.seq <= self.acked_seq)
         };
         self.statuses.iter().filter(|(task, status)| !known(task, status)).count()
     }
 
     /// When to call [`flush`](Self::flush) again.
     pub(crate) fn wake_at(&self) -> Option<Tick> {
-        [self.due, self.resend].into_iter().flatten().min()
+        [self.send_at, self.resend_at].into_iter().flatten().min()
     }
 
     /// Sends the messages that are due at `now`. `send` returns whether it accepted the message.
     pub(crate) fn flush(&mut self, now: Tick, mut send: impl FnMut(internal::Status) -> bool) {
-        if self.resend.is_some_and(|resend| resend <= now) {
-            self.sent.retain(|_, sent| sent.seq <= self.acked);
-            self.due = Some(now);
-            self.resend = None;
+        if self.resend_at.is_some_and(|resend_at| resend_at <= now) {
+            // Treat unacknowledged statuses as unsent, so that they go out again below.
+            self.sent.retain(|_, sent| sent.seq <= self.acked_seq);
+            self.send_at = Some(now);
+            self.resend_at = None;
         }
 
-        if self.due.is_none_or(|due| due > now) {
+        if self.send_at.is_none_or(|send_at| send_at > now) {
             return;
         }
-        self.due = None;
+        self.send_at = None;
 
         let is_sent = |task: &TaskId, status: &TaskStatus| {
             self.sent.get(task).is_some_and(|sent| sent.status == *status)
         };
-        let unsent = self.statuses.iter().filter(|(task, status)| !is_sent(task, status));
-        let unsent: Vec<_> = unsent.map(|(task, status)| (*task, status.clone())).collect();
+        let unsent: Vec<_> = self
+            .statuses
+            .iter()
+            .filter(|(task, status)| !is_sent(task, status))
+            .map(|(task, status)| (*task, status.clone()))
+            .collect();
 
         for batch in unsent.chunks(STATUSES_MAX) {
             let seq = self.seq + 1;
             let tasks = batch.iter().map(|(task, status)| render(*task, status)).collect();
             if !send(internal::Status { seq, tasks }) {
-                self.due = Some(now.after(COALESCE));
+                self.send_at = Some(now.after(COALESCE));
                 return;
             }
 
@@ -117,7 +124,7 @@ impl StatusReporter {
             for (task, status) in batch {
                 self.sent.insert(*task, SentStatus { status: status.clone(), seq });
             }
-            self.resend.get_or_insert_with(|| now.after(RESEND));
+            self.resend_at.get_or_insert_with(|| now.after(RESEND));
         }
     }
 }
@@ -209,7 +216,7 @@ mod tests {
         now = now.after(RESEND);
         let again = flush(&mut reporter, now);
         assert_eq!(again[0].tasks, first[0].tasks);
-        reporter.acknowledged(again[0].seq);
+        reporter.record_ack(again[0].seq);
         assert_eq!((reporter.unacknowledged(), reporter.wake_at()), (0, None));
     }
 
@@ -256,7 +263,7 @@ mod tests {
                     Op::Reconnect => {
                         heard.clear();
                         broken = false;
-                        reporter.connected(now);
+                        reporter.start_session(now);
                     }
                     Op::Break => broken = true,
                     Op::Block(now_blocked) => blocked = now_blocked,
@@ -272,7 +279,7 @@ mod tests {
                     !blocked
                 });
                 for ack in acks {
-                    reporter.acknowledged(ack);
+                    reporter.record_ack(ack);
                 }
             }
             for (task, status) in &statuses {

@@ -58,12 +58,12 @@ impl TaskFiles {
             });
         }
 
-        let secret = template.files.iter().any(|file| file.kind == FileKind::Secret);
+        let has_secret = template.files.iter().any(|file| file.kind == FileKind::Secret);
         let store = Arc::clone(&self.store);
         let task = assignment.task;
         let owner = self.owner(assignment);
         let written =
-            tokio::task::spawn_blocking(move || store.write(task, secret, owner, &files)).await;
+            tokio::task::spawn_blocking(move || store.write(task, has_secret, owner, &files)).await;
         match written {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(failure(&error)),
@@ -98,12 +98,14 @@ impl TaskFiles {
                 content.map_err(|error| transient(format!("can't read {what}: {error}")))?;
 
             if name == ALL_VARIABLES {
-                let all = serde_json::from_slice::<std::collections::BTreeMap<_, _>>(&content);
+                let entries = serde_json::from_slice::<std::collections::BTreeMap<_, _>>(&content);
                 let message = format!("{what} isn't a JSON object of strings, as `env: *` needs");
-                let mut all = all.map_err(|_| Failure { kind: FailureKind::Fatal, message })?;
-                // Otherwise, `--env` would do nothing for a variable that a compose file takes from `.env`.
-                all.retain(|name: &String, _value| !assignment.template.env.contains_key(name));
-                variables.extend(all);
+                let mut entries =
+                    entries.map_err(|_| Failure { kind: FailureKind::Fatal, message })?;
+                // Let the template's own variables win. Otherwise, `--env` would do nothing for a variable that a
+                // compose file takes from `.env`.
+                entries.retain(|name: &String, _value| !assignment.template.env.contains_key(name));
+                variables.extend(entries);
                 continue;
             }
 

@@ -133,9 +133,9 @@ impl TaskRunner {
                 None => Err(moot()),
             },
             RuntimeStep::Start(key) => {
-                // Secrets are on a tmpfs, which doesn't survive a reboot.
+                // Provide the files and wait for the firewall again: neither the secrets' tmpfs nor the rules survive
+                // a reboot.
                 self.provide_files().await?;
-                // Neither do the firewall rules.
                 if let Some(assignment) = &self.assignment {
                     self.task_files.gate.pass(assignment).await?;
                 }
@@ -210,6 +210,7 @@ impl TaskRunner {
             };
             tokio::select! {
                 pulled = pull => pulled?,
+                // This never completes, so it can't cut the pull short.
                 () = self.report_progress(updates) => {}
             }
         }

@@ -16,7 +16,7 @@ use warren_drivers::runtime::{Container, ContainerRuntime, ContainerState, Runti
 /// Maximum number of tasks stopped concurrently.
 const STOPS_MAX: usize = 32;
 /// How much of the deadline is reserved for killing and removing tasks that don't stop on their own.
-const RESERVE: Duration = Duration::from_secs(5);
+const REMOVAL_RESERVE: Duration = Duration::from_secs(5);
 /// The minimum time for killing and removing containers, however short the deadline is.
 const REMOVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
@@ -24,8 +24,8 @@ const REMOVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// are those of its [`Options`](crate::Options).
 ///
 /// Each task is stopped with its own signal and timeout, and any still running near `deadline` are killed. This then
-/// removes all containers, their files, their network and their image pins, and with `images` also the images that
-/// Warren pulled. Volumes are kept. Returns the number of containers.
+/// removes all containers, their files, their network and their image pins, and with `remove_images` also the images
+/// that Warren pulled. Volumes are kept. Returns the number of containers.
 ///
 /// # Errors
 /// The runtime isn't responding, or a container couldn't be removed. Other containers may already be gone.
@@ -34,7 +34,7 @@ pub async fn remove_tasks(
     data_dir: &Path,
     files: PathBuf,
     deadline: Duration,
-    images: bool,
+    remove_images: bool,
 ) -> Result<usize, RuntimeError> {
     let until = Instant::now() + deadline;
     // If the cache is corrupt, tasks stop with the default signal and timeout.
@@ -42,7 +42,7 @@ pub async fn remove_tasks(
     let cached = Arc::clone(&cache.stored);
     let containers = runtime.list().await?;
 
-    let stop_deadline = until.checked_sub(RESERVE).unwrap_or(until);
+    let stop_deadline = until.checked_sub(REMOVAL_RESERVE).unwrap_or(until);
     let stops = containers.iter().map(|container| stop(runtime, container, &cached.assignments));
     let stopped = futures::stream::iter(stops).buffer_unordered(STOPS_MAX).collect::<Vec<()>>();
     if timeout_at(stop_deadline, stopped).await.is_err() {
@@ -51,24 +51,24 @@ pub async fn remove_tasks(
 
     let removals = containers.iter().map(|container| runtime.remove(&container.id));
     let removed = futures::stream::iter(removals).buffer_unordered(STOPS_MAX);
-    let until = until.max(Instant::now() + REMOVE_TIMEOUT_MIN);
-    let removed = timeout_at(until, removed.collect::<Vec<_>>()).await;
+    let remove_deadline = until.max(Instant::now() + REMOVE_TIMEOUT_MIN);
+    let results = timeout_at(remove_deadline, removed.collect::<Vec<_>>()).await;
     let timed_out = |_| RuntimeError::Timeout {
         what: "removing containers".to_owned(),
         after: deadline.max(REMOVE_TIMEOUT_MIN),
     };
-    for result in removed.map_err(timed_out)? {
+    for result in results.map_err(timed_out)? {
         result?;
     }
     cache.forget_removed().await;
 
-    let files = FileStore::new(files, private::OWN);
-    if let Ok(Err(error)) = spawn_blocking(move || files.close()).await {
+    let store = FileStore::new(files, private::OWN);
+    if let Ok(Err(error)) = spawn_blocking(move || store.close()).await {
         tracing::warn!(%error, "cannot delete files of tasks");
     }
 
     runtime.remove_networks().await?;
-    if images {
+    if remove_images {
         runtime.cleanup(&[]).await?;
     } else {
         runtime.unpin().await?;

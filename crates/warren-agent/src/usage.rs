@@ -70,12 +70,16 @@ async fn sample(
     current: &TaskContainer,
     last: Option<&Sample>,
 ) -> Option<(TaskId, Sample)> {
-    let is_fresh = |last: &&Sample| last.usage.cpu.is_some() && last.at.elapsed() < READ_EVERY;
-    if let Some(fresh) = last.filter(is_fresh) {
-        return Some((task, fresh.clone()));
+    let is_fresh = |last: &Sample| last.usage.cpu.is_some() && last.at.elapsed() < READ_EVERY;
+    if let Some(last) = last
+        && is_fresh(last)
+    {
+        return Some((task, last.clone()));
     }
 
-    let stats = timeout(READ_EVERY, runtime.stats(&current.container)).await.ok()?.ok()?;
+    let Ok(Ok(stats)) = timeout(READ_EVERY, runtime.stats(&current.container)).await else {
+        return None;
+    };
     let at = Instant::now();
     let cpu = last.and_then(|last| {
         let used_us = stats.cpu.checked_sub(last.cpu_time)?.as_micros();

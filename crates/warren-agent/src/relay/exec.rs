@@ -1,6 +1,6 @@
 //! Exec relay: a command's input, output and exit code.
 
-use super::{Replies, TaskContainers, failed};
+use super::{Replies, TaskContainers, to_status};
 use futures::StreamExt;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -61,7 +61,7 @@ pub(super) async fn begin(
         let why = format!("the runtime did not start the command within {BEGIN_TIMEOUT:?}");
         Status::deadline_exceeded(why)
     })?;
-    started.map_err(failed)
+    started.map_err(to_status)
 }
 
 /// Waits until the container of a run has been created, then starts it with the caller attached.
@@ -82,7 +82,7 @@ async fn attach(
         let why = format!("{task} didn't start within {ATTACH_TIMEOUT:?}");
         return Err(Status::deadline_exceeded(why));
     };
-    session.map_err(failed)
+    session.map_err(to_status)
 }
 
 /// Relays input and output with backpressure until the command exits.
@@ -99,7 +99,7 @@ pub(super) async fn run(
 
     let copy_output = async {
         while let Some(chunk) = output.next().await {
-            let chunk = chunk.map_err(failed)?;
+            let chunk = chunk.map_err(to_status)?;
             for piece in chunk.bytes.chunks(PIECE_BYTES_MAX) {
                 let message = match chunk.stream {
                     OutputStream::Stdout => exec_response::Message::Stdout(piece.to_vec()),
@@ -108,8 +108,8 @@ pub(super) async fn run(
                 send(message).await?;
             }
         }
-        // A command may close its output long before it exits.
-        control.wait().await.map_err(failed)
+        // Wait for the exit as well, because a command may close its output long before that.
+        control.wait().await.map_err(to_status)
     };
 
     // Unread input must not block the output, and vice versa.
@@ -157,8 +157,8 @@ async fn handle_input(
                 tracing::debug!(%error, "cannot close the input of a command");
             }
         }
-        Message::Resize(wanted) => {
-            if let Err(error) = control.resize(size(&wanted)).await {
+        Message::Resize(new_size) => {
+            if let Err(error) = control.resize(size(&new_size)).await {
                 tracing::debug!(%error, "cannot resize a terminal");
             }
         }

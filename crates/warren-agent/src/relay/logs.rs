@@ -52,13 +52,15 @@ pub(super) async fn run(
         });
     }
 
-    let (lines, read) = start(&mut readers, false);
-    try_join(merge_by_time(lines, replies), read).await?;
+    // Send the existing lines first, even if the caller follows, so that they can be sorted by time.
+    let follow = false;
+    let (queues, fill_queues) = start(&mut readers, follow);
+    try_join(merge_by_time(queues, replies), fill_queues).await?;
 
     if request.follow {
         replies.send(Reply::Live(internal::RelayLive {})).await?;
-        let (lines, read) = start(&mut readers, true);
-        try_join(merge_by_arrival(lines, replies), read).await?;
+        let (queues, fill_queues) = start(&mut readers, request.follow);
+        try_join(merge_by_arrival(queues, replies), fill_queues).await?;
     }
     Ok(())
 }
@@ -171,10 +173,10 @@ impl Reader {
         lines: &mpsc::Sender<v1::LogsResponse>,
     ) -> Result<(), String> {
         let options = LogOptions { follow, ..self.unread.clone() };
-        let stream = self.runtime.logs(&current.container, options).await;
-        let mut stream = stream.map_err(|error| error.to_string())?;
+        let log = self.runtime.logs(&current.container, options).await;
+        let mut log = log.map_err(|error| error.to_string())?;
 
-        while let Some(line) = stream.next().await {
+        while let Some(line) = log.next().await {
             let LogLine { at, stream, bytes } = line.map_err(|error| error.to_string())?;
             // The next read resumes after this line.
             self.unread.tail = None;
@@ -183,7 +185,7 @@ impl Reader {
             let line = v1::LogsResponse {
                 at_unix_ns: unix_nanos(at),
                 stderr: stream == OutputStream::Stderr,
-                // Runtimes split lines far earlier.
+                // Truncating is only a safeguard, since runtimes split lines far below this limit.
                 line: bytes[..bytes.len().min(PIECE_BYTES_MAX)].to_vec(),
                 ..self.line(current.title.clone())
             };

@@ -159,7 +159,7 @@ async fn respond(
     accepted: Result<Accepted, Status>,
     mut leader: SessionsClient<Channel>,
 ) {
-    let _counted = metrics::Relay::new();
+    let _gauge_guard = metrics::Relay::new();
     let (sender, queue) = mpsc::channel(REPLIES_QUEUED);
     let replies = Replies(sender);
     let input = internal::FetchInputRequest { id: id.clone() };
@@ -190,7 +190,7 @@ async fn respond(
         std::future::pending::<()>().await;
     };
 
-    // The leader ends the stream after the last reply, and also when the caller is gone.
+    // `work` never completes. Run until the leader ends the stream: after the last reply, or once the caller is gone.
     tokio::select! {
         () = work => {}
         _ = responses.message() => {}
@@ -208,23 +208,26 @@ impl Accepted {
         match request {
             Request::Resolve(request) => resolve(request, &runtime, replies).await,
             Request::CheckLogin(request) => {
-                runtime.check_login(&login(request)).await.map_err(failed)
+                runtime.check_login(&login(request)).await.map_err(to_status)
             }
             Request::InspectImage(request) => inspect(request, &runtime, replies).await,
             Request::FindPlatforms(request) => find_platforms(request, &runtime, replies).await,
             Request::FindData(request) => {
                 let volumes: Result<Vec<_>, _> =
                     request.volumes.iter().map(|name| volume(name)).collect();
-                for found in runtime.find_data(&volumes?, &request.project).await.map_err(failed)? {
+                for found in
+                    runtime.find_data(&volumes?, &request.project).await.map_err(to_status)?
+                {
                     replies.send(Reply::Text(found)).await?;
                 }
                 Ok(())
             }
             Request::RemoveVolume(request) => {
-                runtime.remove_volume(&volume(&request.name)?).await.map_err(failed)
+                runtime.remove_volume(&volume(&request.name)?).await.map_err(to_status)
             }
             Request::MeasureVolume(request) => {
-                let size = runtime.measure_volume(&volume(&request.name)?).await.map_err(failed)?;
+                let size =
+                    runtime.measure_volume(&volume(&request.name)?).await.map_err(to_status)?;
                 let Some(size) = size else { return Ok(()) };
                 let size = internal::VolumeSize { bytes: size.bytes.0, partial: size.is_partial };
                 replies.send(Reply::VolumeSize(size)).await
@@ -267,7 +270,7 @@ async fn resolve(
     runtime: &Arc<dyn ContainerRuntime>,
     replies: &Replies,
 ) -> Result<(), Status> {
-    let runtime = logged_in(runtime, request.login).await.map_err(failed)?;
+    let runtime = logged_in(runtime, request.login).await.map_err(to_status)?;
     let pull = request.pull.parse().unwrap_or_default();
     let image = Image::parse(&request.image)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -277,7 +280,7 @@ async fn resolve(
         let why = format!("{image} was not resolved within {RESOLVE_TIMEOUT:?}");
         Status::deadline_exceeded(why)
     })?;
-    replies.send(Reply::Pinned(pinned.map_err(failed)?.0)).await
+    replies.send(Reply::Pinned(pinned.map_err(to_status)?.0)).await
 }
 
 /// The leader limits the time: the pull ends when its caller is gone.
@@ -287,8 +290,8 @@ async fn inspect(
     replies: &Replies,
 ) -> Result<(), Status> {
     let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
-    runtime.pull(&pinned, &image, &watch::Sender::default()).await.map_err(failed)?;
-    let config = runtime.image_config(&pinned, &image).await.map_err(failed)?;
+    runtime.pull(&pinned, &image, &watch::Sender::default()).await.map_err(to_status)?;
+    let config = runtime.image_config(&pinned, &image).await.map_err(to_status)?;
     replies.send(Reply::Text(config)).await
 }
 
@@ -298,7 +301,7 @@ async fn find_platforms(
     replies: &Replies,
 ) -> Result<(), Status> {
     let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
-    for platform in runtime.platforms(&pinned, &image).await.map_err(failed)? {
+    for platform in runtime.platforms(&pinned, &image).await.map_err(to_status)? {
         replies.send(Reply::Text(platform)).await?;
     }
     Ok(())
@@ -319,7 +322,7 @@ impl ImageLookup {
         let internal::ResolveImage { image, login, .. } = request.image.unwrap_or_default();
         let invalid = || Status::invalid_argument("that's not an image");
         Ok(Self {
-            runtime: logged_in(runtime, login).await.map_err(failed)?,
+            runtime: logged_in(runtime, login).await.map_err(to_status)?,
             image: Image::parse(&image).map_err(|_| invalid())?,
             pinned: PinnedImage::parse(&request.pinned).ok_or_else(invalid)?,
         })
@@ -327,7 +330,7 @@ impl ImageLookup {
 }
 
 /// Converts a runtime error to the status that the API caller gets.
-fn failed(error: RuntimeError) -> Status {
+fn to_status(error: RuntimeError) -> Status {
     let code = match &error {
         RuntimeError::Unavailable { .. } => Code::Unavailable,
         RuntimeError::NotFound { .. }

@@ -57,9 +57,9 @@ pub(super) struct LeaderSession {
     /// Whether the agent rejected the last assignments.
     has_diverged: bool,
     /// Why an assignment snapshot is being held.
-    held_assignments: String,
+    snapshot_hold_reason: String,
     /// Why containers without an assignment are kept.
-    held_containers: String,
+    orphan_hold_reason: String,
     pub(super) reporter: StatusReporter,
     link: Option<OpenSession>,
     /// When the latest acknowledged heartbeat was sent. Before the first acknowledgment, when the agent started.
@@ -85,7 +85,7 @@ impl LeaderSession {
         cached: &Cached,
         publish: Publisher,
         cache: watch::Sender<Arc<Cached>>,
-        link: watch::Receiver<Option<Channel>>,
+        leader_channel: watch::Receiver<Option<Channel>>,
     ) -> Self {
         let (containers, containers_rx) = watch::channel(Arc::default());
         let (hello, _) = watch::channel(internal::Hello::default());
@@ -104,13 +104,13 @@ impl LeaderSession {
             partial_view: None,
             acked: Acked::default(),
             has_diverged: false,
-            held_assignments: String::new(),
-            held_containers: String::new(),
+            snapshot_hold_reason: String::new(),
+            orphan_hold_reason: String::new(),
             reporter: StatusReporter::default(),
             link: None,
             last_contact: Tick::default(),
             traffic_lease: TrafficLease::default(),
-            relays: Relays::new(containers_rx, link),
+            relays: Relays::new(containers_rx, leader_channel),
             task_meter: TaskMeter::default(),
             load: LoadMeter::default(),
             recent: cached.images.clone(),
@@ -156,7 +156,7 @@ impl LeaderSession {
     }
 
     /// Records what the node's DNS server and proxy use, capped at the latest published epoch.
-    pub(super) fn acknowledged(&mut self, mut acked: Acked, now: Tick) {
+    pub(super) fn handle_data_plane_ack(&mut self, mut acked: Acked, now: Tick) {
         let newest = self.publish.traffic.borrow().epoch;
         if acked.epoch > newest {
             acked.epoch = newest;
@@ -177,9 +177,9 @@ impl LeaderSession {
     pub(super) fn handle(&mut self, event: ConnectionEvent, worker: &Worker, now: Tick) {
         match event {
             ConnectionEvent::Connected { welcome, outbound } => {
-                self.connected(*welcome, outbound, now);
+                self.handle_connected(*welcome, outbound, now);
             }
-            ConnectionEvent::Disconnected(why) => self.disconnected(&why),
+            ConnectionEvent::Disconnected(why) => self.handle_disconnected(&why),
             ConnectionEvent::Message(message) if self.link.is_some() => {
                 self.handle_message(message, worker, now);
             }
@@ -188,7 +188,7 @@ impl LeaderSession {
         }
     }
 
-    fn connected(
+    fn handle_connected(
         &mut self,
         welcome: internal::Welcome,
         outbound: mpsc::Sender<AgentMessage>,
@@ -202,7 +202,8 @@ impl LeaderSession {
             }
         };
 
-        if self.membership.as_ref().is_some_and(|known| known.epoch != membership.epoch) {
+        // A new epoch means that the cluster was restored from a backup.
+        if self.membership.as_ref().is_some_and(|old| old.epoch != membership.epoch) {
             self.restored = true;
         }
         if self.membership.as_ref() != Some(&membership) {
@@ -217,13 +218,13 @@ impl LeaderSession {
             beat_every: beat_every(self.traffic_lease.lease),
             next_beat: now,
             beats: VecDeque::new(),
-            assignments_due: !self.held().is_empty(),
+            assignments_due: !self.hold_reason().is_empty(),
             traffic_due: true,
             certificates_due: true,
             drained: BTreeSet::new(),
         });
 
-        self.reporter.connected(now);
+        self.reporter.start_session(now);
         self.publish.connected.send_replace(true);
         self.update_hello();
         tracing::info!(node = welcome.node_id, term = welcome.term, "session with the leader");
@@ -239,7 +240,7 @@ impl LeaderSession {
     fn membership_from(&self, welcome: &internal::Welcome) -> Result<Membership, String> {
         let node: NodeId = text("node_id", &welcome.node_id).map_err(|e| e.to_string())?;
         let subnet = text("subnet", &welcome.subnet).map_err(|e| e.to_string())?;
-        let next = Membership {
+        let new = Membership {
             node,
             cluster: ClusterId(welcome.cluster_id),
             epoch: welcome.epoch,
@@ -248,27 +249,25 @@ impl LeaderSession {
         };
 
         match &self.membership {
-            Some(known) if (known.cluster, known.node) != (next.cluster, next.node) => {
-                Err(format!(
-                    "this node is {} of cluster {}, but the manager calls it {} of cluster {}: to move it there, stop its \
+            Some(old) if (old.cluster, old.node) != (new.cluster, new.node) => Err(format!(
+                "this node is {} of cluster {}, but the manager calls it {} of cluster {}: to move it there, stop its \
                  tasks with `warren down` and delete {}",
-                    known.node,
-                    known.cluster,
-                    next.node,
-                    next.cluster,
-                    self.options.data_dir.display()
-                ))
-            }
-            Some(known) if known.epoch > next.epoch => Err(format!(
+                old.node,
+                old.cluster,
+                new.node,
+                new.cluster,
+                self.options.data_dir.display()
+            )),
+            Some(old) if old.epoch > new.epoch => Err(format!(
                 "this node is in epoch {} of its cluster, the manager in epoch {}: the cluster was restored without \
                  that manager; stop it, rename its data directory and join it again",
-                known.epoch, next.epoch
+                old.epoch, new.epoch
             )),
-            Some(_) | None => Ok(next),
+            Some(_) | None => Ok(new),
         }
     }
 
-    fn disconnected(&mut self, why: &str) {
+    fn handle_disconnected(&mut self, why: &str) {
         if self.link.take().is_some() {
             tracing::warn!(error = why, "session with the leader ended, continuing without it");
         } else if self.last_failure != why {
@@ -300,7 +299,7 @@ impl LeaderSession {
                 self.report_assignments(result, now);
             }
             Message::AssignmentDelta(delta) => {
-                let result = self.assigned.change(delta);
+                let result = self.assigned.apply_delta(delta);
                 if result.is_ok() && self.orphans == OrphanPolicy::Hold {
                     self.orphans = OrphanPolicy::AtMost(None);
                 }
@@ -310,7 +309,7 @@ impl LeaderSession {
             Message::Managers(managers) => {
                 self.publish.managers.send_replace(Some(managers));
             }
-            Message::StatusAck(ack) => self.reporter.acknowledged(ack.seq),
+            Message::StatusAck(ack) => self.reporter.record_ack(ack.seq),
             Message::HeartbeatAck(ack) => self.handle_heartbeat_ack(&ack, now),
             Message::CountRequests(request) => self.count_requests(&request.services),
             Message::MeasureTasks(request) => self.task_meter.set_queries(&request.queries),
@@ -357,8 +356,8 @@ impl LeaderSession {
 
     fn report_assignments(&mut self, result: Result<(), Refusal>, now: Tick) {
         match &result {
-            Ok(()) => self.held_assignments.clear(),
-            Err(Refusal::Held(why)) => self.held_assignments.clone_from(why),
+            Ok(()) => self.snapshot_hold_reason.clear(),
+            Err(Refusal::Held(why)) => self.snapshot_hold_reason.clone_from(why),
             Err(Refusal::Diverged { .. } | Refusal::Digest { .. } | Refusal::Unreadable(_)) => {}
         }
         self.has_diverged = result.is_err();
@@ -380,17 +379,17 @@ impl LeaderSession {
         let mut view = view.unwrap_or_else(|| TrafficView::clone(&self.publish.traffic.borrow()));
 
         let result = traffic::decode(update).and_then(|mut update| {
-            let more = update.more;
+            let has_more_parts = update.more;
             let digest = std::mem::take(&mut update.digest);
             traffic::merge_into(&mut view, update)?;
-            if !more {
+            if !has_more_parts {
                 self.traffic_digest = checked_digest(&view, &digest)?;
             }
-            Ok(more)
+            Ok(has_more_parts)
         });
 
         match result {
-            Ok(more) if more => self.partial_view = Some(view),
+            Ok(has_more_parts) if has_more_parts => self.partial_view = Some(view),
             Ok(_) => {
                 metrics::warren_agent_traffic_epoch().set(view.epoch as f64);
                 self.publish.traffic.send_replace(Arc::new(view));
@@ -399,23 +398,23 @@ impl LeaderSession {
             Err(error) => {
                 tracing::error!(%error, "cannot read the traffic data, keeping the last one");
                 // Later deltas would build on it, so start a new session, which begins with the complete view.
-                self.disconnected("the leader sent traffic data that this node cannot read");
+                self.handle_disconnected("the leader sent traffic data that this node cannot read");
             }
         }
     }
 
     /// Why tasks that should stop are kept running. Empty if there are none.
-    fn held(&self) -> &str {
-        if self.held_assignments.is_empty() {
-            &self.held_containers
+    fn hold_reason(&self) -> &str {
+        if self.snapshot_hold_reason.is_empty() {
+            &self.orphan_hold_reason
         } else {
-            &self.held_assignments
+            &self.snapshot_hold_reason
         }
     }
 
     /// Publishes the state of the worker and reports it to the leader.
     pub(super) fn publish_worker_state(&mut self, state: WorkerState, worker: &Worker, now: Tick) {
-        let WorkerState { statuses, held, network } = state;
+        let WorkerState { statuses, hold_reason, network } = state;
         metrics::tasks(statuses.values());
         if let Some(network) = network {
             self.publish.network.send_replace(Some(network));
@@ -425,15 +424,16 @@ impl LeaderSession {
         let readiness = local_readiness(&view, self.assigned.assignments(), &statuses);
         publish(&self.publish.readiness, Arc::new(readiness));
 
-        let live = self.assigned.assignments().values().filter(|task| task.want != Want::Keep);
-        let scoped = live.clone().filter(|task| task.is_scoped);
-        publish(&self.publish.scoped, scoped.map(|task| task.address).collect());
-        let own_dns = live.filter(|task| !task.template.container.dns.is_empty());
-        publish(&self.publish.own_dns, own_dns.map(|task| task.address).collect());
+        let active_tasks =
+            self.assigned.assignments().values().filter(|task| task.want != Want::Keep);
+        let scoped_tasks = active_tasks.clone().filter(|task| task.is_scoped);
+        publish(&self.publish.scoped, scoped_tasks.map(|task| task.address).collect());
+        let own_dns_tasks = active_tasks.filter(|task| !task.template.container.dns.is_empty());
+        publish(&self.publish.own_dns, own_dns_tasks.map(|task| task.address).collect());
 
         publish(&self.publish.runtime_problem, worker.runtime_problem().to_owned());
         self.reporter.update(statuses, now);
-        self.set_held_containers(held.unwrap_or_default());
+        self.set_orphan_hold_reason(hold_reason.unwrap_or_default());
         publish(&self.containers, Arc::clone(worker.containers()));
 
         self.remember_images(worker);
@@ -443,17 +443,17 @@ impl LeaderSession {
         metrics::warren_agent_status_queue().set(self.reporter.unacknowledged() as f64);
     }
 
-    fn set_held_containers(&mut self, reason: String) {
-        if self.held_containers != reason {
+    fn set_orphan_hold_reason(&mut self, reason: String) {
+        if self.orphan_hold_reason != reason {
             if !reason.is_empty() {
                 tracing::warn!(reason, "keeping containers without an assignment");
             }
-            self.held_containers = reason;
+            self.orphan_hold_reason = reason;
             if let Some(link) = &mut self.link {
                 link.assignments_due = true;
             }
         }
-        metrics::warren_agent_held().set(f64::from(!self.held().is_empty()));
+        metrics::warren_agent_held().set(f64::from(!self.hold_reason().is_empty()));
     }
 
     fn remember_images(&mut self, worker: &Worker) {

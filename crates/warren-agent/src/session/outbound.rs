@@ -28,15 +28,15 @@ impl LeaderSession {
         let Some(link) = &mut self.link else { return };
 
         if link.assignments_due {
-            let held = if self.held_assignments.is_empty() {
-                &self.held_containers
+            let hold_reason = if self.snapshot_hold_reason.is_empty() {
+                &self.orphan_hold_reason
             } else {
-                &self.held_assignments
+                &self.snapshot_hold_reason
             };
             let applied = internal::Assigned {
                 revision: self.assigned.revision(),
                 digest: self.assigned.digest().to_vec(),
-                held: held.clone(),
+                held: hold_reason.clone(),
             };
             if link.try_send(ToManager::Applied(applied)) {
                 link.assignments_due = false;
@@ -44,8 +44,8 @@ impl LeaderSession {
         }
 
         if link.traffic_due {
-            let drained = self.acked.drained.iter().copied().take(DRAINED_MAX);
-            let drained: BTreeSet<TaskId> = drained.collect();
+            let drained: BTreeSet<TaskId> =
+                self.acked.drained.iter().copied().take(DRAINED_MAX).collect();
             let drained_steps = traffic::steps(drained.difference(&link.drained).copied());
             let applied = internal::TrafficApplied { epoch: self.acked.epoch, drained_steps };
             if link.try_send(ToManager::TrafficApplied(applied)) {
@@ -72,7 +72,7 @@ impl LeaderSession {
         let runtime_problem = self.publish.runtime_problem.borrow().clone();
         let runtime_down = !runtime_problem.is_empty() && runtime_problem != NOT_ASKED;
         let runtime_problem = runtime_down.then_some(&runtime_problem);
-        // There could be a problem for each of thousands of ports, which wouldn't fit in a message.
+        // Cap the list: there could be a problem for each of thousands of ports, which wouldn't fit in a message.
         let problems =
             sentences(runtime_problem.into_iter().chain(&*self.options.problems.borrow()));
 

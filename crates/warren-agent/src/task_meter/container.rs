@@ -30,9 +30,9 @@ impl ContainerUse {
         let now = Instant::now();
 
         let limit = stats.memory_limit.unwrap_or(task.memory);
-        let memory = stats.memory.0 as f64 / limit.0 as f64;
+        let memory_share = stats.memory.0 as f64 / limit.0 as f64;
         let mut values = vec![
-            (series(ContainerMetric::Memory, ""), memory),
+            (series(ContainerMetric::Memory, ""), memory_share),
             (series(ContainerMetric::OomKills, "ended"), task.oom_kills.into()),
         ];
         if let Some(kills) = stats.oom_kills {
@@ -43,8 +43,8 @@ impl ContainerUse {
         let previous = self.last.replace(CpuReading { at: now, cpu: stats.cpu });
         if let Some(CpuReading { at, cpu }) = previous {
             let cores = stats.cpu.saturating_sub(cpu).as_secs_f64() / (now - at).as_secs_f64();
-            let share = cores * 1000.0 / f64::from(task.cpu.0);
-            values.push((series(ContainerMetric::Cpu, ""), share));
+            let cpu_share = cores * 1000.0 / f64::from(task.cpu.0);
+            values.push((series(ContainerMetric::Cpu, ""), cpu_share));
         }
         Ok(values)
     }

@@ -94,18 +94,19 @@ impl TaskMeter {
         if self.queries.is_empty() && self.active.is_empty() {
             return;
         }
+        // Reap the loops that have exited.
         while self.loops.try_join_next().is_some() {}
 
-        let metered = self.metered(assignments, worker, facts);
+        let metered_tasks = self.metered_tasks(assignments, worker, facts);
         self.active.retain(|run, Collector { query, handle }| {
-            let stays = metered.get(run).is_some_and(|task| task.query == *query);
-            if !stays {
+            let is_wanted = metered_tasks.get(run).is_some_and(|task| task.query == *query);
+            if !is_wanted {
                 handle.abort();
             }
-            stays
+            is_wanted
         });
 
-        for (run, task) in metered {
+        for (run, task) in metered_tasks {
             if self.active.contains_key(&run) {
                 continue;
             }
@@ -123,14 +124,14 @@ impl TaskMeter {
     }
 
     /// The running tasks whose metrics the leader needs, by task and run.
-    fn metered(
+    fn metered_tasks(
         &self,
         assignments: &Assignments,
         worker: &Worker,
         facts: &NodeFacts,
     ) -> BTreeMap<(TaskId, u64), MeteredTask> {
         let wanted = assignments.iter().filter(|(_, assignment)| assignment.want == Want::Run);
-        let metered = wanted.filter_map(|(task, assignment)| {
+        let metered_tasks = wanted.filter_map(|(task, assignment)| {
             let query = self.queries.get(&assignment.name)?;
             let current = worker.containers().get(task)?;
             let entry = MeteredTask {
@@ -145,7 +146,7 @@ impl TaskMeter {
             };
             Some(((*task, current.run?), entry))
         });
-        metered.collect()
+        metered_tasks.collect()
     }
 }
 
@@ -167,12 +168,12 @@ impl MeteredTask {
             let mut values = Vec::new();
             let mut problems = SourceProblems::default();
             if self.query.container {
-                let read = container.read(&self, &*runtime).await;
-                add(&mut values, &mut problems.container, read);
+                let reading = container.read(&self, &*runtime).await;
+                add(&mut values, &mut problems.container, reading);
             }
             if let Some(gpus) = &mut gpus {
-                let read = gpu::read(&self, &*runtime, gpus).await;
-                add(&mut values, &mut problems.gpu, read);
+                let reading = gpu::read(&self, &*runtime, gpus).await;
+                add(&mut values, &mut problems.gpu, reading);
             }
             let mut metrics = TaskMetrics { task: self.task, values, problems };
             scrape::read(&self.query.scrapes, self.address, &self.ports, &mut metrics).await;

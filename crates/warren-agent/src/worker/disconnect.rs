@@ -26,15 +26,16 @@ impl Disconnect {
         self.at = assignment::next_stop(all, silence).map(|span| last_contact.after(span));
 
         let remaining = assignment::without_leader(all, silence);
-        let stops = !Arc::ptr_eq(&remaining, all);
-        if stops && !self.is_logged {
+        // `without_leader` returns the same `Arc` if no task has to stop.
+        let stops_tasks = !Arc::ptr_eq(&remaining, all);
+        if stops_tasks && !self.is_logged {
             let silence_s = silence.as_secs();
             tracing::warn!(
                 silence_s,
                 "no leader responds, stopping tasks that must not run without one"
             );
         }
-        self.is_logged = stops;
+        self.is_logged = stops_tasks;
         remaining
     }
 }

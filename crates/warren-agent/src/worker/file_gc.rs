@@ -23,8 +23,8 @@ impl Worker {
         assignments: &Assignments,
     ) {
         let Some(listing) = &self.listing else { return };
-        let alive = statuses.iter().filter(|(_, status)| !status.phase.is_final());
-        let mut keep: BTreeSet<TaskId> = alive.map(|(task, _)| *task).collect();
+        let unfinished_tasks = statuses.iter().filter(|(_, status)| !status.phase.is_final());
+        let mut keep: BTreeSet<TaskId> = unfinished_tasks.map(|(task, _)| *task).collect();
         keep.extend(listing.running.keys().chain(self.busy.keys()));
 
         if self.files.sweeping || self.files.kept.as_ref() == Some(&keep) {
@@ -34,29 +34,30 @@ impl Worker {
         self.files.sweeping = true;
 
         let store = self.task_files.store();
-        let started = self.task_files.started.clone();
+        let started_runs = self.task_files.started.clone();
+        // Assignments are ordered by task ID, so the first run is the oldest.
         let oldest_run = assignments
             .values()
             .find(|assignment| assignment.run.is_some())
             .map(|assignment| assignment.task);
         let sweep = move || -> std::io::Result<bool> {
-            let again = store.sweep(&keep)?;
+            let needs_another_sweep = store.sweep(&keep)?;
             if let Some(oldest) = oldest_run {
-                started.forget_before(oldest)?;
+                started_runs.forget_before(oldest)?;
             }
-            Ok(again)
+            Ok(needs_another_sweep)
         };
         self.work.spawn(async move {
-            let swept = tokio::task::spawn_blocking(sweep).await;
-            Work::Swept(swept.unwrap_or_else(|error| Err(std::io::Error::other(error))))
+            let result = tokio::task::spawn_blocking(sweep).await;
+            Work::Swept(result.unwrap_or_else(|error| Err(std::io::Error::other(error))))
         });
     }
 
-    pub(super) fn swept(&mut self, swept: std::io::Result<bool>) {
+    pub(super) fn handle_sweep_result(&mut self, result: std::io::Result<bool>) {
         self.files.sweeping = false;
-        match swept {
-            Ok(again) => {
-                if again {
+        match result {
+            Ok(needs_another_sweep) => {
+                if needs_another_sweep {
                     self.files.kept = None;
                 }
             }

@@ -76,9 +76,9 @@ impl Worker {
 
         for (task, steps) in jobs {
             let kind = JobKind::of(&steps);
-            let running = self.busy.values().filter(|job| job.kind == kind).count();
-            // A new task may need an image that is just being removed.
-            if running >= kind.limit() || (kind == JobKind::Create && self.cleaning) {
+            let running_count = self.busy.values().filter(|job| job.kind == kind).count();
+            // Create nothing during an image cleanup, which may be removing the image that the task needs.
+            if running_count >= kind.limit() || (kind == JobKind::Create && self.cleaning) {
                 continue;
             }
             if kind == JobKind::Restart {

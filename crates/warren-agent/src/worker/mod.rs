@@ -67,7 +67,7 @@ pub(super) enum Work {
 pub(super) struct WorkerState {
     pub(super) statuses: BTreeMap<TaskId, TaskStatus>,
     /// Why running containers without an assignment are kept.
-    pub(super) held: Option<String>,
+    pub(super) hold_reason: Option<String>,
     /// The network of the tasks, if it was prepared since the last turn.
     pub(super) network: Option<NetworkSpec>,
 }
@@ -115,7 +115,7 @@ impl Listing {
 struct CleanupInputs {
     assignments: Arc<Assignments>,
     /// The number of services whose images are kept.
-    services: usize,
+    service_count: usize,
 }
 
 pub(super) struct Worker {
@@ -123,13 +123,13 @@ pub(super) struct Worker {
     link: Link,
     network: Option<NetworkSpec>,
     /// Whether the network was prepared since the last turn.
-    prepared: bool,
+    is_network_new: bool,
     /// Why the state of the containers is unknown. `None` while the runtime is responding.
     runtime_problem: Option<String>,
     listing: Option<Listing>,
     /// When to list containers again, and whether a list was requested.
     list_at: Tick,
-    listing_now: bool,
+    is_listing: bool,
     /// Whether something happened since the current list was requested.
     list_again: bool,
     is_subscribed: bool,
@@ -140,7 +140,7 @@ pub(super) struct Worker {
     /// decisions are made about them.
     stale: BTreeSet<TaskId>,
     /// The subset of `stale` whose result the next listing will reflect.
-    fresh_soon: BTreeSet<TaskId>,
+    stale_until_next_listing: BTreeSet<TaskId>,
     jobs: JoinSet<Done>,
     work: JoinSet<Work>,
     progress: mpsc::Sender<Progress>,
@@ -162,7 +162,7 @@ impl Worker {
         cached: &Cached,
         task_files: TaskFiles,
         progress: mpsc::Sender<Progress>,
-        probed: mpsc::Sender<ProbeResult>,
+        probe_sender: mpsc::Sender<ProbeResult>,
     ) -> Self {
         // Initialize the counter, so that Prometheus sees the first restart.
         metrics::warren_agent_restarts_total().increment(0);
@@ -172,21 +172,21 @@ impl Worker {
             open,
             link: Link::Closed(Tick::default()),
             network: None,
-            prepared: false,
+            is_network_new: false,
             runtime_problem: Some(NOT_ASKED.to_owned()),
             listing: None,
             list_at: Tick::default(),
-            listing_now: false,
+            is_listing: false,
             list_again: false,
             is_subscribed: false,
             task_states: adopted.collect(),
             busy: BTreeMap::new(),
             stale: BTreeSet::new(),
-            fresh_soon: BTreeSet::new(),
+            stale_until_next_listing: BTreeSet::new(),
             jobs: JoinSet::new(),
             work: JoinSet::new(),
             progress,
-            prober: Prober::new(probed),
+            prober: Prober::new(probe_sender),
             smoke: SmokeTester::default(),
             resolved: BTreeMap::new(),
             wake_at: None,
@@ -237,7 +237,7 @@ impl Worker {
 
     /// When the worker must act even if nothing happens.
     pub(super) fn wake_at(&self, desired: DesiredState<'_>) -> Option<Tick> {
-        let link = match (&self.link, self.listing_now) {
+        let link = match (&self.link, self.is_listing) {
             // Before the first session, the agent does not know whose containers to list.
             (Link::Closed(at), _) => desired.membership.is_some().then_some(*at),
             (Link::Open(_), false) => Some(self.list_at),
@@ -291,8 +291,8 @@ impl Worker {
         }
     }
 
-    pub(super) fn handle_probed(&mut self, probed: ProbeResult) {
-        let ProbeResult { task, check, run, status, detail } = probed;
+    pub(super) fn handle_probe_result(&mut self, result: ProbeResult) {
+        let ProbeResult { task, check, run, status, detail } = result;
         let Some(state) = self.task_states.get_mut(&task) else { return };
         if state.run() != Some(run) {
             return;
@@ -319,20 +319,20 @@ impl Worker {
             Work::Done(done) => self.handle_done(done, now),
             Work::Opened(Ok((runtime, network))) => {
                 self.network = Some(network);
-                self.prepared = true;
+                self.is_network_new = true;
                 self.link = Link::Open(runtime);
                 self.list_at = now;
             }
             Work::Opened(Err(error)) => {
                 self.link = Link::Closed(now.after(REOPEN_AFTER));
-                self.runtime_failed(&error);
+                self.handle_runtime_error(&error);
             }
-            Work::Listed(Ok(containers)) => self.listed(&containers, now),
+            Work::Listed(Ok(containers)) => self.handle_listing(&containers, now),
             Work::Listed(Err(error)) => {
-                self.listing_now = false;
+                self.is_listing = false;
                 // The runtime is opened again, because its network may be gone.
                 self.link = Link::Closed(now.after(REOPEN_AFTER));
-                self.runtime_failed(&error);
+                self.handle_runtime_error(&error);
             }
             Work::Events(Ok(stream)) | Work::Hint(Some(stream)) => {
                 self.list_soon(now);
@@ -340,7 +340,7 @@ impl Worker {
             }
             Work::Events(Err(_)) => self.is_subscribed = false,
             Work::Hint(None) => {
-                // The runtime itself may be down, not only its event stream.
+                // The stream has ended. List soon, which resubscribes and shows whether the runtime itself is down.
                 self.is_subscribed = false;
                 self.list_at = self.list_at.min(now.after(RESUBSCRIBE_AFTER));
             }
@@ -352,7 +352,7 @@ impl Worker {
                     Err(error) => tracing::warn!(%error, "cannot clean up images"),
                 }
             }
-            Work::Swept(swept) => self.swept(swept),
+            Work::Swept(swept) => self.handle_sweep_result(swept),
             Work::SmokeTested(Attempt { task, run, report }) => {
                 if let (Some(state), Some(report)) = (self.task_states.get_mut(&task), report) {
                     state.smoke_tested(run, report);
@@ -371,7 +371,7 @@ impl Worker {
         self.work = JoinSet::new();
         self.busy.clear();
 
-        self.listing_now = false;
+        self.is_listing = false;
         self.is_subscribed = false;
         self.cleaning = false;
         self.files = file_gc::Files::default();
@@ -381,17 +381,17 @@ impl Worker {
 
     fn list_soon(&mut self, now: Tick) {
         self.list_at = now;
-        self.list_again = self.listing_now;
+        self.list_again = self.is_listing;
     }
 
-    fn listed(&mut self, containers: &[Container], now: Tick) {
-        self.listing_now = false;
+    fn handle_listing(&mut self, containers: &[Container], now: Tick) {
+        self.is_listing = false;
         self.list_at = now.after(LIST_EVERY);
         if self.runtime_problem.take().is_some() {
             tracing::info!(containers = containers.len(), "container runtime responds");
         }
 
-        let done = std::mem::take(&mut self.fresh_soon);
+        let done = std::mem::take(&mut self.stale_until_next_listing);
         self.stale.retain(|task| !done.contains(task));
         if std::mem::take(&mut self.list_again) {
             self.list_at = now;
@@ -404,19 +404,19 @@ impl Worker {
     pub(super) fn turn(&mut self, desired: DesiredState<'_>, now: Tick) -> WorkerState {
         self.reach_runtime(desired, now);
         metrics::warren_agent_runtime_up().set(f64::from(self.runtime_problem.is_none()));
-        let prepared = std::mem::take(&mut self.prepared);
-        let network = if prepared { self.network.clone() } else { None };
+        let is_network_new = std::mem::take(&mut self.is_network_new);
+        let network = if is_network_new { self.network.clone() } else { None };
 
         let assignments = self.disconnect.assignments(desired, now);
         self.resolved.retain(|task, _| assignments.contains_key(task));
         self.cancel_starts(&assignments);
-        self.clean(desired, now);
+        self.clean_images(desired, now);
 
         let (Some(membership), Some(listing)) = (desired.membership, &self.listing) else {
             self.wake_at = None;
             let why = self.runtime_problem.clone().unwrap_or_default();
             let statuses = converge::unknown(&assignments, &mut self.task_states, &why, now);
-            return WorkerState { statuses, held: None, network };
+            return WorkerState { statuses, hold_reason: None, network };
         };
 
         let busy = self.busy.keys().chain(&self.stale).copied().collect();
@@ -435,7 +435,7 @@ impl Worker {
         self.start_jobs(jobs, &assignments, membership, desired.options);
         self.update_probes(&assignments, &statuses);
         self.sweep_files(&statuses, &assignments);
-        WorkerState { statuses, held, network }
+        WorkerState { statuses, hold_reason: held, network }
     }
 
     /// Starts the probes of all running tasks.
@@ -469,22 +469,23 @@ impl Worker {
     }
 
     /// Removes unused images, some time after the tasks changed or a service was deleted.
-    fn clean(&mut self, desired: DesiredState<'_>, now: Tick) {
+    fn clean_images(&mut self, desired: DesiredState<'_>, now: Tick) {
         let assignments = desired.assignments;
-        let services = desired.recent.len();
+        let service_count = desired.recent.len();
+        // Comparing pointers is enough: `cleaned_for` holds on to the old `Arc`, so a change needs a new allocation.
         let is_same = |last: &CleanupInputs| {
-            Arc::ptr_eq(&last.assignments, assignments) && last.services == services
+            Arc::ptr_eq(&last.assignments, assignments) && last.service_count == service_count
         };
         if !self.cleaned_for.as_ref().is_some_and(is_same) {
             self.cleaned_for =
-                Some(CleanupInputs { assignments: Arc::clone(assignments), services });
+                Some(CleanupInputs { assignments: Arc::clone(assignments), service_count });
             self.clean_at = Some(now.after(CLEAN_AFTER));
         }
         if self.clean_at.is_none_or(|at| at > now) {
             return;
         }
 
-        // Without a session, the node does not know which images it needs.
+        // Postpone the cleanup until the leader has sent assignments, which say what images the node needs.
         let is_synced = desired.orphans != OrphanPolicy::Hold;
         let is_idle = self.busy.is_empty() && !self.cleaning;
         let runtime = match self.runtime() {

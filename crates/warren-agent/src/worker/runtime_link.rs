@@ -29,7 +29,7 @@ pub(super) enum Link {
 }
 
 impl Worker {
-    pub(super) fn runtime_failed(&mut self, error: &RuntimeError) {
+    pub(super) fn handle_runtime_error(&mut self, error: &RuntimeError) {
         // The error message may differ on each attempt, but only the first is logged.
         if self.runtime_problem.as_ref().is_none_or(|known| known == NOT_ASKED) {
             tracing::warn!(%error, "cannot use the container runtime");
@@ -45,7 +45,7 @@ impl Worker {
         let Some(membership) = desired.membership else { return };
         match &self.link {
             Link::Closed(at) if *at <= now => self.open_runtime(membership, desired.options.mtu),
-            Link::Open(runtime) if !self.listing_now && self.list_at <= now => {
+            Link::Open(runtime) if !self.is_listing && self.list_at <= now => {
                 let runtime = Arc::clone(runtime);
                 self.list_containers(runtime);
                 if !self.is_subscribed {
@@ -77,8 +77,8 @@ impl Worker {
             let listed = with_timeout("listing containers", LIST_TIMEOUT, runtime.list());
             Work::Listed(listed.await)
         });
-        self.listing_now = true;
-        self.fresh_soon = self.stale.clone();
+        self.is_listing = true;
+        self.stale_until_next_listing = self.stale.clone();
     }
 
     /// Why the state of the containers is unknown. Empty while the runtime is responding.

@@ -89,24 +89,24 @@ impl SmokeTester {
         runtime: &Arc<dyn ContainerRuntime>,
     ) {
         self.tests.retain(|task, test| targets.get(task) == Some(&test.target));
+        // Drop the semaphores that no attempt refers to.
         self.permits.retain(|_, permits| Arc::strong_count(permits) > 1);
 
         for (task, target) in targets {
-            let first = || Test {
+            let new_test = || Test {
                 target: target.clone(),
                 began: Instant::now(),
                 pause: Duration::ZERO,
                 attempt: None,
             };
-            let test = self.tests.entry(task).or_insert_with(first);
+            let test = self.tests.entry(task).or_insert_with(new_test);
             if test.attempt.is_some() {
                 continue;
             }
 
-            let permits = self.permits.entry(target.service);
-            let permits = Arc::clone(
-                permits.or_insert_with(|| Semaphore::new(CONCURRENT_PER_SERVICE).into()),
-            );
+            let entry = self.permits.entry(target.service);
+            let permits =
+                Arc::clone(entry.or_insert_with(|| Semaphore::new(CONCURRENT_PER_SERVICE).into()));
             let runtime = Arc::clone(runtime);
             let pause = test.pause;
             test.attempt = Some(self.attempts.spawn(async move {

@@ -6,7 +6,7 @@ use crate::agent::{Agent, PROGRESS_QUEUED};
 use crate::assignments::AssignmentSet;
 use crate::assignments::tests::task;
 use crate::cache::Membership;
-use crate::prober::PROBED_QUEUED;
+use crate::prober::PROBE_RESULTS_QUEUED;
 use crate::published::Published;
 use crate::session::LeaderSession;
 use crate::tests::{Sim, options};
@@ -44,7 +44,7 @@ impl Bench {
         let link = watch::channel(None).1;
         let session = LeaderSession::new(agent.options, 1, &cached, agent.publish, keep, link);
         let (news, news_out) = mpsc::channel(PROGRESS_QUEUED);
-        let (probed, looked_out) = mpsc::channel(PROBED_QUEUED);
+        let (probed, looked_out) = mpsc::channel(PROBE_RESULTS_QUEUED);
         let task_files = crate::agent::task_files(session.options(), watch::channel(None).1);
         let worker = Worker::new(agent.open, &cached, task_files, news, probed);
         let now = Tick::from_ms(1);
@@ -131,7 +131,7 @@ async fn first_probe_failure_after_an_agent_restart_makes_the_task_unready() {
         |bench: &Bench| bench.session.reporter.statuses().values().any(|status| status.ready);
     assert!(ready(&bench), "it was ready before");
     let (check, status, detail) = (Check::Health, None, "connection refused".to_owned());
-    bench.worker.handle_probed(ProbeResult { task: id, check, run, status, detail });
+    bench.worker.handle_probe_result(ProbeResult { task: id, check, run, status, detail });
     bench.turn();
     assert!(!ready(&bench));
 }
