@@ -63,9 +63,10 @@ pub(crate) fn unpack(content: &[u8], to: &Path) -> io::Result<()> {
             };
             path.push(part);
 
-            // Never write through a link: this runs as root.
+            // Never write through a link, since this runs as root. If `path` is one, `make_directory` fails.
             let is_directory = parts.peek().is_some() || kind == EntryType::Directory;
             if is_directory && !path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+                // A directory has no content, but still costs `ENTRY_BYTES`.
                 budget = charge(budget, 0)?;
                 make_directory(&path)?;
             }
@@ -75,7 +76,8 @@ pub(crate) fn unpack(content: &[u8], to: &Path) -> io::Result<()> {
         match (kind, entry.link_name()?.map(std::borrow::Cow::into_owned)) {
             (EntryType::Directory, _) => {}
             (EntryType::Regular, _) => {
-                let mode = if entry.header().mode()? & 0o100 == 0 { 0o444 } else { 0o555 };
+                let is_executable = entry.header().mode()? & 0o100 != 0;
+                let mode = if is_executable { 0o555 } else { 0o444 };
                 io::copy(&mut entry, &mut fs::File::create_new(&path)?)?;
                 fs::set_permissions(&path, Permissions::from_mode(mode))?;
             }

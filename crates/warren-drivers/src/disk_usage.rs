@@ -43,7 +43,7 @@ pub(crate) fn disk_usage(path: &Path, limits: Limits) -> io::Result<VolumeSize> 
         links: BTreeSet::new(),
         is_partial: false,
     };
-    count.dir(&dir, 0)?;
+    count.add_dir(&dir, 0)?;
     let bytes = Bytes(count.blocks.saturating_mul(BLOCK_BYTES));
     Ok(VolumeSize { bytes, is_partial: count.is_partial })
 }
@@ -63,7 +63,7 @@ struct Count {
 
 impl Count {
     /// Counts a directory's contents, which tasks may be modifying concurrently.
-    fn dir(&mut self, dir: &OwnedFd, depth: usize) -> io::Result<()> {
+    fn add_dir(&mut self, dir: &OwnedFd, depth: usize) -> io::Result<()> {
         for entry in Dir::read_from(dir)? {
             if self.entries >= self.limits.entries || self.started_at.elapsed() >= self.limits.time
             {
@@ -85,7 +85,7 @@ impl Count {
             self.entries += 1;
 
             if FileType::from_raw_mode(stat.stx_mode.into()) != FileType::Directory {
-                self.file(&stat);
+                self.add_file(&stat);
                 continue;
             }
 
@@ -101,7 +101,7 @@ impl Count {
                 continue;
             }
             match open(dir, name) {
-                Ok(inner) => self.dir(&inner, depth + 1)?,
+                Ok(inner) => self.add_dir(&inner, depth + 1)?,
                 // A task has removed or replaced it.
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
                 Err(error) => return Err(error.into()),
@@ -110,7 +110,7 @@ impl Count {
         Ok(())
     }
 
-    fn file(&mut self, stat: &Statx) {
+    fn add_file(&mut self, stat: &Statx) {
         if stat.stx_nlink > 1 {
             if self.links.contains(&stat.stx_ino) {
                 return;

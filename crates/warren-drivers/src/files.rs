@@ -81,7 +81,7 @@ pub struct FileStore {
     mode: u32,
     /// Tasks whose files were written since the last sweep. The next sweep spares them, as its caller may not know them
     /// yet.
-    fresh: Mutex<BTreeSet<TaskId>>,
+    new_tasks: Mutex<BTreeSet<TaskId>>,
 }
 
 impl FileStore {
@@ -89,7 +89,7 @@ impl FileStore {
     /// directory mode: 0700 if containers get the files as mounts, 0711 if processes open them directly.
     #[must_use]
     pub fn new(directory: PathBuf, mode: u32) -> Self {
-        Self { directory, mode, fresh: Mutex::default() }
+        Self { directory, mode, new_tasks: Mutex::default() }
     }
 
     /// The directory with a task's files, or `None` until all of them are written. Within it, each file has the same
@@ -117,9 +117,9 @@ impl FileStore {
         let path = subdir.join(task.to_string());
         let failed = |source| FileError::Write { task, path: path.clone(), source };
 
-        // Tasks start concurrently. If two of them mounted a tmpfs, one mount would shadow the other and outlive the
-        // node.
-        let mut fresh = self.fresh();
+        // Take the lock before mounting. If two tasks that start concurrently both mounted a tmpfs, one mount would
+        // shadow the other and outlive the node.
+        let mut new_tasks = self.lock_new_tasks();
         self.create_subdir(&subdir).map_err(failed)?;
         if secret {
             ensure_tmpfs(&subdir, self.mode).map_err(|error| FileError::NoMemory {
@@ -128,13 +128,13 @@ impl FileStore {
             })?;
         }
 
-        fresh.insert(task);
+        new_tasks.insert(task);
         let staging = subdir.join(format!(".new-{task}"));
         let written = write_all(&staging, owner, files).and_then(|()| {
             remove_tree(&path)?;
             std::fs::rename(&staging, &path)
         });
-        drop(fresh);
+        drop(new_tasks);
 
         match written {
             Ok(()) => Ok(path),
@@ -146,8 +146,8 @@ impl FileStore {
         }
     }
 
-    fn fresh(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
-        self.fresh.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_new_tasks(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
+        self.new_tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn create_subdir(&self, subdir: &Path) -> io::Result<()> {
@@ -161,8 +161,8 @@ impl FileStore {
     /// # Errors
     /// Something cannot be read or removed.
     pub fn sweep(&self, keep: &BTreeSet<TaskId>) -> io::Result<bool> {
-        let mut fresh = self.fresh();
-        let spared = std::mem::take(&mut *fresh);
+        let mut new_tasks = self.lock_new_tasks();
+        let spared = std::mem::take(&mut *new_tasks);
         for subdir in [MEMORY, DISK] {
             let entries = match std::fs::read_dir(self.directory.join(subdir)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -185,7 +185,7 @@ impl FileStore {
     /// # Errors
     /// Something cannot be removed.
     pub fn close(&self) -> io::Result<()> {
-        self.fresh().clear();
+        self.lock_new_tasks().clear();
         self.sweep(&BTreeSet::new())?;
         let memory = self.directory.join(MEMORY);
         if memory.is_dir() && is_mounted(&memory)? {
@@ -220,9 +220,9 @@ fn ensure_tmpfs(path: &Path, mode: u32) -> Result<(), Errno> {
 fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) -> io::Result<()> {
     remove_tree(directory)?;
     private::directory(directory, private::OWN)?;
-    let (uid, gid) = owner.unzip();
+    let (owner_uid, owner_gid) = owner.unzip();
 
-    // An archive comes before the files inside it, which hide its own as a mount would.
+    // Write shorter paths first, so that a file inside an archive's directory replaces the archive's, as a mount would.
     let mut files: Vec<_> = files.iter().collect();
     files.sort_by_key(|file| file.target.len());
 
@@ -232,7 +232,7 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
             create_dirs(directory, parent)?;
         }
         match path.symlink_metadata() {
-            Ok(found) if found.is_dir() => remove_tree(&path)?,
+            Ok(metadata) if metadata.is_dir() => remove_tree(&path)?,
             Ok(_) => std::fs::remove_file(&path)?,
             Err(_) => {}
         }
@@ -244,8 +244,8 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
 
         let mut output = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         output.write_all(&file.content)?;
-        let uid = file.uid.or(uid);
-        let gid = file.gid.or(gid);
+        let uid = file.uid.or(owner_uid);
+        let gid = file.gid.or(owner_gid);
         if uid.is_some() || gid.is_some() {
             chown(&path, uid, gid)?;
         }
@@ -254,7 +254,7 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
         let mode = u32::from(file.mode) & !0o222;
         std::fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
-    chown(directory, uid, gid)
+    chown(directory, owner_uid, owner_gid)
 }
 
 /// Creates the directories from `top` down to `path`, readable by anyone who can enter `top`.

@@ -26,7 +26,7 @@ pub(crate) fn fingerprint(paths: &[PathBuf], limits: Limits) -> io::Result<Finge
     let mut scan = Scan { deadline: Instant::now() + limits.time, entries_left: limits.entries };
     let mut sum = 0_u64;
     for path in paths {
-        sum = sum.wrapping_add(scan.entry(CWD, path.canonicalize()?.as_os_str(), 0)?);
+        sum = sum.wrapping_add(scan.hash_entry(CWD, path.canonicalize()?.as_os_str(), 0)?);
     }
     Ok(Fingerprint(sum))
 }
@@ -37,25 +37,29 @@ struct Scan {
 }
 
 impl Scan {
-    fn entry(&mut self, parent: BorrowedFd<'_>, name: &OsStr, depth: usize) -> io::Result<u64> {
+    fn hash_entry(
+        &mut self,
+        parent: BorrowedFd<'_>,
+        name: &OsStr,
+        depth: usize,
+    ) -> io::Result<u64> {
         if self.entries_left == 0 || depth > DEPTH_MAX || Instant::now() > self.deadline {
             return Err(io::Error::other("its mounts have too many files to scan"));
         }
         self.entries_left -= 1;
 
         let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
-        let found = statx(parent, name, flags, StatxFlags::BASIC_STATS)?;
+        let stat = statx(parent, name, flags, StatxFlags::BASIC_STATS)?;
         let mut hasher = DefaultHasher::new();
-        (name, found.stx_mode, found.stx_uid, found.stx_gid).hash(&mut hasher);
+        (name, stat.stx_mode, stat.stx_uid, stat.stx_gid).hash(&mut hasher);
 
-        match FileType::from_raw_mode(found.stx_mode.into()) {
+        match FileType::from_raw_mode(stat.stx_mode.into()) {
             FileType::Directory => {
-                self.directory(open(parent, name)?.as_fd(), depth)?.hash(&mut hasher)
+                self.hash_directory(open(parent, name)?.as_fd(), depth)?.hash(&mut hasher)
             }
             FileType::RegularFile | FileType::Symlink => {
-                let modified = found.stx_mtime;
-                (found.stx_ino, found.stx_size, modified.tv_sec, modified.tv_nsec)
-                    .hash(&mut hasher);
+                let modified = stat.stx_mtime;
+                (stat.stx_ino, stat.stx_size, modified.tv_sec, modified.tv_nsec).hash(&mut hasher);
             }
             FileType::BlockDevice => {
                 return Err(io::Error::other("its mounts contain a block device"));
@@ -67,13 +71,13 @@ impl Scan {
     }
 
     /// Adds up the hashes of the entries, so that their order doesn't matter.
-    fn directory(&mut self, directory: BorrowedFd<'_>, depth: usize) -> io::Result<u64> {
+    fn hash_directory(&mut self, directory: BorrowedFd<'_>, depth: usize) -> io::Result<u64> {
         let mut sum = 0_u64;
         for entry in Dir::read_from(directory)? {
             let entry = entry?;
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name != "." && name != ".." {
-                sum = sum.wrapping_add(self.entry(directory, name, depth + 1)?);
+                sum = sum.wrapping_add(self.hash_entry(directory, name, depth + 1)?);
             }
         }
         Ok(sum)

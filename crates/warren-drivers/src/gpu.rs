@@ -142,29 +142,33 @@ async fn read_pipe(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> 
 
 /// Parses a line for each GPU, and a line for each process on one of them.
 fn parse(gpus: &str, processes: &str) -> Result<Vec<GpuUse>, String> {
-    let processes = processes.lines().filter_map(|line| {
-        let (uuid, pid) = line.split_once(',')?;
-        Some((uuid.trim(), pid.trim().parse::<u32>().ok()?))
-    });
-    let processes: Vec<(&str, u32)> = processes.collect();
+    let processes: Vec<(&str, u32)> = processes
+        .lines()
+        .filter_map(|line| {
+            let (uuid, pid) = line.split_once(',')?;
+            Some((uuid.trim(), pid.trim().parse::<u32>().ok()?))
+        })
+        .collect();
 
-    let gpu = |line: &str| {
+    let parse_gpu = |line: &str| {
         let fields: Vec<&str> = line.split(',').map(str::trim).collect();
-        let [uuid, busy, used, memory] = fields[..] else {
+        let [uuid, busy, used_memory, total_memory] = fields[..] else {
             return Err(format!("cannot read the output of nvidia-smi: {line}"));
         };
 
-        // Some GPUs report `[N/A]`.
+        // Treat anything but a number as absent, because some GPUs report `[N/A]`.
         let number = |text: &str| text.parse::<f64>().ok();
         let pids = processes.iter().filter(|(gpu, _)| *gpu == uuid).map(|(_, pid)| *pid);
         Ok(GpuUse {
             uuid: uuid.to_owned(),
             use_share: number(busy).map(|percent| percent / 100.0),
-            memory_share: number(used).zip(number(memory)).map(|(used, all)| used / all),
+            memory_share: number(used_memory)
+                .zip(number(total_memory))
+                .map(|(used, total)| used / total),
             pids: pids.collect(),
         })
     };
-    gpus.lines().filter(|line| !line.trim().is_empty()).map(gpu).collect()
+    gpus.lines().filter(|line| !line.trim().is_empty()).map(parse_gpu).collect()
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = Path::new(&temporary);
-    // A temporary file left by an interrupted attempt may have different permissions.
+    // Remove any temporary file left by an interrupted attempt, since it may have different permissions.
     let _ = std::fs::remove_file(temporary);
 
     let write = || -> io::Result<()> {

@@ -20,17 +20,17 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         opened => opened?,
     };
 
-    let mut moved = 0_u64;
+    let mut move_count = 0_u64;
     loop {
         let mut is_empty = true;
         for entry in Dir::read_from(&top)? {
             let entry = entry?;
             let name = entry.file_name();
-            if is_dot_entry(name) || unlink(&top, name)? {
+            if is_dot_entry(name) || remove_if_file(&top, name)? {
                 continue;
             }
             is_empty = false;
-            flatten(&top, name, &mut moved)?;
+            flatten(&top, name, &mut move_count)?;
         }
 
         if is_empty {
@@ -40,18 +40,18 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 }
 
 /// Removes the directory `name` in `top`, moving its subdirectories up into `top`.
-fn flatten(top: &OwnedFd, name: &CStr, moved: &mut u64) -> io::Result<()> {
+fn flatten(top: &OwnedFd, name: &CStr, move_count: &mut u64) -> io::Result<()> {
     let dir = open(top, name)?;
     for entry in Dir::read_from(&dir)? {
         let entry = entry?;
-        let inner = entry.file_name();
-        if is_dot_entry(inner) || unlink(&dir, inner)? {
+        let child = entry.file_name();
+        if is_dot_entry(child) || remove_if_file(&dir, child)? {
             continue;
         }
 
         loop {
-            *moved += 1;
-            match renameat(&dir, inner, top, format!("moved-{moved}")) {
+            *move_count += 1;
+            match renameat(&dir, child, top, format!("moved-{move_count}")) {
                 Ok(()) => break,
                 // The task has already used this name.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
@@ -68,7 +68,7 @@ fn flatten(top: &OwnedFd, name: &CStr, moved: &mut u64) -> io::Result<()> {
 }
 
 /// Removes a file. Returns `false` if it's a directory.
-fn unlink(dir: &OwnedFd, name: &CStr) -> io::Result<bool> {
+fn remove_if_file(dir: &OwnedFd, name: &CStr) -> io::Result<bool> {
     match unlinkat(dir, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(true),
         // Linux returns the first, POSIX specifies the second.

@@ -62,7 +62,7 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
         return target;
     }
     target.has_peers = true;
-    let Some((local, uplink)) = actual.uplink(desired.address) else {
+    let Some((local_address, uplink)) = actual.uplink(desired.address) else {
         problems.push(Problem::AddressNotHere(desired.address));
         return target;
     };
@@ -79,14 +79,15 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
         return target;
     }
 
-    let own = own_address(desired.subnet);
-    let source = actual.addresses.contains_key(&own).then_some(own);
-    let mut seen = BTreeSet::from([desired.subnet]);
-    let mut keys: BTreeSet<_> = desired.wireguard.iter().map(|own| own.key).collect();
+    let bridge_address = own_address(desired.subnet);
+    let source = actual.addresses.contains_key(&bridge_address).then_some(bridge_address);
+    let mut seen_subnets = BTreeSet::from([desired.subnet]);
+    let mut seen_keys: BTreeSet<_> =
+        desired.wireguard.iter().map(|wireguard| wireguard.key).collect();
     for peer in &desired.peers {
         let subnet = peer.subnet;
         let in_pool = desired.owner.pool.contains(&subnet) && desired.owner.pool.trunc() != subnet;
-        if !in_pool || !seen.insert(subnet) {
+        if !in_pool || !seen_subnets.insert(subnet) {
             problems.push(Problem::BadSubnet { node: peer.node, subnet });
             continue;
         }
@@ -104,7 +105,7 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
         };
         if hop == Hop::WireGuard {
             let is_new_key = match peer.key() {
-                Some(key) => keys.insert(key),
+                Some(key) => seen_keys.insert(key),
                 None => false,
             };
             if !is_new_key {
@@ -112,7 +113,7 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
                 continue;
             }
         }
-        target.add_peer(desired, *local, uplink, peer, Route { hop, source });
+        target.add_peer(desired, *local_address, uplink, peer, Route { hop, source });
     }
     target
 }
@@ -228,8 +229,8 @@ fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
     let same_wireguard = target.wireguard == actual.wireguard;
 
     // Routes are deleted before their device. Otherwise, the kernel would delete them together with it.
-    let stale = actual.routes.keys().filter(|subnet| !target.routes.contains_key(subnet));
-    changes.extend(stale.copied().map(Change::RemoveRoute));
+    let stale_subnets = actual.routes.keys().filter(|subnet| !target.routes.contains_key(subnet));
+    changes.extend(stale_subnets.copied().map(Change::RemoveRoute));
     if actual.tunnel.is_some() && !same_tunnel {
         changes.push(Change::RemoveTunnel);
     }
@@ -247,7 +248,7 @@ fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
         (false, Rules::Absent) => {}
     }
 
-    // A new device has no entries or peers.
+    // A new device has no entries or peers, so compare it with an empty state.
     if let Some(tunnel) = &target.tunnel {
         if same_tunnel {
             tunnel_changes(target, actual, &mut changes);
@@ -266,13 +267,13 @@ fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
     }
 
     for (subnet, route) in &target.routes {
-        // Recreating a device has deleted its routes.
-        let lost = match route.hop {
+        // Recreating a device deletes its routes, so set them again even if `actual` has them.
+        let is_device_new = match route.hop {
             Hop::Tunnel(_) => !same_tunnel,
             Hop::WireGuard => !same_wireguard,
             Hop::Direct(_) | Hop::Nowhere | Hop::Here => false,
         };
-        if lost || actual.routes.get(subnet) != Some(route) {
+        if is_device_new || actual.routes.get(subnet) != Some(route) {
             changes.push(Change::SetRoute(*subnet, *route));
         }
     }

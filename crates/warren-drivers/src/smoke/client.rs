@@ -84,7 +84,7 @@ async fn read(url: &Url, response: hyper::Response<Incoming>) -> Result<Response
         let data = frame?.into_data().unwrap_or_default();
         body.extend_from_slice(&data);
 
-        // Of anything but HTML, it only matters that there is some. An event stream would never end.
+        // Unless it's HTML, stop at the first content: it only has to be non-empty, and an event stream never ends.
         if !is_html && !data.trim_ascii().is_empty() {
             break;
         }

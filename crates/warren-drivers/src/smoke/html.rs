@@ -9,7 +9,7 @@ const ASSETS_MAX: usize = 10;
 /// The maximum number of each that are remembered until it's known which of them are the site's own.
 const LINKS_MAX: usize = 200;
 /// The link relations with which a page gives its site's public address. The second is WordPress's.
-const OWN_ADDRESS: [&str; 2] = ["canonical", "https://api.w.org/"];
+const PUBLIC_ADDRESS_RELS: [&str; 2] = ["canonical", "https://api.w.org/"];
 /// Longer links are ignored. Each one is copied for every link that's resolved against it.
 const URL_BYTES_MAX: usize = 2048;
 
@@ -23,13 +23,13 @@ pub(super) struct Document {
 }
 
 pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
-    // Otherwise, markup in the strings of an inline script would count.
+    // Tokenize inline scripts as text, or markup in their strings would count.
     let mut emitter = DefaultEmitter::default();
     emitter.naively_switch_states(true);
 
     let mut document = Document::default();
     let mut base = page.clone();
-    let mut origins = vec![page.origin()];
+    let mut own_origins = vec![page.origin()];
     let mut is_in_title = false;
     for token in Tokenizer::new_with_emitter(html, emitter) {
         if is_in_title && let Ok(Token::String(text)) = &token {
@@ -46,7 +46,7 @@ pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
         };
 
         match tag.name.as_slice() {
-            // Later titles belong to inline SVG images.
+            // Take only the first title. Later ones belong to inline SVG images.
             b"title" => is_in_title = document.title.is_none(),
             b"input" => document.has_password_field |= attribute("type") == Some("password"),
             b"base" => base = link("href").unwrap_or_else(|| page.clone()),
@@ -54,20 +54,22 @@ pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
             b"link" if attribute("rel") == Some("stylesheet") => {
                 add(&mut document.styles, link("href"))
             }
-            b"link" if attribute("rel").is_some_and(|rel| OWN_ADDRESS.contains(&rel)) => {
+            b"link" if attribute("rel").is_some_and(|rel| PUBLIC_ADDRESS_RELS.contains(&rel)) => {
                 if let Some(link) = link("href") {
-                    origins.push(link.origin());
+                    own_origins.push(link.origin());
                 }
-                origins.truncate(1 + OWN_ADDRESS.len());
+                // Bound the list, with room for the page's origin and one per relation.
+                own_origins.truncate(1 + PUBLIC_ADDRESS_RELS.len());
             }
             _ => {}
         }
     }
 
-    // Many sites link to their files by their public address, whichever hostname the request had.
+    // Keep only the site's own assets. That includes those at its public address, which many sites link to whichever
+    // hostname the request had.
     for links in [&mut document.scripts, &mut document.styles] {
         let mut seen = BTreeSet::new();
-        links.retain(|link| origins.contains(&link.origin()) && seen.insert(link.clone()));
+        links.retain(|link| own_origins.contains(&link.origin()) && seen.insert(link.clone()));
         links.truncate(ASSETS_MAX);
     }
     document

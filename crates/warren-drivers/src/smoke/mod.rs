@@ -76,7 +76,7 @@ async fn load_assets(task: SocketAddr, document: Document, loaded: &mut Loaded) 
         let path = url.path().to_owned();
         let Ok(result) = timeout_at(deadline, follow(task, url)).await else { return };
         let status = match result {
-            // Single-page apps return their front page for every file that's missing.
+            // Count HTML as a broken script: single-page apps return their front page for every missing file.
             Ok(response) if response.is_html && response.body.trim_ascii().starts_with(b"<") => {
                 Some(response.status.as_u16())
             }

@@ -21,29 +21,29 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Reads the state of Warren's rules, and the interface that they block. Without `iptables`, there are no rules.
 pub(super) async fn read(owner: &Owner) -> Result<(Rules, Option<String>), NetworkError> {
     let mut states = Vec::with_capacity(TABLES.len());
-    let mut blocked = None;
+    let mut blocked_interface = None;
     for table in TABLES {
         match list_rules(table).await {
             Ok(None) => {}
             Ok(Some(text)) => {
-                let found = rules::blocked(&text, table, owner);
-                states.push(rules::state(&text, table, owner, found));
-                blocked = blocked.or_else(|| found.map(str::to_owned));
+                let interface = rules::blocked(&text, table, owner);
+                states.push(rules::state(&text, table, owner, interface));
+                blocked_interface = blocked_interface.or_else(|| interface.map(str::to_owned));
             }
             Err(NetworkError::Unsupported { .. }) => return Ok((Rules::Absent, None)),
             Err(error) => return Err(error),
         }
     }
 
-    let all = |state| states.iter().all(|found| *found == state);
-    let rules = if all(Rules::Right) {
+    let all_tables_are = |state| states.iter().all(|table_state| *table_state == state);
+    let rules = if all_tables_are(Rules::Right) {
         Rules::Right
-    } else if all(Rules::Absent) {
+    } else if all_tables_are(Rules::Absent) {
         Rules::Absent
     } else {
         Rules::Wrong
     };
-    Ok((rules, blocked))
+    Ok((rules, blocked_interface))
 }
 
 /// Writes Warren's rules to all tables, each table atomically. If `blocked` names an interface, they block it.

@@ -1,7 +1,7 @@
 //! Lets a container reach itself through a virtual address.
 
 use super::super::error::NetworkError;
-use super::netlink::{collect, or_gone, with_kernel};
+use super::netlink::{collect, ignore_missing, with_kernel};
 use rtnetlink::LinkBridgePort;
 use rtnetlink::packet_route::link::{
     InfoBridgePort, InfoPortData, LinkAttribute, LinkInfo, LinkMessage,
@@ -25,7 +25,7 @@ pub(super) async fn enable(gateway: Ipv4Addr) -> Result<(), NetworkError> {
         for port in collect(kernel.link().get().execute()).await? {
             if port.attributes.contains(&on_bridge) && !has_hairpin(&port) {
                 let change = LinkBridgePort::new(port.header.index).hairpin(true).build();
-                or_gone(kernel.link().set_port(change).execute().await)?;
+                ignore_missing(kernel.link().set_port(change).execute().await)?;
             }
         }
         Ok(())

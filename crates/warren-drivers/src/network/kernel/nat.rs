@@ -244,36 +244,37 @@ impl Nat {
     /// retries until a late view has arrived.
     fn policy(&self) -> String {
         let Isolation { networks, closed, internal, gateways } = &self.wanted;
-        let set = |addresses: &BTreeSet<Ipv4Addr>| {
-            let all: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-            (!all.is_empty()).then(|| format!("{{ {} }}", all.join(", ")))
+        let nft_set = |addresses: &BTreeSet<Ipv4Addr>| {
+            let elements: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+            (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
         };
         let pool = self.pool;
         let to = "ct original ip daddr";
         let cluster = format!("{{ {pool}, {VIRTUAL_POOL} }}");
 
         let mut rules = Vec::new();
-        if let Some(gateways) = set(gateways) {
+        if let Some(gateways) = nft_set(gateways) {
             rules.push(format!("ip saddr {gateways} return"));
         }
-        for network in networks.iter().filter_map(set) {
+        for network in networks.iter().filter_map(nft_set) {
             rules.push(format!("ip saddr {network} {to} {network} return"));
         }
-        if let Some(closed) = set(closed) {
+        if let Some(closed) = nft_set(closed) {
             rules.push(format!("ip saddr {closed} {to} {cluster} drop"));
             rules.push(format!("ip saddr {pool} {to} {closed} drop"));
         }
 
-        // All apps on a node share its bridge, and these packets don't say which container they're for.
+        // Drop multicast and broadcast: all apps on a node share its bridge, and these packets don't say which
+        // container they're for.
         if !closed.is_empty() {
             rules.push(format!("ip saddr {pool} ip daddr {{ 224.0.0.0/4, 255.255.255.255 }} drop"));
             rules.push(format!("ip saddr {pool} fib daddr type broadcast drop"));
         }
 
         let mut to_node = Vec::new();
-        if let Some(internal) = set(internal) {
+        if let Some(internal) = nft_set(internal) {
             rules.push(format!("ip saddr {internal} {to} != {cluster} drop"));
-            if let Some(gateways) = set(gateways) {
+            if let Some(gateways) = nft_set(gateways) {
                 rules.push(format!("ip saddr {internal} {to} {gateways} drop"));
             }
             to_node.push(format!("ip saddr {internal} drop"));
@@ -296,7 +297,7 @@ impl Nat {
         let mut added = Vec::new();
         for (address, service) in after {
             let verb = match before.get(address) {
-                Some(known) if known == service => continue,
+                Some(old_service) if old_service == service => continue,
                 Some(_) => "flush",
                 None => {
                     added.push(format!("{address} : jump to-{address}"));

@@ -71,7 +71,7 @@ pub(super) fn code(error: &rtnetlink::Error) -> Option<i32> {
 }
 
 /// Treats the deletion of a missing object as a success.
-pub(super) fn or_gone(result: NetlinkResult<()>) -> NetlinkResult<()> {
+pub(super) fn ignore_missing(result: NetlinkResult<()>) -> NetlinkResult<()> {
     match result {
         Err(error) if code(&error).is_some_and(|code| GONE.contains(&code)) => Ok(()),
         result => result,
@@ -116,25 +116,25 @@ pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), Netw
             collect(kernel.link().get().execute()).await?.iter().map(device).collect();
         read_addresses(&kernel, &devices, &mut actual).await?;
 
-        let mut own = OwnDevices::default();
+        let mut own_devices = OwnDevices::default();
         if let Some((index, device)) =
             devices.iter().find(|(_, device)| device.name == owner.tunnel())
             && let Some(tunnel) = tunnel(device)
         {
-            own.tunnel = Some(*index);
+            own_devices.tunnel = Some(*index);
             actual.tunnel = Some(tunnel);
         }
         let wireguard = devices.iter().find(|(_, device)| device.name == owner.wireguard());
-        own.wireguard = wireguard.map(|(index, _)| *index);
+        own_devices.wireguard = wireguard.map(|(index, _)| *index);
 
-        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        for message in collect(kernel.route().get(all).execute()).await? {
-            classify_route(&message, owner, own, &mut actual);
+        let all_routes = RouteMessageBuilder::<Ipv4Addr>::new().build();
+        for message in collect(kernel.route().get(all_routes).execute()).await? {
+            classify_route(&message, owner, own_devices, &mut actual);
         }
-        if let Some(index) = own.tunnel {
+        if let Some(index) = own_devices.tunnel {
             read_neighbours(&kernel, index, &mut actual).await?;
         }
-        Ok((actual, own.wireguard.and_then(|index| devices.remove(&index))))
+        Ok((actual, own_devices.wireguard.and_then(|index| devices.remove(&index))))
     })
     .await
 }
@@ -234,7 +234,12 @@ fn tunnel(device: &Device) -> Option<Tunnel> {
 }
 
 /// Classifies a route as Warren's or foreign, and adds it to `actual`.
-fn classify_route(message: &RouteMessage, owner: &Owner, own: OwnDevices, actual: &mut Actual) {
+fn classify_route(
+    message: &RouteMessage,
+    owner: &Owner,
+    own_devices: OwnDevices,
+    actual: &mut Actual,
+) {
     let mut destination = None;
     let mut gateway = None;
     let mut device = None;
@@ -255,13 +260,13 @@ fn classify_route(message: &RouteMessage, owner: &Owner, own: OwnDevices, actual
         }
     }
 
-    // A route without a destination is a default route.
+    // Ignore default routes, which have no destination.
     let Some(destination) = destination else { return };
     let Ok(subnet) = Ipv4Net::new(destination, message.header.destination_prefix_length) else {
         return;
     };
 
-    // Each cluster on this machine has such a route to the same addresses. The priority tells them apart.
+    // Each cluster on this machine has a local route to the same virtual addresses, so recognize ours by its priority.
     let is_own = message.header.protocol == OUR_ROUTES && priority == owner.network_number();
     if table == LOCAL_TABLE && is_own {
         actual.routes.insert(subnet, Route { hop: Hop::Here, source });
@@ -270,12 +275,14 @@ fn classify_route(message: &RouteMessage, owner: &Owner, own: OwnDevices, actual
         return;
     }
 
-    let via_tunnel = own.tunnel.is_some() && device == own.tunnel;
+    let via_tunnel = own_devices.tunnel.is_some() && device == own_devices.tunnel;
     let hop = match gateway {
         Some(gateway) if via_tunnel => Some(Hop::Tunnel(gateway)),
         Some(gateway) => Some(Hop::Direct(gateway)),
         None if message.header.kind == RouteType::Unreachable => Some(Hop::Nowhere),
-        None if own.wireguard.is_some() && device == own.wireguard => Some(Hop::WireGuard),
+        None if own_devices.wireguard.is_some() && device == own_devices.wireguard => {
+            Some(Hop::WireGuard)
+        }
         None => None,
     };
 
@@ -338,9 +345,10 @@ pub(super) async fn change(owner: &Owner, change: &Change) -> Result<(), Network
                 .protocol(OUR_ROUTES)
                 .kind(RouteType::Unspec)
                 .scope(RouteScope::NoWhere);
+            // The change doesn't say which table has the route, so delete it from both the local and the main one.
             let local = route.clone().table_id(LOCAL_TABLE).priority(owner.network_number());
-            or_gone(kernel.route().del(local.build()).execute().await)?;
-            or_gone(kernel.route().del(route.build()).execute().await)
+            ignore_missing(kernel.route().del(local.build()).execute().await)?;
+            ignore_missing(kernel.route().del(route.build()).execute().await)
         }
         Change::SetNeighbour(..)
         | Change::RemoveNeighbour(_)
@@ -374,7 +382,7 @@ async fn link(kernel: &Handle, name: &str) -> NetlinkResult<Option<(u32, Device)
     let named = kernel.link().get().match_name(name.to_owned()).execute();
     match collect(named).await {
         Ok(found) => Ok(found.first().map(device)),
-        Err(error) => or_gone(Err(error)).map(|()| None),
+        Err(error) => ignore_missing(Err(error)).map(|()| None),
     }
 }
 
@@ -384,7 +392,7 @@ async fn index(kernel: &Handle, name: &str) -> NetlinkResult<Option<u32>> {
 
 async fn remove_link(kernel: &Handle, name: &str) -> NetlinkResult<()> {
     match index(kernel, name).await? {
-        Some(index) => or_gone(kernel.link().del(index).execute().await),
+        Some(index) => ignore_missing(kernel.link().del(index).execute().await),
         None => Ok(()),
     }
 }
@@ -443,15 +451,16 @@ async fn change_neighbour(kernel: &Handle, owner: &Owner, change: &Change) -> Ne
             let request = neighbours.add_bridge(index, &mac.0).destination(IpAddr::V4(*address));
             request.flags(NeighbourFlags::Own).replace().execute().await
         }
+        // `del` takes a raw message, so these build one with an `add` request that is never sent.
         (Change::RemoveNeighbour(endpoint), Some(index)) => {
             let mut request = neighbours.add(index, IpAddr::V4(*endpoint));
             let message = std::mem::take(request.message_mut());
-            or_gone(neighbours.del(message).execute().await)
+            ignore_missing(neighbours.del(message).execute().await)
         }
         (Change::RemoveForward(mac), Some(index)) => {
             let mut request = neighbours.add_bridge(index, &mac.0).flags(NeighbourFlags::Own);
             let message = std::mem::take(request.message_mut());
-            or_gone(neighbours.del(message).execute().await)
+            ignore_missing(neighbours.del(message).execute().await)
         }
         (Change::SetNeighbour(..) | Change::SetForward(..), None) => Err(no_device()),
         _ => Ok(()),
@@ -487,7 +496,7 @@ pub(super) async fn bring_up(name: &str, mtu: u32) -> Result<(), NetworkError> {
 pub(super) async fn bring_down(name: &str) -> Result<(), NetworkError> {
     let message = LinkUnspec::new_with_name(name).down().build();
     with_kernel("bringing a device down", NetworkError::no_vxlan, async |kernel| {
-        or_gone(kernel.link().set(message).execute().await)
+        ignore_missing(kernel.link().set(message).execute().await)
     })
     .await
 }

@@ -94,23 +94,24 @@ impl ProbeNamespace {
         address: Ipv4Addr,
         gateway: Ipv4Addr,
     ) -> Result<(), NetworkError> {
-        // The kernel takes a moment to delete that of the previous process.
+        // Remove the previous process's veth pair, which the kernel may not have deleted yet.
         remove(&self.port).await?;
 
         with_kernel(WHAT, no_veth, async |kernel| {
             let addresses = kernel.address().get().set_address_filter(gateway.into());
-            let bridge = collect(addresses.execute()).await?.pop();
-            let bridge = bridge.ok_or(rtnetlink::Error::RequestFailed)?.header.index;
+            let bridge_address = collect(addresses.execute()).await?.pop();
+            let bridge = bridge_address.ok_or(rtnetlink::Error::RequestFailed)?.header.index;
             kernel.link().add(LinkVeth::new(&self.port, inner).build()).execute().await?;
 
-            let inner = LinkUnspec::new_with_name(inner)
+            let inner_end = LinkUnspec::new_with_name(inner)
                 .address(Mac::of_container(address).0.to_vec())
                 .mtu(self.mtu)
                 .setns_by_fd(self.file.as_raw_fd());
-            kernel.link().set(inner.build()).execute().await?;
+            kernel.link().set(inner_end.build()).execute().await?;
 
-            let outer = LinkUnspec::new_with_name(&self.port).mtu(self.mtu).controller(bridge).up();
-            kernel.link().set(outer.build()).execute().await
+            let outer_end =
+                LinkUnspec::new_with_name(&self.port).mtu(self.mtu).controller(bridge).up();
+            kernel.link().set(outer_end.build()).execute().await
         })
         .await
     }

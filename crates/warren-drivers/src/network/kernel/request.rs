@@ -28,7 +28,8 @@ pub(super) async fn request<T: NetlinkSerializable + NetlinkDeserializable>(
 
     let mut socket = TokioSocket::new(protocol)?;
     socket.socket_mut().bind_auto()?;
-    socket.socket_mut().connect(&SocketAddr::new(0, 0))?;
+    let kernel_address = SocketAddr::new(0, 0);
+    socket.socket_mut().connect(&kernel_address)?;
     socket.send(&bytes).await?;
 
     let mut replies = Vec::new();

@@ -43,7 +43,7 @@ impl SourceFilter {
         let name = &self.name;
         let pool = self.owner.pool.trunc();
         let tunnel = tunnel_rules(pool, peers);
-        // An operator's own routes may be asymmetric.
+        // Skip the reverse path check if sources outside the pool are allowed: an operator's routes may be asymmetric.
         let reverse_path =
             if pool.contains(&sources) { reverse_path_rule(pool) } else { String::new() };
 

@@ -4,7 +4,7 @@
 //! client. The node's nftables table marks them, and this rule delivers marked packets locally instead.
 
 use super::super::error::NetworkError;
-use super::netlink::{LOOPBACK_INDEX, OUR_ROUTES, code, or_gone, with_kernel};
+use super::netlink::{LOOPBACK_INDEX, OUR_ROUTES, code, ignore_missing, with_kernel};
 use ipnet::Ipv4Net;
 use nix::errno::Errno;
 use rtnetlink::packet_route::route::{RouteMessage, RouteScope, RouteType};
@@ -33,8 +33,8 @@ pub(super) async fn enable(pool: Ipv4Net) -> Result<(), NetworkError> {
 pub(super) async fn disable(pool: Ipv4Net) -> Result<(), NetworkError> {
     with_kernel("deleting a routing rule", missing, async |kernel| {
         let rule = rule(&kernel, pool).message_mut().clone();
-        or_gone(kernel.rule().del(rule).execute().await)?;
-        or_gone(kernel.route().del(route(pool)).execute().await)
+        ignore_missing(kernel.rule().del(rule).execute().await)?;
+        ignore_missing(kernel.route().del(route(pool)).execute().await)
     })
     .await
 }

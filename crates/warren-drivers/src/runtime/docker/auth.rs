@@ -1,7 +1,7 @@
 //! Registry credentials, from the cluster or from a Docker `config.json`.
 
 use super::DockerOptions;
-use super::client::{Client, REGISTRY, timeout};
+use super::client::{Client, REGISTRY_TIMEOUT, timeout};
 use crate::runtime::{Login, RuntimeError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +28,7 @@ pub(super) async fn credentials(
     if let Some(login) = &options.login
         && login.host.eq_ignore_ascii_case(registry)
     {
-        return Ok(Some(of_login(login)));
+        return Ok(Some(to_credentials(login)));
     }
 
     let Some(file) = &options.registry_config else { return Ok(None) };
@@ -54,7 +54,7 @@ pub(super) async fn check(
     endpoint: &str,
     login: &Login,
 ) -> Result<(), RuntimeError> {
-    let body = serde_json::to_string(&of_login(login)).unwrap_or_default();
+    let body = serde_json::to_string(&to_credentials(login)).unwrap_or_default();
     let call = async {
         match endpoint.split_once("://").unwrap_or(("tcp", endpoint)) {
             ("unix", path) => post_auth(UnixStream::connect(path).await?, body).await,
@@ -63,8 +63,9 @@ pub(super) async fn check(
     };
 
     let Login { host, username, .. } = login;
-    let response = tokio::time::timeout(REGISTRY, call).await;
-    let response = response.map_err(|_| timeout(&format!("logging in to {host}"), REGISTRY))?;
+    let response = tokio::time::timeout(REGISTRY_TIMEOUT, call).await;
+    let response =
+        response.map_err(|_| timeout(&format!("logging in to {host}"), REGISTRY_TIMEOUT))?;
     let (status, why) = response.map_err(|error| client.unavailable(error.to_string()))?;
     if status.is_success() {
         return Ok(());
@@ -99,7 +100,7 @@ async fn post_auth(
     tokio::join!(exchange, connection).0
 }
 
-fn of_login(login: &Login) -> DockerCredentials {
+fn to_credentials(login: &Login) -> DockerCredentials {
     let address = if login.host == DOCKER_HUB { HUB_KEY } else { &login.host };
     DockerCredentials {
         username: Some(login.username.clone()),

@@ -10,13 +10,13 @@ use warren_core::units::{Bytes, MilliCpu};
 use warren_outbound::causes::with_causes;
 
 /// The timeout for read-only calls. An engine responds in milliseconds, or in seconds if its machine is swapping.
-pub(super) const READ: Duration = Duration::from_secs(15);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The timeout for mutating calls. On a busy machine, setting up a container's network takes seconds.
-pub(super) const CHANGE: Duration = Duration::from_secs(60);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for calls that the engine forwards to a registry.
-pub(super) const REGISTRY: Duration = Duration::from_secs(60);
+pub(super) const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// bollard's own timeout, long enough never to matter, since each call here has its own.
 const TRANSPORT_SECS: u64 = 24 * 3600;
@@ -49,9 +49,9 @@ impl Client {
             bollard::Docker::connect_with_http(endpoint, TRANSPORT_SECS, version)
         };
         let negotiation = docker.map_err(unavailable)?.negotiate_version();
-        let docker = tokio::time::timeout(READ, negotiation)
+        let docker = tokio::time::timeout(READ_TIMEOUT, negotiation)
             .await
-            .map_err(|_| timeout("asking the engine for its version", READ))?
+            .map_err(|_| timeout("asking the engine for its version", READ_TIMEOUT))?
             .map_err(unavailable)?;
 
         let ClientVersion { major_version, minor_version } = docker.client_version();
@@ -65,7 +65,7 @@ impl Client {
             });
         }
 
-        // bollard negotiates a version, but drops it from its URLs. A newer engine would then use its latest API.
+        // Add the negotiated version to each URL. bollard drops it, so a newer engine would use its latest API.
         let prefix = format!("/v{major_version}.{minor_version}");
         let docker = docker.with_request_modifier(move |mut request| {
             if let Some(uri) = with_prefix(request.uri(), &prefix) {
@@ -137,9 +137,11 @@ impl Client {
     }
 
     pub(super) async fn info(&self) -> Result<RuntimeInfo, RuntimeError> {
-        let info = self.call("asking the engine what it is", READ, self.docker.info()).await?;
-        let version =
-            self.call("asking the engine for its version", READ, self.docker.version()).await?;
+        let info =
+            self.call("asking the engine what it is", READ_TIMEOUT, self.docker.info()).await?;
+        let version = self
+            .call("asking the engine for its version", READ_TIMEOUT, self.docker.version())
+            .await?;
         if let Some(why) = super::support::unsupported_reason(&version, &info) {
             return Err(RuntimeError::Refused { what: self.name.clone(), why });
         }

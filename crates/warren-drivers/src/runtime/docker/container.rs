@@ -1,7 +1,7 @@
 //! Creates, starts, stops and deletes containers.
 
 use crate::network::Mac;
-use crate::runtime::docker::client::{CHANGE, Client, READ, timeout};
+use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT, timeout};
 use crate::runtime::docker::{DockerOptions, health, image, network, read};
 use crate::runtime::{ContainerKey, ContainerSpec, ContainerState, Labels, RuntimeError, label};
 use bollard::errors::Error;
@@ -36,9 +36,10 @@ pub(super) async fn create(
     check_volumes(client, spec).await?;
     super::mounts::check_driver_opts(client, spec).await?;
 
-    let found = image::locate(client, &options.scope, &spec.image, &spec.template.image).await?;
-    let found = found.ok_or_else(|| image::not_here(&spec.image))?;
-    let health = check_image(found.config, spec)?;
+    let local_image =
+        image::locate(client, &options.scope, &spec.image, &spec.template.image).await?;
+    let local_image = local_image.ok_or_else(|| image::missing_locally(&spec.image))?;
+    let health = check_image(local_image.config, spec)?;
     let network = network::id(client, &options.scope, &spec.network).await?;
 
     let query = CreateContainerOptionsBuilder::new().name(&name).build();
@@ -49,15 +50,16 @@ pub(super) async fn create(
         let owner = network_owner(client, options, service).await?;
         body.host_config.get_or_insert_default().network_mode = Some(format!("container:{owner}"));
     }
+    // Use the engine's ID for an image that is pinned by config digest, which the containerd store can't look up.
     if !spec.image.0.contains('@') {
-        body.image = found.id;
+        body.image = local_image.id;
     }
 
     let call = client.docker.create_container(Some(query), body);
-    match client.call(&what, CHANGE, call).await {
+    match client.call(&what, CHANGE_TIMEOUT, call).await {
         Ok(created) => Ok(ContainerKey(created.id)),
         Err(RuntimeError::Conflict { .. }) => adopt_existing(client, spec, name).await,
-        Err(RuntimeError::NotFound { .. }) => Err(image::not_here(&spec.image)),
+        Err(RuntimeError::NotFound { .. }) => Err(image::missing_locally(&spec.image)),
         Err(error) => Err(error),
     }
 }
@@ -101,7 +103,7 @@ async fn check_volumes(client: &Client, spec: &ContainerSpec) -> Result<(), Runt
 /// directory on the host. Returns whether the volume exists.
 pub(super) async fn check_volume(client: &Client, name: &VolumeName) -> Result<bool, RuntimeError> {
     let what = format!("volume {name}");
-    match client.call(&what, READ, client.docker.inspect_volume(name.as_str())).await {
+    match client.call(&what, READ_TIMEOUT, client.docker.inspect_volume(name.as_str())).await {
         Ok(found) if found.labels.contains_key(label::VOLUME) => Ok(true),
         Ok(_) => {
             let why = format!(
@@ -124,16 +126,16 @@ fn check_image(
 ) -> Result<Option<HealthCheck>, RuntimeError> {
     let Some(config) = config else { return Ok(None) };
     let volumes = config.volumes.as_deref().unwrap_or_default();
-    let missing = unmounted(volumes, &spec.template);
-    // A run keeps nothing but what it mounts, and `pg_dump` comes in an image that declares the server's data
-    // directory.
-    if missing.is_empty() || spec.labels.slot.is_run() {
+    let unmounted_paths = unmounted(volumes, &spec.template);
+    // Runs are exempt: they keep nothing but what they mount, and `pg_dump` comes in an image that declares the
+    // server's data directory.
+    if unmounted_paths.is_empty() || spec.labels.slot.is_run() {
         return Ok(health::of_image(&config));
     }
 
     let service = &spec.labels.service;
-    let paths = missing.join(", ");
-    let flags: Vec<String> = missing.iter().map(|path| mount_flag(service, path)).collect();
+    let paths = unmounted_paths.join(", ");
+    let flags: Vec<String> = unmounted_paths.iter().map(|path| mount_flag(service, path)).collect();
     Err(RuntimeError::Refused {
         what: format!("image {}", spec.template.image),
         why: format!(
@@ -165,7 +167,8 @@ async fn adopt_existing(
     name: String,
 ) -> Result<ContainerKey, RuntimeError> {
     let what = format!("container {name}");
-    let found = client.call(&what, READ, client.docker.inspect_container(&name, None)).await?;
+    let found =
+        client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&name, None)).await?;
     let id = found.id.unwrap_or_default();
     let labels = found.config.and_then(|config| config.labels).unwrap_or_default();
 
@@ -185,7 +188,9 @@ async fn adopt_existing(
 pub(super) async fn start(client: &Client, id: &ContainerKey) -> Result<(), RuntimeError> {
     let what = format!("container {id}");
     let call = client.docker.start_container(&id.0, None::<StartContainerOptions>);
-    let response = tokio::time::timeout(CHANGE, call).await.map_err(|_| timeout(&what, CHANGE))?;
+    let response = tokio::time::timeout(CHANGE_TIMEOUT, call)
+        .await
+        .map_err(|_| timeout(&what, CHANGE_TIMEOUT))?;
     response.map_err(|error| client.translate_start(&what, &error))
 }
 
@@ -199,7 +204,7 @@ pub(super) async fn stop(
         Some(signal) => Some(signal.number().to_string()),
         None => {
             let found = client.docker.inspect_container(&id.0, None);
-            let found = client.call(&format!("container {id}"), READ, found).await?;
+            let found = client.call(&format!("container {id}"), READ_TIMEOUT, found).await?;
             found.config.and_then(|config| config.stop_signal).filter(|name| !name.is_empty())
         }
     };
@@ -221,7 +226,7 @@ pub(super) async fn remove(client: &Client, id: &ContainerKey) -> Result<(), Run
     // Without `v`, all volumes stay.
     let query = RemoveContainerOptionsBuilder::new().force(true).build();
     let call = client.docker.remove_container(&id.0, Some(query));
-    match client.call(&format!("container {id}"), CHANGE, call).await {
+    match client.call(&format!("container {id}"), CHANGE_TIMEOUT, call).await {
         Err(RuntimeError::NotFound { .. }) => Ok(()),
         done => done,
     }
@@ -231,7 +236,7 @@ pub(super) async fn remove(client: &Client, id: &ContainerKey) -> Result<(), Run
 async fn signal(client: &Client, id: &ContainerKey, name: &str) -> Result<bool, RuntimeError> {
     let query = KillContainerOptionsBuilder::new().signal(name).build();
     let call = client.docker.kill_container(&id.0, Some(query));
-    match client.call(&format!("container {id}"), CHANGE, call).await {
+    match client.call(&format!("container {id}"), CHANGE_TIMEOUT, call).await {
         Ok(()) => Ok(true),
         Err(RuntimeError::Conflict { .. }) => Ok(false),
         Err(error) => Err(error),
@@ -288,8 +293,9 @@ fn body(
 
     let labels = labels.iter().map(|(key, value)| (key.to_string(), value.clone()));
     // Without a health check, the label is empty. If it were absent, the container would get the one of its image.
-    let health = health.and_then(|check| serde_json::to_string(check).ok()).unwrap_or_default();
-    let health = (label::HEALTH.to_owned(), health);
+    let health_json =
+        health.and_then(|check| serde_json::to_string(check).ok()).unwrap_or_default();
+    let health_label = (label::HEALTH.to_owned(), health_json);
 
     let endpoint = EndpointSettings {
         mac_address: Some(Mac::of_container(spec.address).to_string()),
@@ -309,8 +315,8 @@ fn body(
         ),
         user: user.clone(),
         working_dir: working_dir.clone(),
-        labels: Some(labels.chain(spec.labels.to_map()).chain([health]).collect()),
-        // Warren runs the health checks.
+        labels: Some(labels.chain(spec.labels.to_map()).chain([health_label]).collect()),
+        // Disable Docker's health checks, because Warren runs them.
         healthcheck: Some(HealthConfig {
             test: Some(vec!["NONE".to_owned()]),
             ..Default::default()
@@ -337,7 +343,7 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
 
     HostConfig {
         memory,
-        // This is the sum of both. Without swap, a task over its limit is killed instead of slowing down.
+        // Docker takes memory plus swap. Without swap, a task over its limit is killed instead of slowing down.
         memory_swap: memory.map(|memory| memory.saturating_add(swap.map_or(0, size))),
         nano_cpus: cpus.map(|cpu| i64::from(cpu.0) * 1_000_000),
         oom_score_adj: Some(crate::priority::task_oom_score_adj().into()),

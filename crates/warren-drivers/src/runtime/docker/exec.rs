@@ -1,6 +1,6 @@
 //! Runs commands inside running containers.
 
-use crate::runtime::docker::client::{CHANGE, Client, READ};
+use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT};
 use crate::runtime::docker::interruptions::EventLog;
 use crate::runtime::{
     ContainerKey, ExecControl, ExecSession, ExecSpec, OutputChunk, OutputStream, RuntimeError,
@@ -36,26 +36,26 @@ pub(super) async fn exec(
     let what = format!("a command in container {id}");
     let ExecSpec { tty, stdin, .. } = spec;
     let call = client.docker.create_exec(&id.0, config(spec));
-    let exec = client.call(&what, CHANGE, call).await?.id;
+    let exec = client.call(&what, CHANGE_TIMEOUT, call).await?.id;
 
     let options = StartExecOptions { detach: false, tty: tty.is_some(), output_capacity: None };
     let started = client.docker.start_exec(&exec, Some(options));
-    let started = client.call(&what, CHANGE, started).await?;
+    let started = client.call(&what, CHANGE_TIMEOUT, started).await?;
     let StartExecResults::Attached { output, input } = started else {
         return Err(client.unavailable(format!("{what} was started without its output")));
     };
 
-    let is_missing = Arc::new(AtomicBool::new(false));
+    let is_command_missing = Arc::new(AtomicBool::new(false));
     let control = Control {
         client: client.clone(),
         exec,
         what: what.clone(),
         tty: tty.is_some(),
-        is_missing: Arc::clone(&is_missing),
+        is_command_missing: Arc::clone(&is_command_missing),
     };
     if let Some(size) = tty {
-        // This fails if the command has already exited, which engines report in several ways. Otherwise, a failure only
-        // means that its output has the wrong width.
+        // Ignore errors. Either the command has already exited, which engines report in several ways, or its output
+        // merely has the wrong width.
         if let Err(error) = control.resize(size).await {
             tracing::debug!(%error, "terminal not resized");
         }
@@ -68,7 +68,7 @@ pub(super) async fn exec(
     // The engine reports a missing command in the first chunk of output. `Control::wait` needs to know.
     let output = output.enumerate().map(move |(i, frame)| {
         if i == 0 && frame.as_ref().is_ok_and(|frame| is_missing_command_error(&frame.bytes)) {
-            is_missing.store(true, Ordering::Relaxed);
+            is_command_missing.store(true, Ordering::Relaxed);
         }
         frame
     });
@@ -97,7 +97,8 @@ pub(super) async fn start_attached(
     let query =
         AttachContainerOptionsBuilder::new().stream(true).stdin(stdin).stdout(true).stderr(true);
     let attach = client.docker.attach_container(&id.0, Some(query.build()));
-    let AttachContainerResults { output, input } = client.call(&what, CHANGE, attach).await?;
+    let AttachContainerResults { output, input } =
+        client.call(&what, CHANGE_TIMEOUT, attach).await?;
     super::container::start(client, id).await?;
     if let Some(size) = tty
         && let Err(error) = control.resize(size).await
@@ -131,7 +132,7 @@ impl Attached {
     async fn state(&self) -> Result<ContainerState, RuntimeError> {
         let call =
             self.client.docker.inspect_container(&self.id.0, None::<InspectContainerOptions>);
-        Ok(self.client.call(&self.what, READ, call).await?.state.unwrap_or_default())
+        Ok(self.client.call(&self.what, READ_TIMEOUT, call).await?.state.unwrap_or_default())
     }
 }
 
@@ -141,7 +142,7 @@ impl ExecControl for Attached {
         let query =
             ResizeContainerTTYOptionsBuilder::new().h(size.rows.into()).w(size.columns.into());
         let call = self.client.docker.resize_container_tty(&self.id.0, query.build());
-        self.client.call(&self.what, READ, call).await
+        self.client.call(&self.what, READ_TIMEOUT, call).await
     }
 
     async fn wait(&self) -> Result<i32, RuntimeError> {
@@ -200,7 +201,7 @@ struct Control {
     what: String,
     tty: bool,
     /// Whether the engine reported that there is no such command.
-    is_missing: Arc<AtomicBool>,
+    is_command_missing: Arc<AtomicBool>,
 }
 
 #[async_trait]
@@ -214,21 +215,21 @@ impl ExecControl for Control {
         let columns = i32::from(size.columns);
         let query = ResizeExecOptionsBuilder::new().h(rows).w(columns).build();
         let call = self.client.docker.resize_exec(&self.exec, query);
-        self.client.call(&self.what, READ, call).await
+        self.client.call(&self.what, READ_TIMEOUT, call).await
     }
 
     async fn wait(&self) -> Result<i32, RuntimeError> {
         let mut pause = POLL_BACKOFF_MIN;
         loop {
             let call = self.client.docker.inspect_exec(&self.exec);
-            let state = self.client.call(&self.what, READ, call).await?;
+            let state = self.client.call(&self.what, READ_TIMEOUT, call).await?;
             if let Some(code) = state.exit_code
                 && state.running != Some(true)
             {
-                let is_missing = self.is_missing.load(Ordering::Relaxed);
+                let is_command_missing = self.is_command_missing.load(Ordering::Relaxed);
                 return Ok(match i32::try_from(code).unwrap_or(i32::MAX) {
                     // Engines return different codes for a missing command. Shells always return this one.
-                    CANNOT_RUN if is_missing => NOT_FOUND,
+                    CANNOT_RUN if is_command_missing => NOT_FOUND,
                     code => code,
                 });
             }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use warren_core::spec::{HealthCheck, INTERVAL_MIN, Probe};
 
 /// Docker's default interval and timeout, which image authors rely on.
-const DEFAULT: Duration = Duration::from_secs(30);
+const DEFAULT_DURATION: Duration = Duration::from_secs(30);
 
 /// The health check of an image. Absent if the image defines none.
 pub(super) fn of_image(config: &ImageConfig) -> Option<HealthCheck> {
-    let defined = config.healthcheck.as_ref()?;
-    let command = match defined.test.as_deref()? {
+    let image_check = config.healthcheck.as_ref()?;
+    let command = match image_check.test.as_deref()? {
         [kind, command @ ..] if kind == "CMD" && !command.is_empty() => command.to_vec(),
         [kind, line] if kind == "CMD-SHELL" => {
             let shell = config.shell.clone().filter(|shell| !shell.is_empty());
@@ -20,18 +20,18 @@ pub(super) fn of_image(config: &ImageConfig) -> Option<HealthCheck> {
         _ => return None,
     };
 
-    // Docker reports 0 for values that the image omits.
+    // Treat 0 as unset: Docker reports it for values that the image omits.
     let duration = |nanos: Option<i64>| {
         u64::try_from(nanos?).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
     };
-    let retries = defined.retries.and_then(|retries| u32::try_from(retries).ok());
-    let check = HealthCheck::new(Probe::Exec { command });
+    let retries = image_check.retries.and_then(|retries| u32::try_from(retries).ok());
+    let defaults = HealthCheck::new(Probe::Exec { command });
     Some(HealthCheck {
-        interval: duration(defined.interval).unwrap_or(DEFAULT).max(INTERVAL_MIN),
-        timeout: duration(defined.timeout).unwrap_or(DEFAULT),
-        start_period: duration(defined.start_period),
-        retries: retries.filter(|retries| *retries > 0).unwrap_or(check.retries),
-        ..check
+        interval: duration(image_check.interval).unwrap_or(DEFAULT_DURATION).max(INTERVAL_MIN),
+        timeout: duration(image_check.timeout).unwrap_or(DEFAULT_DURATION),
+        start_period: duration(image_check.start_period),
+        retries: retries.filter(|retries| *retries > 0).unwrap_or(defaults.retries),
+        ..defaults
     })
 }
 
@@ -68,7 +68,10 @@ mod tests {
 
         let mut given = image(&["CMD", "true"]);
         let check = of_image(&given).unwrap();
-        assert_eq!((check.interval, check.timeout, check.retries), (DEFAULT, DEFAULT, 3));
+        assert_eq!(
+            (check.interval, check.timeout, check.retries),
+            (DEFAULT_DURATION, DEFAULT_DURATION, 3)
+        );
         let defined = given.healthcheck.as_mut().unwrap();
         (defined.interval, defined.retries) = (Some(5_000_000_000), Some(1));
         let check = of_image(&given).unwrap();

@@ -8,8 +8,10 @@
 //! In the containerd store, the ID is the digest of a manifest, so there the pin tag maps one to the other.
 
 use crate::runtime::docker::DockerOptions;
-use crate::runtime::docker::client::{CHANGE, Client, READ, REGISTRY, scope_filter, timeout};
-use crate::runtime::docker::progress::{count, sum};
+use crate::runtime::docker::client::{
+    CHANGE_TIMEOUT, Client, READ_TIMEOUT, REGISTRY_TIMEOUT, scope_filter, timeout,
+};
+use crate::runtime::docker::progress::{record_step, total_progress};
 use crate::runtime::docker::{auth, store};
 use crate::runtime::{PullProgress, RuntimeError, Scope};
 use bollard::errors::Error;
@@ -46,7 +48,7 @@ pub(super) async fn resolve(
     pull: PullPolicy,
 ) -> Result<PinnedImage, RuntimeError> {
     let name = image.as_str();
-    // A path would become part of the engine's URL.
+    // Refuse a path, which would become part of the engine's URL.
     if name.starts_with('/') {
         return Err(RuntimeError::ImageMissing {
             image: name.to_owned(),
@@ -55,7 +57,7 @@ pub(super) async fn resolve(
         });
     }
 
-    let local = match pull {
+    let local_image = match pull {
         PullPolicy::Missing | PullPolicy::Never => match PinnedImage::parse(name) {
             Some(exact) => locate(client, &options.scope, &exact, image).await?,
             None => find(client, name).await?,
@@ -63,8 +65,8 @@ pub(super) async fn resolve(
         PullPolicy::Always => None,
     };
 
-    match (local, pull) {
-        (Some(found), _) => identify(client, options, name, &found, pull).await,
+    match (local_image, pull) {
+        (Some(local_image), _) => identify(client, options, name, &local_image, pull).await,
         (None, PullPolicy::Never) => Err(RuntimeError::ImageMissing {
             image: name.to_owned(),
             why: "this machine does not have it, and the pull policy is never: load it here \
@@ -73,8 +75,8 @@ pub(super) async fn resolve(
         }),
         (None, PullPolicy::Always) => resolve_in_registry(client, options, name).await,
         (None, PullPolicy::Missing) => match resolve_in_registry(client, options, name).await {
-            Ok(found) => Ok(found),
-            Err(error) => Err(with_local(error, name, &local_tags(client, name).await)),
+            Ok(pinned) => Ok(pinned),
+            Err(error) => Err(with_local_tags(error, name, &local_tags(client, name).await)),
         },
     }
 }
@@ -85,7 +87,7 @@ pub(super) async fn find(
     name: &str,
 ) -> Result<Option<ImageInspect>, RuntimeError> {
     let what = format!("image {name}");
-    match client.call(&what, READ, client.docker.inspect_image(name)).await {
+    match client.call(&what, READ_TIMEOUT, client.docker.inspect_image(name)).await {
         Ok(found) => Ok(Some(found)),
         Err(RuntimeError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error),
@@ -98,7 +100,7 @@ async fn local_tags(client: &Client, name: &str) -> Vec<String> {
     let filters = HashMap::from([("reference".to_owned(), vec![wanted.to_owned()])]);
     let query = ListImagesOptionsBuilder::new().filters(&filters).build();
     let listing = client.docker.list_images(Some(query));
-    let images = client.call("listing images", READ, listing).await.unwrap_or_default();
+    let images = client.call("listing images", READ_TIMEOUT, listing).await.unwrap_or_default();
     let tags = images.into_iter().flat_map(|image| image.repo_tags);
     let mut tags: Vec<String> = tags.filter(|tag| familiar(repository(tag)) == wanted).collect();
     tags.sort();
@@ -106,7 +108,7 @@ async fn local_tags(client: &Client, name: &str) -> Vec<String> {
 }
 
 /// Extends a registry error to say that the image isn't available locally either, and which `tags` are.
-fn with_local(mut error: RuntimeError, name: &str, tags: &[String]) -> RuntimeError {
+fn with_local_tags(mut error: RuntimeError, name: &str, tags: &[String]) -> RuntimeError {
     if let RuntimeError::Unavailable { why, .. }
     | RuntimeError::ImageMissing { why, .. }
     | RuntimeError::Refused { why, .. } = &mut error
@@ -203,7 +205,7 @@ pub(super) async fn platforms(
 ) -> Result<Vec<String>, RuntimeError> {
     if image.0.starts_with(SHA256) {
         let found = locate(client, &options.scope, image, name).await?;
-        let found = found.ok_or_else(|| not_here(image))?;
+        let found = found.ok_or_else(|| missing_locally(image))?;
         return Ok(Vec::from_iter(platform(found.os, found.architecture)));
     }
 
@@ -232,11 +234,11 @@ async fn inspect_in_registry(
     let user = credentials.as_ref().map(|login| login.username.clone().unwrap_or_default());
 
     let call = client.docker.inspect_registry_image(name, credentials);
-    match tokio::time::timeout(REGISTRY, call).await {
+    match tokio::time::timeout(REGISTRY_TIMEOUT, call).await {
         Ok(response) => {
             response.map_err(|error| registry_error(client, name, user.as_deref(), &error))
         }
-        Err(_) => Err(timeout(&format!("asking the registry for {name}"), REGISTRY)),
+        Err(_) => Err(timeout(&format!("asking the registry for {name}"), REGISTRY_TIMEOUT)),
     }
 }
 
@@ -262,23 +264,26 @@ pub(super) async fn pull(
     if locate(client, &options.scope, image, name).await?.is_some() {
         return Ok(());
     }
-    if !image.0.starts_with(SHA256) {
+    let is_config_digest = image.0.starts_with(SHA256);
+    if !is_config_digest {
         return download(client, options, &image.0, progress).await.map(drop);
     }
 
-    // No registry had the image when it was deployed, but its push may have finished since.
-    let missing = |why: String| RuntimeError::ImageMissing {
+    // No registry had the image when it was deployed, but its push may have finished since. Pull it by name, and
+    // check that it's the same image.
+    let image_missing = |why: String| RuntimeError::ImageMissing {
         image: name.to_string(),
         why: format!(
             "this machine doesn't have the version that was deployed, and {why}: push it, or load it on every node \
              (docker save, docker load)"
         ),
     };
-    let pushed = resolve_in_registry(client, options, name.as_str()).await;
-    let pushed = pushed.map_err(|error| missing(format!("can't pull it ({error})")))?;
-    let found = download(client, options, &pushed.0, progress).await?;
-    if config_digest(client, &options.scope, &found).await? != *image {
-        return Err(missing("the registry has another one".to_owned()));
+    let registry_image = resolve_in_registry(client, options, name.as_str()).await;
+    let registry_image =
+        registry_image.map_err(|error| image_missing(format!("can't pull it ({error})")))?;
+    let local_image = download(client, options, &registry_image.0, progress).await?;
+    if config_digest(client, &options.scope, &local_image).await? != *image {
+        return Err(image_missing("the registry has another one".to_owned()));
     }
     Ok(())
 }
@@ -295,7 +300,7 @@ async fn download(
     }
     let credentials = auth::credentials(name, options).await?;
     fetch(client, &options.scope, name, credentials, progress).await?;
-    client.call(&format!("image {name}"), READ, client.docker.inspect_image(name)).await
+    client.call(&format!("image {name}"), READ_TIMEOUT, client.docker.inspect_image(name)).await
 }
 
 /// Pulls `name`, and marks it as pulled by Warren.
@@ -319,8 +324,8 @@ pub(super) async fn fetch(
         let Some(step) = next else { break };
         let step = step.map_err(|error| registry_error(client, name, user.as_deref(), &error))?;
 
-        count(&mut layers, step);
-        progress.send_replace(sum(&layers));
+        record_step(&mut layers, step);
+        progress.send_replace(total_progress(&layers));
     }
 
     tag(client, name, &repository_of(PULLED, scope), hex_of(name)).await
@@ -366,7 +371,7 @@ fn registry_error(client: &Client, name: &str, user: Option<&str>, error: &Error
         };
     }
 
-    // The engine rejects the name itself, and would do so again.
+    // With 400, the engine rejects the name itself, so report an error that isn't worth retrying.
     if matches!(error, Error::DockerResponseServerError { status_code: 400, .. }) {
         return RuntimeError::Refused { what: format!("image {name}"), why };
     }
@@ -384,7 +389,7 @@ pub(super) async fn pin(
     name: &Image,
 ) -> Result<(), RuntimeError> {
     let id = locate(client, scope, image, name).await?.and_then(|found| found.id);
-    let id = id.ok_or_else(|| not_here(image))?;
+    let id = id.ok_or_else(|| missing_locally(image))?;
     tag(client, &id, &repository_of(PIN, scope), hex_of(&image.0)).await
 }
 
@@ -399,7 +404,7 @@ pub(super) async fn rename(
     untag(client, name).await
 }
 
-pub(super) fn not_here(image: &PinnedImage) -> RuntimeError {
+pub(super) fn missing_locally(image: &PinnedImage) -> RuntimeError {
     let why = "it is not on this machine: pull it first".to_owned();
     RuntimeError::ImageMissing { image: image.to_string(), why }
 }
@@ -407,7 +412,7 @@ pub(super) fn not_here(image: &PinnedImage) -> RuntimeError {
 async fn tag(client: &Client, name: &str, repo: &str, tag: &str) -> Result<(), RuntimeError> {
     let query = TagImageOptionsBuilder::new().repo(repo).tag(tag).build();
     let call = client.docker.tag_image(name, Some(query));
-    client.call(&format!("image {name}"), CHANGE, call).await
+    client.call(&format!("image {name}"), CHANGE_TIMEOUT, call).await
 }
 
 pub(super) async fn cleanup(
@@ -418,24 +423,25 @@ pub(super) async fn cleanup(
     let keep: BTreeSet<&str> = keep.iter().map(|image| hex_of(&image.0)).collect();
     let mut removed = Vec::new();
     for (id, names) in managed_images(client, scope).await? {
-        let mut kept = names.pins.iter().chain(&names.pulled);
-        let is_needed = in_use(client, &id, scope_filter(scope)).await?;
-        if is_needed || kept.any(|tag| keep.contains(hex_of(tag))) {
+        let mut own_tags = names.pins.iter().chain(&names.pulled);
+        let is_used_by_task = in_use(client, &id, scope_filter(scope)).await?;
+        if is_used_by_task || own_tags.any(|tag| keep.contains(hex_of(tag))) {
             continue;
         }
 
         for tag in &names.pins {
             untag(client, tag).await?;
         }
-        if names.has_others {
+        if names.has_foreign_tags {
             for tag in &names.pulled {
                 untag(client, tag).await?;
             }
         }
 
         // If a container that is not Warren's uses the image now, a later cleanup deletes it.
-        let is_free = !in_use(client, &id, HashMap::new()).await?;
-        if names.pulled.is_empty() || names.has_others || !is_free {
+        let any_container = HashMap::new();
+        let is_used = in_use(client, &id, any_container).await?;
+        if names.pulled.is_empty() || names.has_foreign_tags || is_used {
             continue;
         }
 
@@ -450,7 +456,7 @@ pub(super) async fn cleanup(
 
 pub(super) async fn unpin(client: &Client, scope: &Scope) -> Result<(), RuntimeError> {
     for (_, names) in managed_images(client, scope).await? {
-        if names.has_others || !names.pulled.is_empty() {
+        if names.has_foreign_tags || !names.pulled.is_empty() {
             for tag in &names.pins {
                 untag(client, tag).await?;
             }
@@ -469,7 +475,7 @@ async fn managed_images(
     let query = ListImagesOptionsBuilder::new().filters(&filters).build();
     let listing = client.docker.list_images(Some(query));
     let mut all = Vec::new();
-    for image in client.call("listing images", READ, listing).await? {
+    for image in client.call("listing images", READ_TIMEOUT, listing).await? {
         // A filtered list omits the names that do not match the filter.
         if let Some(found) = find(client, &image.id).await? {
             all.push((image.id, Names::of(found, &repositories)));
@@ -485,7 +491,7 @@ struct Names {
     /// The tags that mark the image as pulled by Warren.
     pulled: Vec<String>,
     /// Whether the image has tags that are not Warren's.
-    has_others: bool,
+    has_foreign_tags: bool,
     /// The image's repo digests.
     digests: Vec<String>,
 }
@@ -498,14 +504,15 @@ impl Names {
         let tags = image.repo_tags.into_iter().flatten().filter(|tag| !tag.contains('@'));
 
         let [pins, pulled] = ours;
-        let mut names = Self { pins: Vec::new(), pulled: Vec::new(), has_others: false, digests };
+        let mut names =
+            Self { pins: Vec::new(), pulled: Vec::new(), has_foreign_tags: false, digests };
         for tag in tags {
             if repository(&tag) == pins {
                 names.pins.push(tag);
             } else if repository(&tag) == pulled {
                 names.pulled.push(tag);
             } else {
-                names.has_others = true;
+                names.has_foreign_tags = true;
             }
         }
         names
@@ -521,12 +528,12 @@ async fn in_use(
     filters.insert("ancestor".to_owned(), vec![image.to_owned()]);
     let query = ListContainersOptionsBuilder::new().all(true).limit(1).filters(&filters).build();
     let listing = client.docker.list_containers(Some(query));
-    Ok(!client.call("listing containers", READ, listing).await?.is_empty())
+    Ok(!client.call("listing containers", READ_TIMEOUT, listing).await?.is_empty())
 }
 
 async fn untag(client: &Client, reference: &str) -> Result<(), RuntimeError> {
     let call = client.docker.remove_image(reference, None::<RemoveImageOptions>, None);
-    match client.call(&format!("image {reference}"), CHANGE, call).await {
+    match client.call(&format!("image {reference}"), CHANGE_TIMEOUT, call).await {
         // The image is already gone, or a container has just started using it, in which case the next cleanup handles
         // it.
         Ok(_) | Err(RuntimeError::NotFound { .. } | RuntimeError::Conflict { .. }) => Ok(()),
@@ -598,9 +605,9 @@ mod tests {
             why: why.into(),
         };
         let none = "timeout; Docker on this node has no image web:v4";
-        assert_eq!(with_local(error("timeout"), "web:v4", &[]), error(none));
+        assert_eq!(with_local_tags(error("timeout"), "web:v4", &[]), error(none));
         let tags: Vec<String> = (1..=7).map(|number| format!("web:a{number}")).collect();
         let some = format!("{none}, but web:a1, web:a2, web:a3, web:a4, web:a5");
-        assert_eq!(with_local(error("timeout"), "web:v4", &tags), error(&some));
+        assert_eq!(with_local_tags(error("timeout"), "web:v4", &tags), error(&some));
     }
 }

@@ -3,7 +3,7 @@
 //! `docker inspect` shows no difference, but the engine's event log does. It has a `kill` event for each signal that
 //! the engine has sent. And it only lives in memory, so if it begins after an exit, the engine has restarted since.
 
-use crate::runtime::docker::client::{Client, READ};
+use crate::runtime::docker::client::{Client, READ_TIMEOUT};
 use crate::runtime::{Container, ContainerKey, ContainerState, RuntimeError};
 use bollard::models::EventMessage;
 use bollard::query_parameters::EventsOptionsBuilder;
@@ -46,10 +46,10 @@ impl Interruptions {
             if exit.code != Some(0) {
                 continue;
             }
-            if let Some(known) = verdicts.get(&container.id)
-                && known.exited_at == exit.at
+            if let Some(verdict) = verdicts.get(&container.id)
+                && verdict.exited_at == exit.at
             {
-                exit.interrupted = known.interrupted;
+                exit.interrupted = verdict.interrupted;
                 continue;
             }
 
@@ -102,19 +102,20 @@ impl EventLog {
         const WHAT: &str = "reading the engine's events";
 
         // The engine would wait for an end that's in its future, so use its clock rather than ours.
-        let info = client.call(WHAT, READ, client.docker.info()).await?;
+        let info = client.call(WHAT, READ_TIMEOUT, client.docker.info()).await?;
         let now = info.system_time.unwrap_or_default().parse::<jiff::Timestamp>();
         let now =
             now.map_err(|error| client.unavailable(format!("its time is invalid: {error}")))?;
 
         let until = format!("{}.{:09}", now.as_second(), now.subsec_nanosecond());
+        // Both bounds are Unix times, so this asks for every event that the engine still has.
         let query = EventsOptionsBuilder::new().since("1").until(&until).build();
         let events = client.docker.events(Some(query)).map_ok(Event::from).try_collect();
-        let events = client.call(WHAT, READ, events).await?;
+        let events = client.call(WHAT, READ_TIMEOUT, events).await?;
 
         // The API has no start time, but each start recreates the default network, unless that's turned off.
         let bridge = client.docker.inspect_network("bridge", None);
-        let started_at = match client.call(WHAT, READ, bridge).await {
+        let started_at = match client.call(WHAT, READ_TIMEOUT, bridge).await {
             Ok(network) => network.created.as_deref().and_then(parse_time),
             Err(RuntimeError::NotFound { .. }) => None,
             Err(error) => return Err(error),

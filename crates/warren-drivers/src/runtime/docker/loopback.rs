@@ -49,17 +49,18 @@ pub(super) async fn pull(
         return Ok(());
     }
 
-    let failed =
+    let unavailable =
         |why: String| RuntimeError::Unavailable { runtime: format!("the image {name}"), why };
-    let manifest: Vec<_> = gunzip(source.open("")).try_collect().await.map_err(failed)?;
+    // The empty digest selects the manifest.
+    let manifest: Vec<_> = gunzip(source.open("")).try_collect().await.map_err(unavailable)?;
 
     let mut token = [0; 16];
-    getrandom::fill(&mut token).map_err(|error| failed(error.to_string()))?;
+    getrandom::fill(&mut token).map_err(|error| unavailable(error.to_string()))?;
     let token = hex::encode(token);
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-    let listener = listener.map_err(|error| failed(error.to_string()))?;
-    let address = listener.local_addr().map_err(|error| failed(error.to_string()))?;
+    let listener = listener.map_err(|error| unavailable(error.to_string()))?;
+    let address = listener.local_addr().map_err(|error| unavailable(error.to_string()))?;
     let reference = format!("{address}/pushed:{}", image.0.trim_start_matches("sha256:"));
     let registry = Registry {
         source,
@@ -69,9 +70,10 @@ pub(super) async fn pull(
 
     let login = DockerCredentials { registrytoken: Some(token), ..Default::default() };
     tokio::select! {
-        // The engine can't know that it's a manager that failed, and the next attempt may reach another.
+        // Report every error as transient: the engine can't tell that a manager failed, and the next attempt may reach
+        // another one.
         pulled = image::fetch(client, scope, &reference, Some(login), progress) => {
-            pulled.map_err(|error| failed(error.to_string()))?;
+            pulled.map_err(|error| unavailable(error.to_string()))?;
         }
         () = serve(listener, Arc::new(registry)) => {}
     }
@@ -111,22 +113,23 @@ impl Registry {
         let manifest: Value = serde_json::from_slice(&self.manifest).unwrap_or_default();
         let mut blobs =
             manifest["layers"].as_array().into_iter().flatten().chain([&manifest["config"]]);
-        let wanted = path.strip_prefix("/v2/pushed/blobs/").unwrap_or_default();
+        let blob_digest = path.strip_prefix("/v2/pushed/blobs/").unwrap_or_default();
 
-        let (response, content) = if let Some(blob) = blobs.find(|blob| blob["digest"] == wanted) {
-            let response = response.header(CONTENT_LENGTH, blob["size"].to_string());
-            (response, gunzip(self.source.open(wanted)).boxed())
-        } else if path.starts_with("/v2/pushed/manifests/") {
-            let digest = format!("sha256:{:x}", Sha256::digest(&self.manifest));
-            let response = response
-                .header(CONTENT_TYPE, manifest["mediaType"].as_str().unwrap_or_default())
-                .header(CONTENT_LENGTH, self.manifest.len())
-                .header("docker-content-digest", digest);
-            (response, stream::iter([Ok(self.manifest.clone())]).boxed())
-        } else {
-            let status = if path == "/v2/" { StatusCode::OK } else { StatusCode::NOT_FOUND };
-            return response.status(status).body(empty());
-        };
+        let (response, content) =
+            if let Some(blob) = blobs.find(|blob| blob["digest"] == blob_digest) {
+                let response = response.header(CONTENT_LENGTH, blob["size"].to_string());
+                (response, gunzip(self.source.open(blob_digest)).boxed())
+            } else if path.starts_with("/v2/pushed/manifests/") {
+                let digest = format!("sha256:{:x}", Sha256::digest(&self.manifest));
+                let response = response
+                    .header(CONTENT_TYPE, manifest["mediaType"].as_str().unwrap_or_default())
+                    .header(CONTENT_LENGTH, self.manifest.len())
+                    .header("docker-content-digest", digest);
+                (response, stream::iter([Ok(self.manifest.clone())]).boxed())
+            } else {
+                let status = if path == "/v2/" { StatusCode::OK } else { StatusCode::NOT_FOUND };
+                return response.status(status).body(empty());
+            };
 
         if request.method() == Method::HEAD {
             return response.body(empty());

@@ -135,7 +135,7 @@ impl ContainerRuntime for Docker {
         name: &Image,
     ) -> Result<String, RuntimeError> {
         let found = image::locate(&self.client, &self.options.scope, image, name).await?;
-        let config = found.ok_or_else(|| image::not_here(image))?.config.unwrap_or_default();
+        let config = found.ok_or_else(|| image::missing_locally(image))?.config.unwrap_or_default();
         let config = serde_json::to_value(config).unwrap_or_default();
         Ok(serde_json::json!({ "Volumes": config["Volumes"], "Healthcheck": config["Healthcheck"] }).to_string())
     }

@@ -1,6 +1,6 @@
 //! Translates a task's mounts, secrets and configs to the engine's API.
 
-use crate::runtime::docker::client::{Client, READ};
+use crate::runtime::docker::client::{Client, READ_TIMEOUT};
 use crate::runtime::{ContainerSpec, RuntimeError, label};
 use bollard::models::{
     HostConfig, Mount, MountBindOptions, MountTmpfsOptions, MountType, MountVolumeOptions,
@@ -34,7 +34,7 @@ pub(super) fn apply(spec: &ContainerSpec, host: &mut HostConfig) {
         }
     }
 
-    // The engine creates the parent directories in the container.
+    // Bind-mount each of the task's files. The engine creates their parent directories in the container.
     if let Some(files) = &spec.files {
         for target in &files.targets {
             let source = MountKind::Bind(files.source(target).display().to_string());
@@ -103,11 +103,13 @@ pub(super) async fn check_driver_opts(
     for mount in &spec.template.mounts {
         let Some(name) = mount.kind.volume(spec.labels.slot) else { continue };
         let what = format!("volume {name}");
-        let found =
-            match client.call(&what, READ, client.docker.inspect_volume(name.as_str())).await {
-                Err(RuntimeError::NotFound { .. }) => continue,
-                found => found?,
-            };
+        let found = match client
+            .call(&what, READ_TIMEOUT, client.docker.inspect_volume(name.as_str()))
+            .await
+        {
+            Err(RuntimeError::NotFound { .. }) => continue,
+            found => found?,
+        };
 
         let must_match =
             !mount.driver_opts.is_empty() || found.labels.contains_key(label::DRIVER_OPTS);

@@ -1,7 +1,7 @@
 //! The bridge network that this node's tasks join.
 
 use crate::network::kernel::probe_namespace::probe_address;
-use crate::runtime::docker::client::{CHANGE, Client, READ, scope_filter};
+use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT, scope_filter};
 use crate::runtime::{NetworkSpec, RuntimeError, Scope, label};
 use bollard::ClientVersion;
 use bollard::models::{Ipam, IpamConfig, Network, NetworkCreateRequest};
@@ -21,11 +21,11 @@ pub(super) async fn prepare(
     spec: &NetworkSpec,
 ) -> Result<(), RuntimeError> {
     let what = format!("network {} ({})", spec.name, spec.subnet);
-    if let Some(found) = find(client, scope, &spec.name).await? {
-        return check_subnet(&found, spec);
+    if let Some(network) = find(client, scope, &spec.name).await? {
+        return check_subnet(&network, spec);
     }
 
-    // The engine would accept a second network of the same name, but then could not start containers in either.
+    // Refuse a name that's taken. The engine would accept it, but then couldn't start containers in either network.
     if find_by_name(client, HashMap::new(), &spec.name).await?.is_some() {
         let why = format!(
             "a network with this name exists and is not Warren's: remove it (docker network rm {})",
@@ -36,13 +36,13 @@ pub(super) async fn prepare(
 
     let mut request = request(scope, spec);
     if client.docker.client_version() >= UNPROTECTED_SINCE {
-        // Docker would drop packets from other nodes whenever its rules get ahead of Warren's, as they do after a
-        // firewall reload. Warren's own table keeps other machines out.
+        // Turn off Docker's filtering, which would drop packets from other nodes whenever its rules get ahead of
+        // Warren's, as they do after a firewall reload. Warren's own table keeps other machines out.
         let mode = "com.docker.network.bridge.gateway_mode_ipv4".to_owned();
         request.options.get_or_insert_default().insert(mode, "nat-unprotected".to_owned());
     }
 
-    match client.call(&what, CHANGE, client.docker.create_network(request)).await {
+    match client.call(&what, CHANGE_TIMEOUT, client.docker.create_network(request)).await {
         Ok(_) => Ok(()),
         Err(RuntimeError::Refused { what, why } | RuntimeError::Conflict { what, why })
             if why.to_ascii_lowercase().contains("pool overlap") =>
@@ -77,7 +77,7 @@ async fn find_by_name(
 ) -> Result<Option<Network>, RuntimeError> {
     let options = ListNetworksOptionsBuilder::new().filters(&filters).build();
     let listing = client.docker.list_networks(Some(options));
-    let networks = client.call("listing networks", READ, listing).await?;
+    let networks = client.call("listing networks", READ_TIMEOUT, listing).await?;
     Ok(networks.into_iter().find(|network| network.name.as_deref() == Some(name)))
 }
 
@@ -85,11 +85,11 @@ async fn find_by_name(
 pub(super) async fn remove(client: &Client, scope: &Scope) -> Result<(), RuntimeError> {
     let options = ListNetworksOptionsBuilder::new().filters(&scope_filter(scope)).build();
     let listing = client.docker.list_networks(Some(options));
-    for network in client.call("listing networks", READ, listing).await? {
+    for network in client.call("listing networks", READ_TIMEOUT, listing).await? {
         let name = network.name.unwrap_or_default();
         let id = network.id.unwrap_or_default();
         let call = client.docker.remove_network(&id);
-        match client.call(&format!("network {name}"), CHANGE, call).await {
+        match client.call(&format!("network {name}"), CHANGE_TIMEOUT, call).await {
             Ok(()) | Err(RuntimeError::NotFound { .. }) => {}
             Err(RuntimeError::Refused { what, why }) if why.contains("active endpoints") => {
                 let why = format!("{why}: disconnect the containers that are not Warren's from it");

@@ -96,23 +96,23 @@ fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostCon
     let mut hosts = texts(&options.extra_hosts);
 
     if options.network_mode.is_none() {
-        // Warren's server refuses foreign names to a task with servers of its own, so Docker tries those next.
+        // Put Warren's server first. It refuses foreign names to a task with its own servers, so Docker tries those.
         servers = [texts(&spec.dns.servers), servers].concat();
         search = [spec.dns.search.clone(), search].concat();
 
-        // Setting any option overrides the host's. If the host's or ours included `ndots`, even `ndots:0`, Docker's
-        // resolver would stop forwarding names without a dot. This option is the default anyway.
+        // Set one option to its default, just so that the host's options aren't inherited. If they included `ndots`,
+        // even `ndots:0`, Docker's resolver would stop forwarding names without a dot.
         if resolver_options.is_empty() && !spec.dns.servers.is_empty() {
             resolver_options.push("attempts:2".to_owned());
         }
 
-        // Applications bind to their own service name, and health checks call it, before the service has a ready task.
-        // A run, on the other hand, calls the service.
+        // Resolve the service's name to the task itself: applications bind to it, and health checks call it, before the
+        // service has a ready task. A run, on the other hand, calls the service.
         if !spec.labels.slot.is_run() {
             hosts.push(format!("{}:{}", spec.labels.service, spec.address));
         }
 
-        // Docker lists the hostname itself, after the FQDN. An earlier line with the same name would hide that.
+        // Drop our line for the hostname. It would hide Docker's own, which also has the FQDN.
         if let Some(name) = hostname {
             hosts.retain(|line| *line != format!("{name}:{}", spec.address));
         }

@@ -14,7 +14,7 @@ pub(super) struct Layer {
     size: u64,
 }
 
-pub(super) fn count(layers: &mut HashMap<String, Layer>, step: CreateImageInfo) {
+pub(super) fn record_step(layers: &mut HashMap<String, Layer>, step: CreateImageInfo) {
     let (Some(id), Some(status)) = (step.id, step.status) else { return };
     // Such messages name the image instead of a layer.
     if status.starts_with("Pulling from") || layers.len() >= LAYERS_MAX {
@@ -34,7 +34,7 @@ pub(super) fn count(layers: &mut HashMap<String, Layer>, step: CreateImageInfo) 
     }
 }
 
-pub(super) fn sum(layers: &HashMap<String, Layer>) -> PullProgress {
+pub(super) fn total_progress(layers: &HashMap<String, Layer>) -> PullProgress {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     PullProgress {
         layers_done: count(layers.values().filter(|layer| layer.done).count()),
@@ -60,14 +60,14 @@ mod tests {
             ..Default::default()
         };
         let mut layers = HashMap::new();
-        count(&mut layers, step("v1", "Pulling from web", None));
-        count(&mut layers, step("a", "Pulling fs layer", None));
-        count(&mut layers, step("b", "Downloading", Some((10, 40))));
+        record_step(&mut layers, step("v1", "Pulling from web", None));
+        record_step(&mut layers, step("a", "Pulling fs layer", None));
+        record_step(&mut layers, step("b", "Downloading", Some((10, 40))));
         let wanted = PullProgress { layers_done: 0, layers: 2, bytes_done: 10, bytes: 40 };
-        assert_eq!(sum(&layers), wanted);
-        count(&mut layers, step("b", "Pull complete", None));
-        count(&mut layers, step("a", "Already exists", None));
+        assert_eq!(total_progress(&layers), wanted);
+        record_step(&mut layers, step("b", "Pull complete", None));
+        record_step(&mut layers, step("a", "Already exists", None));
         let wanted = PullProgress { layers_done: 2, layers: 2, bytes_done: 40, bytes: 40 };
-        assert_eq!(sum(&layers), wanted);
+        assert_eq!(total_progress(&layers), wanted);
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the state and the resource usage of containers.
 
 use crate::runtime::docker::cgroup::Cgroup;
-use crate::runtime::docker::client::{Client, READ, scope_filter};
+use crate::runtime::docker::client::{Client, READ_TIMEOUT, scope_filter};
 use crate::runtime::sockets::of_container;
 use crate::runtime::{
     Container, ContainerKey, ContainerState, Exit, Labels, RuntimeError, Scope, Stats, label,
@@ -24,7 +24,7 @@ const CONCURRENT_INSPECTIONS_MAX: usize = 8;
 pub(super) async fn list(client: &Client, scope: &Scope) -> Result<Vec<Container>, RuntimeError> {
     let query = ListContainersOptionsBuilder::new().all(true).filters(&scope_filter(scope)).build();
     let listing = client.docker.list_containers(Some(query));
-    let found = client.call("listing containers", READ, listing).await?;
+    let found = client.call("listing containers", READ_TIMEOUT, listing).await?;
 
     let ids = found.into_iter().filter_map(|summary| summary.id.map(ContainerKey));
     let mut containers: Vec<Container> = stream::iter(ids)
@@ -55,7 +55,8 @@ async fn inspect_ours(
 
 pub(super) async fn inspect(client: &Client, id: &ContainerKey) -> Result<Container, RuntimeError> {
     let what = format!("container {id}");
-    let found = client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
+    let found =
+        client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None)).await?;
     let pid = found.state.as_ref().and_then(|state| state.pid).filter(|pid| *pid > 0);
     let container = read(found).map_err(|why| RuntimeError::Refused { what, why })?;
     Ok(Container { oom_kills: oom_kills(id, pid).await, ..container })
@@ -111,14 +112,15 @@ pub(super) fn time(text: Option<&str>) -> SystemTime {
 pub(super) async fn stats(client: &Client, id: &ContainerKey) -> Result<Stats, RuntimeError> {
     let what = format!("container {id}");
     // The limit is read here, because a sample contains the machine's memory if there is no limit.
-    let found = client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
-    let limit = found.host_config.and_then(|config| config.memory);
-    let state = found.state.unwrap_or_default();
+    let container =
+        client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None)).await?;
+    let limit = container.host_config.and_then(|config| config.memory);
+    let state = container.state.unwrap_or_default();
 
-    // The engine sends the first sample of a stream immediately, but delays a single sample by a second.
+    // Ask for a stream: the engine sends its first sample immediately, but delays a single sample by a second.
     let query = StatsOptionsBuilder::new().stream(true).build();
     let mut samples = client.docker.stats(&id.0, Some(query));
-    let first = client.call(&what, READ, async { samples.try_next().await }).await?;
+    let first = client.call(&what, READ_TIMEOUT, async { samples.try_next().await }).await?;
     let sample = first.ok_or_else(|| client.unavailable("no statistics arrived".to_owned()))?;
 
     let memory = sample.memory_stats.unwrap_or_default();
@@ -132,9 +134,9 @@ pub(super) async fn stats(client: &Client, id: &ContainerKey) -> Result<Stats, R
     let kills = oom_kills(id, state.pid).await;
     Ok(Stats {
         cpu: Duration::from_nanos(cpu),
-        memory: Bytes(used(&memory)),
+        memory: Bytes(used_bytes(&memory)),
         memory_limit: limit.and_then(|n| u64::try_from(n).ok()).filter(|n| *n > 0).map(Bytes),
-        // The engine doesn't keep a count; it only knows whether there has been one.
+        // Without the cgroup's count, fall back to 0 or 1: the engine only knows whether there was a kill.
         oom_kills: kills.or_else(|| state.oom_killed.map(u64::from)),
     })
 }
@@ -144,7 +146,8 @@ pub(super) async fn processes(
     id: &ContainerKey,
 ) -> Result<Vec<u32>, RuntimeError> {
     let what = format!("container {id}");
-    let found = client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
+    let found =
+        client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None)).await?;
     let pid = found.state.and_then(|state| state.pid).filter(|pid| *pid > 0);
     if pid.is_none() {
         let why = "it is not running".to_owned();
@@ -164,20 +167,21 @@ pub(super) async fn sockets(
     id: &ContainerKey,
 ) -> Result<Option<Sockets>, RuntimeError> {
     let what = format!("container {id}");
-    let inspect = || client.call(&what, READ, client.docker.inspect_container(&id.0, None));
-    let pid_of = |found: &ContainerInspectResponse| {
-        let pid = found.state.as_ref().and_then(|state| state.pid).filter(|pid| *pid > 0);
+    let inspect = || client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None));
+    let running_pid = |container: &ContainerInspectResponse| {
+        let pid = container.state.as_ref().and_then(|state| state.pid).filter(|pid| *pid > 0);
         pid.ok_or_else(|| RuntimeError::Conflict {
             what: what.clone(),
             why: "it is not running".to_owned(),
         })
     };
 
-    let found = inspect().await?;
-    let pid = pid_of(&found)?;
+    let container = inspect().await?;
+    let pid = running_pid(&container)?;
 
-    // gVisor and Kata Containers have network stacks of their own, and in a shared one, most sockets are others'.
-    let config = found.host_config.unwrap_or_default();
+    // Skip gVisor and Kata Containers, which have network stacks of their own, and shared network namespaces, where
+    // most sockets are others'.
+    let config = container.host_config.unwrap_or_default();
     let runtime = config.runtime.unwrap_or_default();
     let is_shared =
         config.network_mode.is_some_and(|mode| mode == "host" || mode.starts_with("container:"));
@@ -191,13 +195,13 @@ pub(super) async fn sockets(
         return Ok(Some(sockets));
     }
 
-    // Either the engine is on another machine, or the container has just exited.
-    pid_of(&inspect().await?)?;
+    // Either the engine is on another machine, or the container has just exited. Only the latter is an error.
+    running_pid(&inspect().await?)?;
     Ok(None)
 }
 
 /// The memory in use, excluding reclaimable page cache, which cgroup v1 and v2 name differently.
-fn used(memory: &ContainerMemoryStats) -> u64 {
+fn used_bytes(memory: &ContainerMemoryStats) -> u64 {
     let named = |name| memory.stats.as_ref().and_then(|stats| stats.get(name)).copied();
     let cache = named("total_inactive_file").or_else(|| named("inactive_file")).unwrap_or_default();
     memory.usage.unwrap_or_default().saturating_sub(cache)

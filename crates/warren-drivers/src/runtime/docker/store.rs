@@ -1,7 +1,7 @@
 //! What differs in Docker's containerd image store, the default since Docker 29.
 
 use crate::runtime::RuntimeError;
-use crate::runtime::docker::client::{Client, READ, timeout};
+use crate::runtime::docker::client::{Client, READ_TIMEOUT, timeout};
 use bollard::models::ImageInspect;
 use futures::StreamExt as _;
 
@@ -24,8 +24,9 @@ pub(super) async fn config_of(client: &Client, id: &str) -> Result<String, Runti
     let what = format!("reading image {id}");
     let mut archive = client.docker.export_image(id);
     let mut tail = Vec::new();
-    while let Some(chunk) =
-        tokio::time::timeout(READ, archive.next()).await.map_err(|_| timeout(&what, READ))?
+    while let Some(chunk) = tokio::time::timeout(READ_TIMEOUT, archive.next())
+        .await
+        .map_err(|_| timeout(&what, READ_TIMEOUT))?
     {
         tail.extend_from_slice(&chunk.map_err(|error| client.translate(&what, &error))?);
         if tail.len() > 2 * TAIL_BYTES {

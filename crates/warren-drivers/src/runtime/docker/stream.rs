@@ -1,6 +1,6 @@
 //! Reads container logs and engine events.
 
-use crate::runtime::docker::client::{Client, READ, scope_filter};
+use crate::runtime::docker::client::{Client, READ_TIMEOUT, scope_filter};
 use crate::runtime::docker::read;
 use crate::runtime::{
     BoxStream, ContainerKey, LOG_LINE_BYTES_MAX, LogLine, LogOptions, OutputStream, RuntimeError,
@@ -19,7 +19,7 @@ pub(super) async fn logs(
 ) -> Result<BoxStream<LogLine>, RuntimeError> {
     let what = format!("container {id}");
     // A stream sends its request only when it is first read. So check now whether the container exists.
-    client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
+    client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None)).await?;
 
     let mut query =
         LogsOptionsBuilder::new().stdout(true).stderr(true).timestamps(true).follow(options.follow);
@@ -65,31 +65,31 @@ impl Partial {
             return [self.stdout.take(), self.stderr.take()].into_iter().flatten().collect();
         };
 
-        let Some(mut next) = parse_record(record) else { return Vec::new() };
-        let is_last = next.bytes.ends_with(b"\n");
-        if is_last {
-            next.bytes = trim_newline(next.bytes);
+        let Some(mut fragment) = parse_record(record) else { return Vec::new() };
+        let ends_line = fragment.bytes.ends_with(b"\n");
+        if ends_line {
+            fragment.bytes = trim_newline(fragment.bytes);
         }
 
-        let pending = match next.stream {
+        let pending = match fragment.stream {
             OutputStream::Stdout => &mut self.stdout,
             OutputStream::Stderr => &mut self.stderr,
         };
         let mut lines = Vec::new();
         match pending.take() {
-            Some(line) if line.bytes.len() + next.bytes.len() > LOG_LINE_BYTES_MAX => {
+            Some(line) if line.bytes.len() + fragment.bytes.len() > LOG_LINE_BYTES_MAX => {
                 lines.push(line)
             }
             Some(line) => {
-                next = LogLine { bytes: [line.bytes, next.bytes].concat().into(), ..line }
+                fragment = LogLine { bytes: [line.bytes, fragment.bytes].concat().into(), ..line }
             }
             None => {}
         }
 
-        if is_last {
-            lines.push(next)
+        if ends_line {
+            lines.push(fragment)
         } else {
-            *pending = Some(next)
+            *pending = Some(fragment)
         }
         lines
     }

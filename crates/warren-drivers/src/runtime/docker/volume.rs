@@ -2,7 +2,7 @@
 
 use crate::disk_usage::{Limits, disk_usage};
 use crate::fingerprint::fingerprint;
-use crate::runtime::docker::client::{CHANGE, Client, READ, scope_filter};
+use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT, scope_filter};
 use crate::runtime::docker::container;
 use crate::runtime::{ContainerKey, Fingerprint, RuntimeError, Scope, label};
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveVolumeOptions};
@@ -52,12 +52,12 @@ async fn try_remove(client: &Client, scope: &Scope, name: &VolumeName) -> Result
     filters.insert("volume".to_owned(), vec![name.to_string()]);
     let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
     let listing = client.docker.list_containers(Some(query));
-    for container in client.call("listing containers", READ, listing).await? {
+    for container in client.call("listing containers", READ_TIMEOUT, listing).await? {
         container::remove(client, &ContainerKey(container.id.unwrap_or_default())).await?;
     }
 
     let call = client.docker.remove_volume(name.as_str(), None::<RemoveVolumeOptions>);
-    match client.call(&format!("volume {name}"), CHANGE, call).await {
+    match client.call(&format!("volume {name}"), CHANGE_TIMEOUT, call).await {
         Err(RuntimeError::NotFound { .. }) => Ok(()),
         done => done,
     }
@@ -68,11 +68,11 @@ pub(super) async fn find_data(
     volumes: &[VolumeName],
     project: &str,
 ) -> Result<Vec<String>, RuntimeError> {
-    let mut found = Vec::new();
+    let mut locations = Vec::new();
     for name in volumes {
         let what = format!("volume {name}");
-        match client.call(&what, READ, client.docker.inspect_volume(name.as_str())).await {
-            Ok(_) => found.push(what),
+        match client.call(&what, READ_TIMEOUT, client.docker.inspect_volume(name.as_str())).await {
+            Ok(_) => locations.push(what),
             Err(RuntimeError::NotFound { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -82,39 +82,41 @@ pub(super) async fn find_data(
     let filters = std::collections::HashMap::from([("label".to_owned(), vec![label])]);
     let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
     let listing = client.docker.list_containers(Some(query));
-    for container in client.call("listing containers", READ, listing).await? {
-        // Images that Compose built have its labels, and so have the tasks that run them.
+    for container in client.call("listing containers", READ_TIMEOUT, listing).await? {
+        // Skip Warren's own tasks, which inherit Compose's labels from images that it built.
         let mut keys = container.labels.iter().flat_map(|labels| labels.keys());
         let is_task = keys.any(|key| key.starts_with(warren_core::spec::OWN_LABEL_PREFIX));
-        if !is_task && container.mounts.iter().flatten().any(|mount| mount.rw == Some(true)) {
+        let has_writable_mount =
+            container.mounts.iter().flatten().any(|mount| mount.rw == Some(true));
+        if !is_task && has_writable_mount {
             let name = container.names.iter().flatten().next().map_or("", String::as_str);
-            found.push(format!("container {}", name.trim_start_matches('/')));
+            locations.push(format!("container {}", name.trim_start_matches('/')));
         }
     }
-    Ok(found)
+    Ok(locations)
 }
 
 /// Measures a volume's disk usage. Docker could do that too, but only for all images, containers and volumes at once,
 /// and with no limit.
 pub(super) async fn measure(
     client: &Client,
-    measuring: &Arc<Semaphore>,
+    permits: &Arc<Semaphore>,
     name: &VolumeName,
 ) -> Result<Option<VolumeSize>, RuntimeError> {
     let inspected = client.docker.inspect_volume(name.as_str());
-    let found = match client.call(&format!("volume {name}"), READ, inspected).await {
+    let details = match client.call(&format!("volume {name}"), READ_TIMEOUT, inspected).await {
         Err(RuntimeError::NotFound { .. }) => return Ok(None),
-        found => found?,
+        details => details?,
     };
 
-    // With driver options, the data lives elsewhere, for example on an NFS server that might hang.
-    let is_local = found.driver == "local" && found.options.is_empty();
-    if !is_local || !found.labels.contains_key(label::VOLUME) {
+    // Only measure plain directories. With driver options, the data could be on an NFS server that might hang.
+    let is_local = details.driver == "local" && details.options.is_empty();
+    if !is_local || !details.labels.contains_key(label::VOLUME) {
         return Ok(None);
     }
 
-    let Ok(permit) = Arc::clone(measuring).acquire_owned().await else { return Ok(None) };
-    let path = PathBuf::from(found.mountpoint);
+    let Ok(permit) = Arc::clone(permits).acquire_owned().await else { return Ok(None) };
+    let path = PathBuf::from(details.mountpoint);
     let measured = tokio::task::spawn_blocking(move || {
         // The thread keeps running if the caller is canceled, and holds the permit until it's done.
         let _permit = permit;
@@ -136,17 +138,19 @@ pub(super) async fn scan_mounts(
 ) -> Result<Fingerprint, RuntimeError> {
     let what = format!("container {id}");
     let refused = |why: String| RuntimeError::Refused { what: what.clone(), why };
-    let found = client.call(&what, READ, client.docker.inspect_container(&id.0, None)).await?;
+    let container =
+        client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None)).await?;
 
     let mut paths = Vec::new();
-    for mount in found.mounts.into_iter().flatten().filter(|mount| mount.rw == Some(true)) {
+    for mount in container.mounts.into_iter().flatten().filter(|mount| mount.rw == Some(true)) {
         if let Some(name) = mount.name.filter(|name| !name.is_empty()) {
-            let volume = client.call(&what, READ, client.docker.inspect_volume(&name)).await?;
-            // The image's `VOLUME`s get anonymous ones, which the next task doesn't see.
+            let volume =
+                client.call(&what, READ_TIMEOUT, client.docker.inspect_volume(&name)).await?;
+            // Skip the anonymous volumes for the image's `VOLUME`s, which the next task doesn't see.
             if is_anonymous(&name) && !volume.labels.contains_key(label::VOLUME) {
                 continue;
             }
-            // Such a volume is only mounted while a container runs, and looks empty otherwise.
+            // Refuse a volume that a driver mounts, because it looks empty unless a container is running.
             if volume.driver != "local" || !volume.options.is_empty() {
                 return Err(refused(format!("volume {name} is not a plain directory")));
             }

@@ -71,12 +71,12 @@ pub(super) fn restrict() -> io::Result<()> {
 
 /// Replaces this process with the command of [`arguments`]. Returns only if that fails.
 pub(super) fn exec_command(mut args: impl Iterator<Item = OsString>) -> io::Result<()> {
-    let mut next =
+    let mut next_arg =
         || args.next().ok_or_else(|| io::Error::other("only Warren itself runs this command"));
-    let terminal = next()?;
-    let user = next()?;
-    let dir = next()?;
-    let program = next()?;
+    let terminal_path = next_arg()?;
+    let user = next_arg()?;
+    let dir = next_arg()?;
+    let program = next_arg()?;
 
     let mut command = Command::new(&program);
     // The process changes directory as the task's user.
@@ -86,7 +86,8 @@ pub(super) fn exec_command(mut args: impl Iterator<Item = OsString>) -> io::Resu
         command.uid(uid).gid(gid);
     }
 
-    let terminal = if terminal.is_empty() { None } else { Some(acquire_terminal(&terminal)?) };
+    let terminal =
+        if terminal_path.is_empty() { None } else { Some(acquire_terminal(&terminal_path)?) };
     if let Some(terminal) = &terminal {
         if let Some(UserIds { uid, gid }) = ids {
             fchown(terminal, Some(uid), Some(gid))?;

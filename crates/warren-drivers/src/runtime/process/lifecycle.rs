@@ -80,23 +80,23 @@ async fn check_access(
     dir: &TaskDir,
     user: UserIds,
 ) -> Result<(), RuntimeError> {
-    let mut own = vec![dir.path.clone()];
+    let mut task_dirs = vec![dir.path.clone()];
     if let Some(files) = &spec.files {
-        own.push(files.dir.clone());
+        task_dirs.push(files.dir.clone());
     }
     // With a file name appended, the check includes the working directory itself.
     let working_dir = spec.template.working_dir.as_ref().map(|dir| Path::new(dir).join("x"));
 
-    let read = move || {
+    let find_blockers = move || {
         Ok((
-            user::first_inaccessible(&own, user)?,
+            user::first_inaccessible(&task_dirs, user)?,
             user::first_inaccessible(working_dir.as_slice(), user)?,
         ))
     };
-    let (own_blocker, working_dir_blocker) = blocking(root, read).await?;
+    let (task_dir_blocker, working_dir_blocker) = blocking(root, find_blockers).await?;
 
     let uid = user.uid;
-    if let Some(blocker) = own_blocker {
+    if let Some(blocker) = task_dir_blocker {
         let why = format!(
             "its user {uid} cannot pass through {} to the task's directory: give the node a data directory that \
              every user can reach, such as /var/lib/warren (--data-dir)",
@@ -179,6 +179,7 @@ fn check(id: &ContainerKey, spec: &ContainerSpec) -> Result<(), RuntimeError> {
             "its address is not a loopback address, and processes have no other",
         ));
     }
+    // Refuse an unsupported stop signal now, rather than when the task has to stop.
     signal(id, stop.signal).map(drop)
 }
 
@@ -261,9 +262,10 @@ fn create_dir(dir: &TaskDir, record: &TaskRecord, labels: &Labels) -> io::Result
 
     // The directory already exists. That's fine if an earlier attempt created it for the same task.
     remove_tree(&staging)?;
-    let found = dir.record().ok().flatten();
-    let found = found.and_then(|found| Labels::from_map(&found.labels.into_iter().collect()).ok());
-    let is_ours = found.is_some_and(|found| found.is_same_task(labels));
+    let old_record = dir.record().ok().flatten();
+    let old_labels =
+        old_record.and_then(|old| Labels::from_map(&old.labels.into_iter().collect()).ok());
+    let is_ours = old_labels.is_some_and(|old| old.is_same_task(labels));
     Ok(if is_ours { DirOwner::Ours } else { DirOwner::Foreign(dir.path.clone()) })
 }
 
@@ -356,8 +358,8 @@ async fn spawn_supervisor(
     dir: &TaskDir,
 ) -> Result<String, RuntimeError> {
     let failed = |error: io::Error| unavailable(root, &error);
-    let errors = dir.file("supervisor.log");
-    let errors = blocking(root, move || private().append(true).open(errors)).await?;
+    let log_path = dir.file("supervisor.log");
+    let log_file = blocking(root, move || private().append(true).open(log_path)).await?;
 
     let mut child = command(options)
         .map_err(failed)?
@@ -366,7 +368,7 @@ async fn spawn_supervisor(
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(errors)
+        .stderr(log_file)
         .spawn()
         .map_err(failed)?;
 

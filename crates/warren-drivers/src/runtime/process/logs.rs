@@ -78,25 +78,25 @@ pub(super) async fn read(
     let open = read_task(root, id, move |dir, _| {
         let mut reader = Reader::open(dir)?;
         // Without `tail`, nothing is read in advance.
-        let last = match tail {
+        let tail_lines = match tail {
             Some(count) => reader.last(count)?,
             None => VecDeque::new(),
         };
-        Ok((reader, last))
+        Ok((reader, tail_lines))
     });
-    let (reader, last) = open.await?;
+    let (reader, tail_lines) = open.await?;
 
     let root = root.clone();
     let batches = stream::try_unfold(reader, move |reader| {
         let root = root.clone();
         async move { reader.next(follow).await.map_err(|error| unavailable(&root, &error)) }
     });
-    let rest = batches.map_ok(|lines| stream::iter(lines.into_iter().map(Ok))).try_flatten();
+    let later_lines = batches.map_ok(|lines| stream::iter(lines.into_iter().map(Ok))).try_flatten();
 
-    let lines = stream::iter(last.into_iter().map(Ok)).chain(rest);
-    let recent = lines
+    let lines = stream::iter(tail_lines.into_iter().map(Ok)).chain(later_lines);
+    let recent_lines = lines
         .try_filter(move |line| futures::future::ready(since.is_none_or(|since| line.at >= since)));
-    Ok(recent.boxed())
+    Ok(recent_lines.boxed())
 }
 
 /// A position in a log.

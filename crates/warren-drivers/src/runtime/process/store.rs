@@ -180,10 +180,10 @@ pub(super) async fn cleanup(
 }
 
 fn remove_unused(root: &Root, keep: &BTreeSet<PinnedImage>) -> io::Result<Vec<PinnedImage>> {
-    let mut used = BTreeSet::new();
+    let mut used_paths = BTreeSet::new();
     for (_, dir) in root.all()? {
         if let Some(record) = dir.record()? {
-            used.insert(record.program);
+            used_paths.insert(record.program);
         }
     }
 
@@ -194,7 +194,7 @@ fn remove_unused(root: &Root, keep: &BTreeSet<PinnedImage>) -> io::Result<Vec<Pi
         let digest = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let image = PinnedImage(format!("sha256:{digest}"));
 
-        // Hidden files are unfinished copies.
+        // Hidden files are unfinished copies, so only remove those too old to be still in progress.
         if digest.starts_with('.') {
             let modified = entry.metadata()?.modified()?;
             if modified.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
@@ -203,7 +203,7 @@ fn remove_unused(root: &Root, keep: &BTreeSet<PinnedImage>) -> io::Result<Vec<Pi
             continue;
         }
 
-        if keep.contains(&image) || used.contains(&path) {
+        if keep.contains(&image) || used_paths.contains(&path) {
             continue;
         }
         std::fs::remove_file(&path)?;

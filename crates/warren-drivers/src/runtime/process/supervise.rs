@@ -110,12 +110,12 @@ fn run(dir: OsString) -> io::Result<()> {
         child.wait()?;
         return Err(error);
     }
-    let _ = touch(&dir);
+    let _ = notify_listeners(&dir);
     let _ = reply(STARTED);
 
     let (status, oom) = wait_for_exit(&mut child, run.task, log, &record)?;
     write_json(&dir.file("exit.json"), &exit(number, status, oom))?;
-    touch(&dir)
+    notify_listeners(&dir)
 }
 
 fn reply(message: &str) -> io::Result<()> {
@@ -125,7 +125,7 @@ fn reply(message: &str) -> io::Result<()> {
 }
 
 /// Notifies event listeners that something has changed.
-fn touch(dir: &TaskDir) -> io::Result<()> {
+fn notify_listeners(dir: &TaskDir) -> io::Result<()> {
     let tasks = dir.path.parent();
     let Some(root) = tasks.and_then(|tasks| tasks.parent()) else { return Ok(()) };
     std::fs::write(root.join("changed"), now_ms().to_string())
@@ -212,20 +212,20 @@ fn wait_for_exit(
     record: &TaskRecord,
 ) -> io::Result<(ExitStatus, bool)> {
     let log = Arc::new(Mutex::new(log));
-    let (pumping, pumped) = channel();
+    let (pump_guard, pumps_done) = channel();
     if let Some(out) = child.stdout.take() {
-        pump(out, OutputStream::Stdout, Arc::clone(&log), pumping.clone());
+        pump(out, OutputStream::Stdout, Arc::clone(&log), pump_guard.clone());
     }
     if let Some(err) = child.stderr.take() {
-        pump(err, OutputStream::Stderr, log, pumping.clone());
+        pump(err, OutputStream::Stderr, log, pump_guard.clone());
     }
-    drop(pumping);
+    drop(pump_guard);
 
     let oom = Arc::new(AtomicBool::new(false));
-    let (stop_watching, stopped) = channel();
+    let (stop_watching, stop_signal) = channel();
     if let Some(limit) = record.memory_limit {
         let oom = Arc::clone(&oom);
-        std::thread::spawn(move || watch_memory(task, limit, &stopped, &oom));
+        std::thread::spawn(move || watch_memory(task, limit, &stop_signal, &oom));
     }
 
     let status = child.wait()?;
@@ -237,7 +237,7 @@ fn wait_for_exit(
     }
 
     // This returns once both output threads have finished, or after the timeout.
-    let _ = pumped.recv_timeout(OUTPUT_TIMEOUT);
+    let _ = pumps_done.recv_timeout(OUTPUT_TIMEOUT);
     Ok((status, oom.load(Ordering::SeqCst)))
 }
 

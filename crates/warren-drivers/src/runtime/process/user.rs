@@ -75,16 +75,16 @@ pub(super) fn named_user(text: &str) -> Result<UserIds, String> {
         None => (text, None),
     };
 
-    let found = match user.parse::<u32>() {
+    let passwd_entry = match user.parse::<u32>() {
         Ok(uid) => User::from_uid(uid.into()).ok().flatten(),
         Err(_) => Some(User::from_name(user).ok().flatten().ok_or_else(unknown)?),
     };
-    let uid = found.as_ref().map(|user| user.uid.as_raw()).or_else(|| user.parse().ok());
+    let uid = passwd_entry.as_ref().map(|user| user.uid.as_raw()).or_else(|| user.parse().ok());
 
     let gid = match group {
         // A user without an entry in the user database has no group either. It gets its own ID as the group, as group 0
         // belongs to root.
-        None => found.map(|user| user.gid.as_raw()).or(uid),
+        None => passwd_entry.map(|user| user.gid.as_raw()).or(uid),
         Some(group) => group
             .parse()
             .ok()

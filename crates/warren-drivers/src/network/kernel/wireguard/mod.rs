@@ -107,8 +107,8 @@ impl WireGuardAccess {
                 netlink::bring_up(&name, wireguard.mtu).await
             }
             Change::RemoveWireGuard if is_userspace => {
-                // The device belongs to the userspace process, and disappears when that exits.
-                self.set(owner, true, Setting::Clear).await?;
+                // Only clear the device: it belongs to the userspace process, and disappears when that exits.
+                self.set(owner, is_userspace, Setting::Clear).await?;
                 netlink::bring_down(&name).await
             }
             Change::RemoveWireGuard => netlink::remove(&name).await,
