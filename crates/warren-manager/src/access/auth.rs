@@ -105,7 +105,7 @@ struct Authenticated {
 impl AuthLayer {
     fn admit(&self, request: &mut Request<Body>) -> Result<Admitted, Status> {
         let path = request.uri().path();
-        let kind = Resource::of(path);
+        let resource = Resource::of(path);
         let (need, served_by) = need(path).ok_or_else(|| {
             let excerpt: String = path.chars().take(100).collect();
             api_status(
@@ -116,7 +116,7 @@ impl AuthLayer {
         let state = Arc::clone(&self.raft.state().borrow());
         let connection =
             request.extensions().get::<Remote>().map(|remote| remote.connection.clone());
-        let busy = connection.as_ref().map(Connection::call);
+        let call_guard = connection.as_ref().map(Connection::call);
 
         let Authenticated { mut principal, forwarded } =
             self.authenticate(request, &state, need)?;
@@ -132,11 +132,13 @@ impl AuthLayer {
             Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => false,
         };
         let guard: Box<dyn Any + Send> = match (CallerKey::of(&principal, need), connection) {
-            (Some(who), Some(connection)) if is_anonymous => {
-                Box::new((busy, self.anonymous.enter(who, connection)))
+            (Some(caller), Some(connection)) if is_anonymous => {
+                Box::new((call_guard, self.anonymous.enter(caller, connection)))
             }
-            (Some(who), _) if !is_anonymous => Box::new((busy, self.quotas.take(who, kind)?)),
-            (_, _) => Box::new(busy),
+            (Some(caller), _) if !is_anonymous => {
+                Box::new((call_guard, self.quotas.take(caller, resource)?))
+            }
+            (_, _) => Box::new(call_guard),
         };
 
         request.extensions_mut().insert(principal);
@@ -205,8 +207,8 @@ impl AuthLayer {
         let now = Instant::now();
         // A pinned key is enough to replicate, but not to vouch for users: it may be that of a demoted manager.
         let uses_pins = need == Permission::Manager && self.raft.is_stale();
-        let knows = |key: &_| uses_pins && self.forward.knows(key);
-        let mut principal = Principal::of(request.extensions(), state, knows);
+        let is_pinned = |key: &_| uses_pins && self.forward.knows(key);
+        let mut principal = Principal::of(request.extensions(), state, is_pinned);
 
         if principal.may(Permission::Manager)
             && let Principal::Node { node, .. } = &principal
@@ -225,9 +227,9 @@ impl AuthLayer {
             }
         }
 
-        if let Some(who) = CallerKey::of(&principal, need) {
+        if let Some(caller) = CallerKey::of(&principal, need) {
             let mut rate_limit = self.rate_limit();
-            let result = rate_limit.call(&who, now);
+            let result = rate_limit.call(&caller, now);
             result.map_err(|wait| too_many_calls(&principal, rate_limit.per_second, wait))?;
         }
         Ok(Authenticated { principal, forwarded: false })
@@ -269,7 +271,7 @@ impl AuthLayer {
 
     /// The error for a call that got no response from the leader. It names the missing managers if there's no quorum to
     /// elect another.
-    fn unanswered(&self, status: Status, need: Permission, served_by: ServedBy) -> Status {
+    fn forwarding_error(&self, status: Status, need: Permission, served_by: ServedBy) -> Status {
         let error = unanswered(status, need, served_by);
         let state = Arc::clone(&self.raft.state().borrow());
         let raft = self.raft.status();
@@ -282,7 +284,7 @@ impl AuthLayer {
 
     /// Resolves soon after another manager has replaced `leader`. A partitioned leader never responds, and the HTTP/2
     /// keepalive takes 25s to notice.
-    async fn deposed(&self, leader: NodeId) -> ApiError {
+    async fn until_deposed(&self, leader: NodeId) -> ApiError {
         let unchanged = [Leadership::None, Leadership::Follower { leader }];
         let _ = self.raft.leadership().wait_for(|now| !unchanged.contains(now)).await;
         tokio::time::sleep(DEPOSED_GRACE).await;
@@ -319,7 +321,7 @@ fn bearer(header: &HeaderValue) -> Option<TokenSecret> {
 }
 
 fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
-    let wanted = match need {
+    let requirement = match need {
         Permission::Nothing => "nothing",
         Permission::View => "the role viewer",
         Permission::Deploy => "the role deployer",
@@ -335,7 +337,7 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
     match principal {
         Principal::Anonymous { .. } => api_status(
             Code::Unauthenticated,
-            format!("unknown caller from {who}: this call needs {wanted}"),
+            format!("unknown caller from {who}: this call needs {requirement}"),
         ),
         // The caller may have joined while this manager was down, and may even be the leader.
         Principal::Removed { node } if raft.is_stale() => api_status(
@@ -350,9 +352,10 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
                 "{node} is not a node of the cluster, or was removed: join it again with an empty data directory"
             ),
         ),
-        Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => {
-            api_status(Code::PermissionDenied, format!("{who} may not do this: it needs {wanted}"))
-        }
+        Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => api_status(
+            Code::PermissionDenied,
+            format!("{who} may not do this: it needs {requirement}"),
+        ),
     }
 }
 
@@ -384,8 +387,8 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         // Only the original service was polled for readiness, so it handles this call and the clone takes its place.
-        let fresh = self.inner.clone();
-        let mut inner = std::mem::replace(&mut self.inner, fresh);
+        let clone = self.inner.clone();
+        let mut inner = std::mem::replace(&mut self.inner, clone);
         let layer = self.layer.clone();
 
         Box::pin(async move {
@@ -405,13 +408,13 @@ where
                         scope::within(scope, async move { inner.call(request).await }).await
                     }
                     Destination::Leader { node, address, principal, need, served_by } => {
-                        let sent = tokio::select! {
+                        let result = tokio::select! {
                             sent = layer.forward.send(node, &address, &principal, request) => sent,
-                            error = layer.deposed(node) => Err(error.into()),
+                            error = layer.until_deposed(node) => Err(error.into()),
                         };
-                        let explained =
-                            |status| layer.unanswered(status, need, served_by).into_http();
-                        Ok(sent.unwrap_or_else(explained))
+                        let error_response =
+                            |status| layer.forwarding_error(status, need, served_by).into_http();
+                        Ok(result.unwrap_or_else(error_response))
                     }
                 }
             };

@@ -111,7 +111,7 @@ impl Forward {
         match channel.oneshot(request).await {
             Ok(response) => Ok(hold_until_sent(response, guard)),
             Err(error) => {
-                // The next call reconnects.
+                // Drop the cached channel, so that the next call reconnects.
                 self.cached.lock().unwrap_or_else(PoisonError::into_inner).take();
                 Err(transport_error(address, &error).into())
             }

@@ -90,28 +90,28 @@ pub(crate) fn roles_with(need: Permission) -> impl Iterator<Item = &'static str>
     ROLES.iter().filter(move |(_, needs)| needs.contains(&need)).map(|(role, _)| *role)
 }
 
-/// Whether the node with `key` is a manager; `None` if no node has that key. `knows` takes precedence, because a
+/// Whether the node with `key` is a manager; `None` if no node has that key. `is_pinned` takes precedence, because a
 /// stale state may have the leader as a worker, or not at all.
 fn is_manager(
     key: &Fingerprint,
     state: &State,
-    knows: impl Fn(&Fingerprint) -> bool,
+    is_pinned: impl Fn(&Fingerprint) -> bool,
 ) -> Option<bool> {
     match state.node_with_key(&key.to_string()) {
-        Some(node) => Some(node.role == Role::Manager || knows(key)),
-        None if knows(key) => Some(true),
+        Some(node) => Some(node.role == Role::Manager || is_pinned(key)),
+        None if is_pinned(key) => Some(true),
         None => state.cluster().is_none().then_some(false),
     }
 }
 
 impl Principal {
-    /// Identifies the sender of a request from its extensions. `state` has the keys of the nodes. `knows` has the keys
-    /// of managers that `state` may be too old to know, and must reject all keys while it's current.
+    /// Identifies the sender of a request from its extensions. `state` has the keys of the nodes. `is_pinned` accepts
+    /// the keys of managers that `state` may be too old to know, and must reject all keys while it's current.
     #[must_use]
     pub fn of(
         extensions: &Extensions,
         state: &State,
-        knows: impl Fn(&Fingerprint) -> bool,
+        is_pinned: impl Fn(&Fingerprint) -> bool,
     ) -> Self {
         if let Some(local) = extensions.get::<UdsConnectInfo>() {
             return match &local.peer_cred {
@@ -128,12 +128,12 @@ impl Principal {
             return Self::Anonymous { address };
         };
 
-        let Some(manager) = is_manager(&peer.key, state, knows) else {
+        let Some(manager) = is_manager(&peer.key, state, is_pinned) else {
             return Self::Removed { node: peer.node };
         };
         // The node chose the name in its certificate itself, so the state's name takes precedence.
-        let known = state.node_with_key(&peer.key.to_string()).map(|node| node.id.to_string());
-        Self::Node { node: known.unwrap_or(peer.node), manager, key: peer.key }
+        let node_id = state.node_with_key(&peer.key.to_string()).map(|node| node.id.to_string());
+        Self::Node { node: node_id.unwrap_or(peer.node), manager, key: peer.key }
     }
 
     /// Returns the owner of the access token with this secret, if the token is valid at `now` of the wall clock.
@@ -297,8 +297,8 @@ mod tests {
     #[test]
     fn manager_without_a_log_trusts_only_the_managers_it_joined() {
         let (current, former) = (Fingerprint([1; 32]), Fingerprint([2; 32]));
-        let knows = |key: &Fingerprint| *key == current;
-        assert_eq!(is_manager(&current, &State::default(), knows), Some(true));
-        assert_eq!(is_manager(&former, &State::default(), knows), Some(false));
+        let is_pinned = |key: &Fingerprint| *key == current;
+        assert_eq!(is_manager(&current, &State::default(), is_pinned), Some(true));
+        assert_eq!(is_manager(&former, &State::default(), is_pinned), Some(false));
     }
 }

@@ -38,9 +38,12 @@ impl Api {
         current: Option<&Service>,
         spec: &ServiceSpec,
     ) -> Result<(), ApiError> {
+        // Keep a scoped token within its apps.
         if let Some(scope) = principal.scope() {
             match origin {
-                Origin::Service => scoped::require(false, "change a service outside a release")?,
+                Origin::Service => {
+                    return Err(scoped::denied("change a service outside a release"));
+                }
                 Origin::Release(app) | Origin::Commit(app) => {
                     scoped::check(&scope, state, app, spec)?;
                 }
@@ -52,12 +55,14 @@ impl Api {
             }
         }
 
+        // Keep a source within its app, unless it was added with --allow-host.
         if let Origin::Commit(app) = origin
             && !principal.may(Permission::Host)
         {
             source_scope::check(state, app, spec)?;
         }
 
+        // For every caller, access to a node needs the permission `host`.
         match origin {
             Origin::Run { service, revision, .. } => {
                 self.may_run(principal, service, revision, &spec.template)

@@ -63,7 +63,7 @@ fn needs_fixed_node(spec: &ServiceSpec) -> bool {
 fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiError> {
     let Some(from) = state.app(app).ok().and_then(|app| app.node.as_ref()) else { return Ok(()) };
 
-    // An app with a volume there can't move at all, which the check of its mounts will say.
+    // Skip an app with a volume on a node: it can't move at all, and the check of its mounts reports that.
     let mut volumes =
         state.services_of(app).flat_map(|service| service.spec.template.volumes(Slot(1)));
     if from == to

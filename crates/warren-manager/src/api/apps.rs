@@ -122,6 +122,7 @@ impl Apps for Api {
             let may_deploy = false;
             Ok(self.stream_changes(may_deploy, move |sources| {
                 let mut releases = sources.state.app(&name).ok()?.releases.iter();
+                // The number 0 selects the newest release.
                 let release = releases.rfind(|release| number == 0 || release.number == number)?;
                 Some(v1::WatchReleaseResponse { release: Some(sources.release(release)) })
             }))
@@ -151,12 +152,15 @@ impl Api {
 /// Compares a release with the services as they are. Starting it has changed nothing but their `advance`.
 pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiError> {
     let Prepared { app, before, state, result, mut warnings, .. } = prepared;
-    let planned =
+    let may_deploy = true;
+    let planned_service =
         |name: &ServiceName, action: PlannedAction, new: Option<&ServiceSpec>| v1::PlannedService {
             name: name.to_string(),
             action: action.into(),
-            old: before.service_named(name).map(|service| spec::redacted(&service.spec, true)),
-            new: new.map(|new| spec::redacted(new, true)),
+            old: before
+                .service_named(name)
+                .map(|service| spec::redacted(&service.spec, may_deploy)),
+            new: new.map(|new| spec::redacted(new, may_deploy)),
         };
 
     let mut services = Vec::new();
@@ -182,15 +186,16 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
             };
 
             warnings.extend(client_address_warning(step, state.nodes().count()));
-            services.push(planned(name, action, Some(new)));
+            services.push(planned_service(name, action, Some(new)));
         }
-        services
-            .extend(release.removed.iter().map(|name| planned(name, PlannedAction::Remove, None)));
+        services.extend(
+            release.removed.iter().map(|name| planned_service(name, PlannedAction::Remove, None)),
+        );
     }
 
-    let created = state.volumes().filter(|volume| before.volume(&volume.name).is_none());
-    let new_volumes =
-        created.filter_map(|volume| Some((volume.name.to_string(), state.host(volume.node?))));
+    let created_volumes = state.volumes().filter(|volume| before.volume(&volume.name).is_none());
+    let new_volumes = created_volumes
+        .filter_map(|volume| Some((volume.name.to_string(), state.host(volume.node?))));
 
     Ok(v1::PlanReleaseResponse {
         new_volumes: new_volumes.collect(),

@@ -28,7 +28,7 @@ impl Api {
         let cluster = state.cluster().ok_or_else(|| missing("identity"))?;
         let trust = state.trust().ok_or_else(|| missing("authority"))?;
 
-        // The key that encrypts this state. After a rotation, this manager receives the new key slightly later than the
+        // Ask for a retry if the key of this state is missing: after a rotation, it arrives slightly later than the
         // state.
         let key = self.manager.secrets.keys()?.find(trust.seal_id());
         let key = key.ok_or_else(|| missing("new seal key"))?;
@@ -38,11 +38,12 @@ impl Api {
             ));
         }
 
-        let failed = |why: String| ApiError::new(Code::Internal, why);
+        let internal_error = |why: String| ApiError::new(Code::Internal, why);
         // Encoding tens of megabytes is slow, so keep it off the async workers.
         let to_encode = Arc::clone(&state);
         let encoded = tokio::task::spawn_blocking(move || encode_state(&to_encode)).await;
-        let encoded = encoded.map_err(|error| failed(error.to_string()))?.map_err(failed)?;
+        let encoded =
+            encoded.map_err(|error| internal_error(error.to_string()))?.map_err(internal_error)?;
 
         let status = self.manager.raft.status();
         let head = v1::BackupHead {

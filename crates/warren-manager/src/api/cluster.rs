@@ -218,19 +218,19 @@ impl Api {
         let cluster = snapshot.state.cluster();
 
         let tasks = snapshot.state.tasks();
-        let mut live = 0_u32;
-        let mut ready = 0_u32;
+        let mut live_tasks = 0_u32;
+        let mut ready_tasks = 0_u32;
         for task in tasks.filter(|task| task.is_live()) {
-            live = live.saturating_add(1);
+            live_tasks = live_tasks.saturating_add(1);
             if task.serves() && sources.observed.is_ready(task.id) {
-                ready += 1;
+                ready_tasks += 1;
             }
         }
 
-        let up = snapshot.state.nodes().filter(|node| node.up);
+        let up_nodes = snapshot.state.nodes().filter(|node| node.up);
         let now = wall_now();
         let join_tokens = snapshot.state.join_tokens().filter(|token| token.expires > now);
-        let outdated = snapshot.state.nodes_holding_level_back();
+        let outdated_nodes = snapshot.state.nodes_holding_level_back();
         let ca_fingerprint = snapshot.state.trust().map(|trust| hex(&sha256(&trust.authority)));
 
         v1::GetClusterResponse {
@@ -252,18 +252,20 @@ impl Api {
             applied_index: status.applied.0,
             snapshot_index: status.snapshot.0,
             store: status.store.to_owned(),
-            nodes_up: count(up.count()),
+            nodes_up: count(up_nodes.count()),
             nodes: count(snapshot.state.nodes().len()),
             services: count(snapshot.state.services().len()),
-            tasks: live,
-            ready: snapshot.published.is_some().then_some(ready),
+            tasks: live_tasks,
+            ready: snapshot.published.is_some().then_some(ready_tasks),
             version: self.info.version.clone(),
             cluster_time_ms: snapshot.now.as_ms(),
             dns_addresses: self.info.dns_addresses.borrow().clone(),
             managers: snapshot.managers(),
             join_tokens: join_tokens.map(render_token).collect(),
             feature_level: cluster.map_or(0, |cluster| cluster.level.0),
-            level_held_back_by: outdated.map(|node| node.facts.hostname.to_string()).collect(),
+            level_held_back_by: outdated_nodes
+                .map(|node| node.facts.hostname.to_string())
+                .collect(),
             ca_fingerprint: ca_fingerprint.unwrap_or_default(),
         }
     }

@@ -74,7 +74,7 @@ impl Api {
             return Err(error.hint("list again, then watch without a revision"));
         }
 
-        // Log entries that change nothing have an index too, and the caller may have seen one as the newest revision.
+        // Accept Raft's index too, because the caller may have seen that of a log entry that didn't change the state.
         let newest = state.applied().max(self.manager.raft.status().applied);
         if cursor > newest {
             let message = format!("revision {cursor} does not exist yet: the newest is {newest}");

@@ -1,6 +1,7 @@
 //! Runs commands in tasks. The node reads the caller's input only as fast as the command does, so backpressure keeps
 //! anything from piling up here.
 
+use super::host::DEFAULT_USER;
 use super::metrics::OpenStream;
 use super::{Api, Snapshot, errors, lookup};
 use crate::access::Principal;
@@ -46,8 +47,8 @@ impl Api {
         let snapshot = self.linearizable_read().await?;
         let task = if start.attach {
             let task = attached_task(&snapshot.state, &mut start, &principal)?;
-            // Names aren't unique: a token may be called `root`.
-            self.may_enter(&principal, &snapshot.state, &task, "")?;
+            // Check the permissions as well as the caller's name, which isn't unique: a token may be called `root`.
+            self.may_enter(&principal, &snapshot.state, &task, DEFAULT_USER)?;
             task
         } else {
             self.authorize_exec(&snapshot, &start, &principal).await?

@@ -45,15 +45,15 @@ impl Api {
 
         let mut warnings = Vec::new();
         let mut problems = Vec::new();
-        for (node, found) in responses {
-            let node = state.host(node);
-            let Ok(Ok(found)) = found else {
+        for (id, response) in responses {
+            let node = state.host(id);
+            let Ok(Ok(items)) = response else {
                 warnings.push(format!("{node} didn't say whether it has data of {app} already"));
                 continue;
             };
-            for item in &found {
+            for item in &items {
                 if item.starts_with("volume ") && !principal.may(Permission::Host) {
-                    // Advice to stop Compose would take the site down, with no way for this caller to bring it up.
+                    // Don't advise stopping Compose, because this caller couldn't bring the site up again.
                     let message = format!(
                         "{node} already has a {item}, and adopting it needs the role `host`"
                     );

@@ -24,7 +24,7 @@ impl Api {
                 waits.extend(state.services().flat_map(|service| sources.waits(service)));
                 waits.extend(self.problems(snapshot, None));
             }
-            // A new service doesn't exist until its release gets to it.
+            // Accept a name that only a release knows: a new service doesn't exist until its release gets to it.
             (Err(_), None) if waits.iter().any(|wait| wait.subject == name) => {
                 waits.retain(|wait| wait.subject == name);
             }
@@ -47,7 +47,7 @@ impl Api {
             }
         }
 
-        // Any node may forward a service's requests, or run one of its clients.
+        // Include every node's network faults, because any node may forward a service's requests or run its clients.
         for node in state.nodes() {
             let mut reasons = sources.observed.path_problems(node.id);
             if !reasons.is_empty() && crate::access::scope::current().is_some() {

@@ -18,6 +18,9 @@ use warren_wire::status::{ApiError, Code};
 /// How a caller gets the permission.
 const HOST_HINT: &str = "ask an administrator for a token with it: warren token create NAME --role deployer --role host";
 
+/// The `user` of a command that runs as its task does.
+pub(super) const DEFAULT_USER: &str = "";
+
 impl Api {
     /// Refuses a spec that needs the permission `host` if the caller does not have it. `current` is the service that
     /// the spec changes.
@@ -31,8 +34,9 @@ impl Api {
         if let Some(current) = current {
             self.may_change(principal, current)?;
         }
-        let known = current.map(|current| state.secrets_of(&current.spec)).unwrap_or_default();
-        self.may_use_secrets(principal, state, state.secrets_of(spec).difference(&known))?;
+        let old_secrets =
+            current.map(|current| state.secrets_of(&current.spec)).unwrap_or_default();
+        self.may_use_secrets(principal, state, state.secrets_of(spec).difference(&old_secrets))?;
 
         if principal.may(Permission::Host) {
             return Ok(());
@@ -40,11 +44,11 @@ impl Api {
         let uses = host_access::uses(spec, &self.open_paths).into_iter();
         let uses = uses.chain(host_access::hostnames(state, spec, &self.open_paths));
         let uses = uses.chain(host_access::shared_network(&self.state(), &spec.name));
-        let Some(first) = uses.chain(host_access::volumes(state, current, spec)).next() else {
+        let Some(first_use) = uses.chain(host_access::volumes(state, current, spec)).next() else {
             return Ok(());
         };
 
-        let HostUse { field, does, instead } = first;
+        let HostUse { field, does, instead } = first_use;
         let why = format!("needs the permission `host`, because the service {does}");
         let error =
             ApiError::new(Code::PermissionDenied, why).hint(format!("{instead}, or {HOST_HINT}"));

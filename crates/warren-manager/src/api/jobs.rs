@@ -135,11 +135,11 @@ impl Api {
         spec.check(&base.template).map_err(|error| error.within("spec"))?;
         let attach = attach.map(|v1::Attach { tty, stdin }| Attach { tty, stdin });
         let template = spec.attached_template(&base.template, attach);
-        let whole = ServiceSpec { template, ..service.spec.clone() };
+        let service_spec = ServiceSpec { template, ..service.spec.clone() };
 
         let origin = Origin::Run { service: &service, revision, image: spec.image.as_ref() };
-        self.admit(&author.principal, &state, origin, None, &whole)?;
-        check_capabilities(&whole, state.nodes().map(AsRef::as_ref))?;
+        self.admit(&author.principal, &state, origin, None, &service_spec)?;
+        check_capabilities(&service_spec, state.nodes().map(AsRef::as_ref))?;
 
         if let Some(image) = &spec.image {
             spec.pinned = Some(self.resolve("spec.image", image, base.template.pull).await?);

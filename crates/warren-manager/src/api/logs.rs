@@ -1,6 +1,7 @@
 //! Collects task output from the nodes: first the backlog, ordered by time, then new lines as they're written. An
 //! unresponsive node is reported in the stream, and the others carry on.
 
+use super::host::DEFAULT_USER;
 use super::metrics::OpenStream;
 use super::{Api, errors, lookup};
 use crate::access::{Permission, Principal};
@@ -70,7 +71,7 @@ impl Api {
                 let message = "the output of `warren run` needs the permission `deploy`, like the command itself";
                 return Err(ApiError::new(Code::PermissionDenied, message));
             }
-            self.may_enter(&principal, &state, task, "")?;
+            self.may_enter(&principal, &state, task, DEFAULT_USER)?;
         }
 
         let node = match request.node_id.as_str() {
@@ -146,26 +147,26 @@ impl Lines {
     }
 
     fn add(&mut self, state: &State, tasks: &[Arc<Task>], tail: Option<u32>) {
-        let mut nodes = BTreeMap::<NodeId, Vec<(TaskId, LogsResponse)>>::new();
+        let mut writers_by_node = BTreeMap::<NodeId, Vec<(TaskId, LogsResponse)>>::new();
         for task in tasks.iter().filter(|task| task.phase >= TaskPhase::Running) {
             if !self.wants(task) || !self.known.insert(task.id) {
                 continue;
             }
             let service = state.service(task.service);
             let name = service.map(|service| service.spec.name.to_string()).unwrap_or_default();
-            let node = state.node(task.node).map(|node| node.facts.hostname.to_string());
+            let hostname = state.node(task.node).map(|node| node.facts.hostname.to_string());
             let writer = LogsResponse {
                 task_id: task.id.to_string(),
                 task: task.slot.task_name(name),
                 revision: task.revision.0,
-                node: node.unwrap_or_default(),
+                node: hostname.unwrap_or_default(),
                 ..LogsResponse::default()
             };
-            nodes.entry(task.node).or_default().push((task.id, writer));
+            writers_by_node.entry(task.node).or_default().push((task.id, writer));
         }
 
         let mut sources = Vec::new();
-        for (node, writers) in nodes {
+        for (node, writers) in writers_by_node {
             for part in writers.chunks(TASKS_OF_REQUEST_MAX) {
                 sources.push(self.source(node, part.iter().cloned().collect(), tail));
             }

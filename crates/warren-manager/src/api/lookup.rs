@@ -118,21 +118,22 @@ impl Tasks {
             reported.map_or(task.phase, |reported| reported.max(task.phase))
         };
         let tasks = self.all();
-        let newest = tasks.first().map(|task| phase(task));
+        let newest_phase = tasks.first().map(|task| phase(task));
         let mut running: Vec<_> =
             tasks.into_iter().filter(|task| phase(task) == TaskPhase::Running).collect();
 
-        // After a rollback or a switch, the other version keeps running for a while without traffic.
+        // Prefer a version with traffic: after a rollback or a switch, the other one keeps running for a while.
         let has_traffic = |task: &Task| {
             let split = state.service(task.service).map(|service| &service.split);
             split.is_none_or(|split| has_weight(&split.weights, task.revision))
         };
+        // `false` sorts first, so the best task ends up in front.
         running.sort_by_key(|task| {
             (!task.is_wanted(), !has_traffic(task), !observed.is_ready(task.id))
         });
 
         running.into_iter().next().ok_or_else(|| {
-            let message = match newest {
+            let message = match newest_phase {
                 Some(phase) => format!("{text} is not running: it is {phase}"),
                 None => format!("{text} has no tasks"),
             };

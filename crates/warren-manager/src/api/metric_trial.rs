@@ -50,11 +50,11 @@ impl Api {
             return Ok(());
         }
 
-        let known = rules_of(state, &service.spec).unwrap_or_default();
+        let old_rules = rules_of(state, &service.spec).unwrap_or_default();
         let is_known =
-            |rule: &Rule| known.iter().any(|known| is_same_metric(&known.check, &rule.check));
+            |rule: &Rule| old_rules.iter().any(|old| is_same_metric(&old.check, &rule.check));
         let mut rules = rules_of(state, spec)?;
-        // The running tasks may have no port yet.
+        // Also skip what can't be measured under the old spec: the running tasks may have no port yet.
         rules.retain(|rule| {
             !is_optional(rule, &spec.update) && !is_known(rule) && rule.is_measured(&service.spec)
         });
@@ -62,9 +62,9 @@ impl Api {
         if let Some((node, task)) = self.ready_task(state, service, stable)
             && let Some(scrapes) = scrapes(service, &rules)
         {
-            // An unresponsive node says nothing about the metrics.
-            if let Ok(read) = self.node_access.read_metrics(node, task, &scrapes).await {
-                check_names(&rules, &read).map_err(refuse)?;
+            // Ignore an unresponsive node, which says nothing about the metrics.
+            if let Ok(scrape) = self.node_access.read_metrics(node, task, &scrapes).await {
+                check_names(&rules, &scrape).map_err(refuse)?;
             }
         }
 
@@ -140,25 +140,29 @@ impl Api {
             return Err(ApiError::new(Code::FailedPrecondition, why));
         };
 
-        let (window, read) = self.scrape_twice(&state, &service, stable, &rules).await?;
+        let (window, last_scrape) = self.scrape_twice(&state, &service, stable, &rules).await?;
         self.authorize_secrets(&principal, &state, &settings.checks).await?;
         let mut responses = self.query_servers(&state, &service, stable, &rules).await.into_iter();
 
         let metrics = rules.iter().map(|rule| {
-            let length = rule.measuring.window;
             if let Some(why) = service.spec.obstacle_to(&rule.check.source) {
                 let error = Sample::Error(format!("{} {why}", rule.check.name));
                 return render_result(rule, Some(&error));
             }
             let sample = match &rule.check.source {
+                // There is one response per server rule, in order. Such a rule never has an obstacle, so the return
+                // above skips none.
                 MetricSource::Prometheus(_) | MetricSource::Webhook(_) => responses.next(),
                 MetricSource::Scrape(_) => {
-                    let both = Window { until: ClusterTime::START.after(SCRAPE_INTERVAL), length };
-                    let measured = || window.measure(&rule.check.query, Track::Stable, both);
-                    let misspelt = read
-                        .as_ref()
-                        .and_then(|read| check_names(std::slice::from_ref(rule), read).err());
-                    Some(misspelt.map_or_else(measured, Sample::Error))
+                    if let Some(scrape) = &last_scrape
+                        && let Err(why) = check_names(std::slice::from_ref(rule), scrape)
+                    {
+                        Some(Sample::Error(why))
+                    } else {
+                        let until = ClusterTime::START.after(SCRAPE_INTERVAL);
+                        let scrape_span = Window { until, length: rule.measuring.window };
+                        Some(window.measure(&rule.check.query, Track::Stable, scrape_span))
+                    }
                 }
                 MetricSource::Proxy | MetricSource::Container | MetricSource::Gpu => None,
             };
@@ -176,23 +180,23 @@ impl Api {
         rules: &[Rule],
     ) -> Result<(TaskWindow, Option<TaskMetrics>), ApiError> {
         let mut window = TaskWindow::default();
-        let mut last = None;
-        let Some(scrapes) = scrapes(service, rules) else { return Ok((window, last)) };
+        let mut last_scrape = None;
+        let Some(scrapes) = scrapes(service, rules) else { return Ok((window, last_scrape)) };
         let (node, task) = self.ready_task(state, service, stable).ok_or_else(|| {
             let why = format!("service {} has no ready task to measure", service.spec.name);
             ApiError::new(Code::FailedPrecondition, why)
         })?;
 
-        let second = ClusterTime::START.after(SCRAPE_INTERVAL);
-        for at in [ClusterTime::START, second] {
-            if at == second {
+        let second_scrape_at = ClusterTime::START.after(SCRAPE_INTERVAL);
+        for at in [ClusterTime::START, second_scrape_at] {
+            if at == second_scrape_at {
                 sleep(SCRAPE_INTERVAL).await;
             }
-            let read = self.node_access.read_metrics(node, task, &scrapes).await?;
-            window.add(Track::Stable, read.clone(), at, SCRAPE_INTERVAL);
-            last = Some(read);
+            let scrape = self.node_access.read_metrics(node, task, &scrapes).await?;
+            window.add(Track::Stable, scrape.clone(), at, SCRAPE_INTERVAL);
+            last_scrape = Some(scrape);
         }
-        Ok((window, last))
+        Ok((window, last_scrape))
     }
 
     /// Queries the servers of these metrics, and returns one result per metric that has a server. An error contains the

@@ -208,20 +208,20 @@ impl Snapshot {
     fn closed_ports(&self, of: Option<ServiceId>) -> Vec<v1::Wait> {
         let Some(service) = of.and_then(|id| self.state.service(id)) else { return Vec::new() };
         let traffic = service_traffic(&self.state, self.sources().observed, service);
-        let up = self.state.nodes().filter(|node| node.up);
-        let hosts: Vec<Host> = up.map(|node| Host::of(node)).collect();
+        let up_nodes = self.state.nodes().filter(|node| node.up);
+        let hosts: Vec<Host> = up_nodes.map(|node| Host::of(node)).collect();
 
-        // Every node opens the ports of a virtual address.
-        let published = traffic.published.iter().filter(|port| port.virtual_address().is_none());
-        let waits = published.filter_map(|published| {
-            let nodes: BTreeSet<NodeId> = published.nodes(&traffic).collect();
-            let backends = hosts.iter().filter(|host| nodes.contains(&host.node));
+        // Skip the ports of a virtual address, which every node opens.
+        let ports = traffic.published.iter().filter(|port| port.virtual_address().is_none());
+        let waits = ports.filter_map(|published| {
+            let task_nodes: BTreeSet<NodeId> = published.nodes(&traffic).collect();
+            let backends = hosts.iter().filter(|host| task_nodes.contains(&host.node));
             let is_closed =
                 |entry_point: &&Host| !backends.clone().any(|host| reaches(entry_point, host));
             let closed = hosts.iter().filter(is_closed).map(|host| self.state.host(host.node));
             let closed: Vec<String> = closed.collect();
             // With no tasks at all, a different reason is reported.
-            if nodes.is_empty() || closed.is_empty() {
+            if task_nodes.is_empty() || closed.is_empty() {
                 return None;
             }
 

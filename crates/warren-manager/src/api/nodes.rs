@@ -108,7 +108,7 @@ impl Nodes for Api {
             if role == Role::Worker {
                 check_leave(&self.manager.raft, &state, node)?;
                 raft_membership::transfer_leadership_first(&self.manager.raft, node).await?;
-                let _ = departure.set(Departure { node, was_voter: self.votes(node) });
+                let _ = departure.set(Departure { node, was_voter: self.is_voter(node) });
             }
 
             let by = author.by.clone();
@@ -130,7 +130,7 @@ impl Nodes for Api {
         let departure = &OnceLock::new();
         let apply = |request: v1::RemoveNodeRequest, author: Author| async move {
             let node = lookup::node(&self.linearizable_read().await?.state, &request.node_id)?.id;
-            let _ = departure.set(Departure { node, was_voter: self.votes(node) });
+            let _ = departure.set(Departure { node, was_voter: self.is_voter(node) });
             let by = author.by.clone();
             let command = Command::RemoveNode { node, force: request.force, by };
             let written = self.commit_as(&author, command).await?;
@@ -144,14 +144,14 @@ impl Nodes for Api {
 }
 
 impl Api {
-    fn votes(&self, node: NodeId) -> bool {
+    fn is_voter(&self, node: NodeId) -> bool {
         self.manager.raft.status().voters.contains_key(&node)
     }
 
     /// Gives the leader time to stop replicating the log to a removed manager, whose machine may have been stolen.
     async fn await_departure(&self, node: NodeId) {
         let departed = async {
-            while self.votes(node) || self.manager.raft.status().learners.contains_key(&node) {
+            while self.is_voter(node) || self.manager.raft.status().learners.contains_key(&node) {
                 tokio::time::sleep(DEPARTURE_TIMEOUT / 100).await;
             }
         };
@@ -221,19 +221,20 @@ fn check_labels(
     set: &BTreeMap<LabelKey, String>,
     remove: &BTreeSet<LabelKey>,
 ) -> Result<(), ApiError> {
-    let mut changed = node.clone();
-    changed.labels.retain(|key, _| !remove.contains(key));
-    changed.labels.extend(set.clone());
-    let before: Vec<&Node> = state.nodes().map(AsRef::as_ref).collect();
-    let after = before.iter().map(|one| if one.id == node.id { &changed } else { *one });
-    let after: Vec<&Node> = after.collect();
+    let mut new_node = node.clone();
+    new_node.labels.retain(|key, _| !remove.contains(key));
+    new_node.labels.extend(set.clone());
+    let old_nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).collect();
+    let new_nodes: Vec<&Node> =
+        old_nodes.iter().map(|old| if old.id == node.id { &new_node } else { *old }).collect();
 
     for service in state.services() {
         let name = &service.spec.name;
         let constraints = &service.spec.placement.constraints;
         let fits = |nodes: &[&Node]| scheduler::check_constraints(&service.spec, nodes).is_ok();
         let has_tasks = || state.tasks_of(service.id).any(|task| task.is_live());
-        if fits(&after) || !fits(&before) || !has_tasks() {
+        let loses_last_node = !fits(&new_nodes) && fits(&old_nodes) && has_tasks();
+        if !loses_last_node {
             continue;
         }
 

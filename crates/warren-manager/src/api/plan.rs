@@ -27,17 +27,17 @@ impl Api {
         check_generation(&service, request.expect_generation)?;
 
         let mut spec = self.draft_spec(&principal, &state, &service, &request)?;
-        let named = !request.image.is_empty();
-        let needs_resolution = update::resolution(&service.spec, &spec, named).is_some();
+        let names_image = !request.image.is_empty();
+        let needs_resolution = update::resolution(&service.spec, &spec, names_image).is_some();
         if needs_resolution {
             spec.template.pinned = last_known_digest(&service, &spec.template.image);
         }
 
-        let overrides = update::given(&request.override_freeze).is_some();
-        let rolled_out = update::as_rolled_out(&spec);
+        let overrides_freeze = update::given(&request.override_freeze).is_some();
+        let rollout_spec = update::as_rolled_out(&spec);
         spec.update.once = None;
-        let per_second = self.per_second(&state, &service, &rolled_out).await;
-        let mut preview = preview(&state, &service, &rolled_out, overrides, per_second)?;
+        let per_second = self.per_second(&state, &service, &rollout_spec).await;
+        let mut preview = preview(&state, &service, &rollout_spec, overrides_freeze, per_second)?;
 
         if needs_resolution && !request.skip_resolve {
             let image = &spec.template.image;
@@ -51,8 +51,9 @@ impl Api {
             preview.notes.push(format!("it will next run at {}", next.join(", ")));
         }
 
+        let may_deploy = true;
         Ok(v1::PlanUpdateResponse {
-            spec: Some(convert::spec::redacted(&spec, true)),
+            spec: Some(convert::spec::redacted(&spec, may_deploy)),
             differs: spec != service.spec,
             ..render(&preview)
         })

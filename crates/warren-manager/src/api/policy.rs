@@ -160,8 +160,9 @@ impl Api {
         };
 
         // If the login can't be decrypted, the registry is tried anonymously.
-        let sealed = state.login_for(subject.image);
-        let credentials = sealed.and_then(|login| self.manager.secrets.credentials(login).ok());
+        let sealed_login = state.login_for(subject.image);
+        let credentials =
+            sealed_login.and_then(|login| self.manager.secrets.credentials(login).ok());
         let login =
             credentials.as_ref().map(|login| (login.username.as_str(), login.password.as_str()));
 
@@ -226,6 +227,7 @@ impl Api {
 
             // A violation replaces an earlier pass, but an outage doesn't.
             let should_record = match &result {
+                // An image that needs no signature has no details, and needs no record.
                 Ok(_) => !details.is_empty(),
                 Err(Failure::Violation(_)) => {
                     state.verified(&key).is_some_and(|stored| !stored.is_exempt(wall_now().0))

@@ -204,12 +204,12 @@ impl Api {
 
         let field = |key: &str| json[key].as_str().unwrap_or_default();
         let platform = format!("{:.32}/{:.32}", field("os"), field("architecture"));
-        let known = platforms(&self.state());
-        if !known.contains(&platform) {
+        let node_platforms = platforms(&self.state());
+        if !node_platforms.contains(&platform) {
             let message = format!("the image is for {platform:?}, which no Docker node runs");
-            let wanted = known.first().map_or("PLATFORM", String::as_str);
+            let suggestion = node_platforms.first().map_or("PLATFORM", String::as_str);
             return Err(ApiError::new(Code::FailedPrecondition, message)
-                .hint(format!("build it with `docker build --platform {wanted}`")));
+                .hint(format!("build it with `docker build --platform {suggestion}`")));
         }
 
         let digests = json["rootfs"]["diff_ids"].as_array().map_or(&[][..], Vec::as_slice);

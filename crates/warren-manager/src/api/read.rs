@@ -28,12 +28,12 @@ impl Api {
         request: Request<M>,
         respond: impl FnOnce(&Snapshot, M) -> Result<T, ApiError>,
     ) -> RpcResult<T> {
-        let is_stale = request.metadata().contains_key(STALE);
+        let allows_stale = request.metadata().contains_key(STALE);
         let may_deploy = principal(&request).may(Permission::Deploy);
         let message = request.into_inner();
         let for_caller = |snapshot: Snapshot| Snapshot { may_deploy, ..snapshot };
 
-        if !is_stale {
+        if !allows_stale {
             let work = Box::pin(async {
                 respond(
                     &for_caller(self.linearizable_read().await.map_err(with_stale_hint)?),

@@ -28,23 +28,23 @@ impl Api {
         service: &str,
         by: &Actor,
     ) -> Result<v1::RebalancePlan, ApiError> {
-        let (state, mut found) = self.find_moves(service).await?;
+        let (state, mut proposal) = self.find_moves(service).await?;
         let mut plan = v1::RebalancePlan::default();
 
-        for (service, moves) in by_service(&found.moves) {
+        for (service, moves) in by_service(&proposal.moves) {
             let Some(expect) = state.service(service).map(|service| service.generation) else {
                 continue;
             };
             let command = Command::MoveTasks { service, expect, moves, by: by.clone() };
             let outcome = self.manager.raft.write(command).await.map_err(propose_error)?;
-            if let Err(refused) = outcome {
-                found.moves.retain(|relocation| relocation.service != service);
+            if let Err(rejection) = outcome {
+                proposal.moves.retain(|relocation| relocation.service != service);
                 let service = name(&state, service);
-                plan.left.push(v1::ServiceLeft { service, why: refused.to_string() });
+                plan.left.push(v1::ServiceLeft { service, why: rejection.to_string() });
             }
         }
 
-        let rendered = render(&state, &found);
+        let rendered = render(&state, &proposal);
         plan.moves = rendered.moves;
         plan.left.extend(rendered.left);
         Ok(plan)

@@ -201,17 +201,17 @@ impl Api {
         try_on(&mut after, rollback.clone())?;
         let Some(release) = after.app(app)?.live() else { return Ok(()) };
 
-        let current = |name| {
+        let current_service = |name| {
             before.service_named(name).filter(|service| !service.deleting).map(AsRef::as_ref)
         };
         for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
             let spec = &step.member.spec;
             let allowed =
-                self.admit(principal, &before, Origin::Rollback, current(&spec.name), spec);
+                self.admit(principal, &before, Origin::Rollback, current_service(&spec.name), spec);
             allowed.map_err(|error| with_context(spec.name.as_str(), error))?;
         }
 
-        for removed in release.removed.iter().filter_map(current) {
+        for removed in release.removed.iter().filter_map(current_service) {
             self.may_change(principal, removed)?;
         }
         Ok(())
@@ -231,7 +231,7 @@ impl Api {
 
         let is_own = principal.scope().is_none_or(|scope| scope.has_object(name.as_str()));
         scoped::require(is_own, format_args!("store {name}, only APP_NAME"))?;
-        // This comes first, or the comparison below would let anybody test guesses.
+        // Authorize before comparing contents, or anybody could test guesses at a secret.
         self.may_change_file(principal, state, kind, &name)?;
 
         let secrets = &self.manager.secrets;
@@ -313,25 +313,25 @@ impl Api {
 
     /// Resolves every image that isn't pinned yet, because a tag may have moved.
     async fn resolve_all(&self, members: &mut [Member]) -> Result<(), ApiError> {
-        let mut wanted = Vec::new();
+        let mut unpinned_images = Vec::new();
         for member in members.iter() {
             let template = &member.spec.template;
             if template.pinned.is_some() {
                 continue;
             }
             let key = (template.image.clone(), template.pull);
-            if !wanted.contains(&key) {
-                wanted.push(key);
+            if !unpinned_images.contains(&key) {
+                unpinned_images.push(key);
             }
         }
 
         let mut lookups = Vec::new();
-        for (image, pull) in &wanted {
+        for (image, pull) in &unpinned_images {
             lookups.push(self.resolve("", image, *pull));
         }
         let results: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
 
-        for ((image, pull), pinned) in wanted.iter().zip(collect_all(results)?) {
+        for ((image, pull), pinned) in unpinned_images.iter().zip(collect_all(results)?) {
             for member in members.iter_mut() {
                 let template = &mut member.spec.template;
                 if template.pinned.is_none() && template.image == *image && template.pull == *pull {

@@ -35,17 +35,17 @@ impl Api {
             nodes.into_iter().map(|node| node.facts.hostname.to_string()).collect()
         };
 
-        let secrets = state.left_to_reseal();
-        // The first CA was created with the cluster, and its seal key did not replace another one.
-        let replaced = state.trust().filter(|trust| !trust.seal_key.is_empty());
-        let created = replaced.and_then(|trust| made_at(&trust.authority).ok());
-        let created = created.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let secret_count = state.left_to_reseal();
+        // Report no rotation time for the cluster's first CA, whose `seal_key` is empty because it replaced none.
+        let rotated_trust = state.trust().filter(|trust| !trust.seal_key.is_empty());
+        let rotated_at = rotated_trust.and_then(|trust| made_at(&trust.authority).ok());
+        let rotated_at = rotated_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
 
         Ok(v1::RotateCaResponse {
             ca_fingerprint: hex(&sha256(ca)),
-            secrets_to_reseal: u32::try_from(secrets).unwrap_or(u32::MAX),
+            secrets_to_reseal: u32::try_from(secret_count).unwrap_or(u32::MAX),
             nodes_to_renew: names(responsive),
-            replaced_unix_s: created.map_or(0, |at| at.as_secs().cast_signed()),
+            replaced_unix_s: rotated_at.map_or(0, |at| at.as_secs().cast_signed()),
             nodes_away: names(unresponsive),
         })
     }

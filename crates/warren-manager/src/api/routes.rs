@@ -31,20 +31,22 @@ pub(super) fn explain(
     };
 
     let view = view(snapshot, client.is_some());
-    let find = |own| {
-        let routes = Routes::new(&view, own, &BTreeSet::new());
+    let route_on = |node| {
+        let routes = Routes::new(&view, node, &BTreeSet::new());
         routes.find_host(&request.host, &request.path).cloned()
     };
-    let found = find(NodeId(0)).and_then(|route| Some((view.services.get(&route.service)?, route)));
+    // This lookup is for finding the service, so any node ID will do.
+    let found =
+        route_on(NodeId(0)).and_then(|route| Some((view.services.get(&route.service)?, route)));
     let (service, route) = found.ok_or_else(|| {
         let place = format!("{}{}", request.host, request.path);
         ApiError::new(Code::NotFound, format!("no service has a route for {place}"))
             .hint("`warren route ls` shows all routes")
     })?;
 
-    // Not every node can reach every task, but a ready task's own node can reach at least that one.
-    let home = service.endpoints.iter().find(|task| task.ready).map(|task| task.node);
-    let route = home.and_then(find).unwrap_or(route);
+    // Look the route up again as a ready task's node sees it, because other nodes may reach none of the tasks.
+    let task_node = service.endpoints.iter().find(|task| task.ready).map(|task| task.node);
+    let route = task_node.and_then(route_on).unwrap_or(route);
 
     let headers = |name: &str| {
         request.headers.get(name).map(|value| vec![value.as_str()]).unwrap_or_default()

@@ -52,8 +52,13 @@ pub(super) fn parse(
 
 /// Refuses `what` unless it's allowed.
 pub(super) fn require(is_allowed: bool, what: impl std::fmt::Display) -> Result<(), ApiError> {
+    if is_allowed { Ok(()) } else { Err(denied(what)) }
+}
+
+/// The error for a scoped token that tries to do `what`.
+pub(super) fn denied(what: impl std::fmt::Display) -> ApiError {
     let message = format!("this token is limited to some apps, so it can't {what}");
-    if is_allowed { Ok(()) } else { Err(ApiError::new(Code::PermissionDenied, message)) }
+    ApiError::new(Code::PermissionDenied, message)
 }
 
 /// Refuses a pushed image of another app, also by the names that a node's engine has for it.
@@ -142,8 +147,8 @@ pub(super) fn check(
     let metrics = &update.analysis.metrics;
     let calls_out =
         |source: &_| matches!(source, MetricSource::Prometheus(_) | MetricSource::Webhook(_));
-    let scaled_by = spec.scale_check();
-    let mut checks = metrics.checks.iter().chain(&scaled_by);
+    let autoscale_check = spec.scale_check();
+    let mut checks = metrics.checks.iter().chain(&autoscale_check);
     let has_server = checks.any(|check| calls_out(&check.source) || check.secret.is_some());
     require(
         !has_server && metrics.templates.is_empty(),
@@ -168,7 +173,7 @@ pub(super) fn check_hostnames(
     spec: &ServiceSpec,
 ) -> Result<(), ApiError> {
     match foreign_hostname(scope, state, spec) {
-        Some(host) => require(false, format_args!("route {host}, which another app serves")),
+        Some(host) => Err(denied(format_args!("route {host}, which another app serves"))),
         None => Ok(()),
     }
 }

@@ -273,7 +273,7 @@ impl Api {
     ) -> Result<ServiceSpec, ApiError> {
         let mut spec = update::parse(&request.spec.unwrap_or_default())
             .map_err(|error| error.within("spec"))?;
-        // This is checked before a node resolves an image that would not be used.
+        // Check the name early, so that no node resolves an image that won't be used.
         if let Some(service) = state.service_named(&spec.name) {
             return Err(name_taken(service));
         }
@@ -330,12 +330,13 @@ impl Api {
                 Generation(request.expect_generation)
             };
             let freeze_override = update::given(&request.override_freeze);
+            let per_second = None;
             let preview = preview(
                 &state,
                 service,
                 &update::as_rolled_out(&spec),
                 freeze_override.is_some(),
-                None,
+                per_second,
             );
 
             let command = Command::UpdateService {
@@ -370,11 +371,11 @@ impl Api {
         request: &v1::UpdateServiceRequest,
         resolved: &mut Option<Resolved>,
     ) -> Result<ServiceSpec, ApiError> {
-        let named = !request.image.is_empty();
-        let field = if named { "image" } else { "spec.image" };
+        let names_image = !request.image.is_empty();
+        let field = if names_image { "image" } else { "spec.image" };
         let mut spec = self.draft_spec(principal, state, service, request)?;
-        if let Some((image, pull)) = update::resolution(&service.spec, &spec, named) {
-            // A new version must not run the old version's migration under the same tag.
+        if let Some((image, pull)) = update::resolution(&service.spec, &spec, names_image) {
+            // Unpin the steps too, or a new version would run the old version's migration under the same tag.
             for step in &mut spec.template.pre_start {
                 step.pinned = None;
             }
@@ -414,8 +415,9 @@ impl Api {
         let mut spec = update::overlay(&service.spec, request)?;
         service.adapt(&mut spec);
 
-        // A spec that was read at another generation is a conflict, which the command reports.
-        let is_fresh = [0, service.generation.0].contains(&request.expect_generation);
+        // Skip the check for a spec that was read at another generation: the command reports that as a conflict.
+        let is_unconditional = request.expect_generation == 0;
+        let is_fresh = is_unconditional || request.expect_generation == service.generation.0;
         if let Some(seen) = &request.seen
             && is_fresh
         {
@@ -451,7 +453,7 @@ impl Api {
         if !matches!(service.spec.mode, Mode::Replicated { .. }) {
             return Err(Rejection::NotScalable(service.spec.name.clone()).into());
         }
-        // A single task has exclusive write access to its volume, which not every strategy can guarantee.
+        // Check the writers again: a single task has exclusive access to its volume, which not every strategy allows.
         let scaled = ServiceSpec { mode: Mode::Replicated { replicas }, ..service.spec.clone() };
         scaled.check_writers()?;
 

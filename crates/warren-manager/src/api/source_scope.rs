@@ -33,12 +33,13 @@ pub(super) fn check(state: &State, app: &AppName, spec: &ServiceSpec) -> Result<
         Err(ApiError::new(Code::PermissionDenied, message))
     };
 
-    // What the app has had is its own, or was granted by somebody with more permissions.
+    // Allow what the app's versions already use: it's the app's own, or somebody with more permissions granted it.
     let mut granted = BTreeSet::new();
     for service in state.services_of(app) {
         for revision in service.revisions.values() {
-            let kept = ServiceSpec { template: revision.template.clone(), ..service.spec.clone() };
-            granted.extend(objects(state, &scope, &kept));
+            let old_spec =
+                ServiceSpec { template: revision.template.clone(), ..service.spec.clone() };
+            granted.extend(objects(state, &scope, &old_spec));
         }
     }
     for object in objects(state, &scope, spec).difference(&granted) {
@@ -81,7 +82,7 @@ fn objects(state: &State, scope: &TokenScope, spec: &ServiceSpec) -> BTreeSet<Ob
             all.insert(Object::Volume(name.clone()));
         }
     }
-    // A volume per task stands for several names.
+    // Add the existing volumes that match, because a volume per task stands for several names.
     for volume in state.volumes().filter(|volume| template.may_mount(&volume.name)) {
         all.insert(Object::Volume(volume.name.clone()));
     }
@@ -117,7 +118,7 @@ impl Object {
             }
             Self::Volume(name) => match state.volume(name).map(|volume| volume.app.as_ref()) {
                 Some(Some(owner)) => owner == app,
-                Some(None) => may_have(name.as_str(), false),
+                Some(None) => scope.has_object(name.as_str()),
                 None => may_have(
                     name.as_str(),
                     !others.any(|other| other.spec.template.may_mount(name)),

@@ -429,7 +429,8 @@ async fn probe_repository(
         return Ok(String::new());
     }
 
-    // A new deploy key has no access yet, but even a failed attempt has recorded the host's key.
+    // Tolerate a failure unless the host's key has changed, because a new deploy key has no access yet. Even a failed
+    // attempt records the host's key.
     let head_error = match head {
         Err(error) if error.to_string().contains("key has changed") => {
             return Err(unreachable(error));

@@ -58,8 +58,8 @@ fn list(
     for service in &services {
         tasks.extend(sources.tasks_of(service).into_iter().filter(on_node));
         if request.include_runs {
-            let of_runs = service.runs.kept.iter().rev().filter_map(|run| state.task(run.task?));
-            tasks.extend(of_runs.map(|task| sources.task(task)).filter(on_node));
+            let run_tasks = service.runs.kept.iter().rev().filter_map(|run| state.task(run.task?));
+            tasks.extend(run_tasks.map(|task| sources.task(task)).filter(on_node));
         }
     }
     Ok(v1::ListTasksResponse { tasks })

@@ -45,7 +45,9 @@ impl Api {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> RpcResult<v1::CreateJoinTokenResponse> {
-        let issued = &OnceLock::new();
+        // `apply` leaves the secret here for `respond`, because the state only has its hash. The cell stays empty if an
+        // earlier attempt of this request created the token.
+        let token_cell = &OnceLock::new();
         let apply = |request: v1::CreateJoinTokenRequest, author: Author| async move {
             let role = request.role().try_into()?;
             let labels = node_labels("labels", request.labels)?;
@@ -62,16 +64,16 @@ impl Api {
                 self.manager.raft.write(revoke).await.map_err(propose_error)??;
             }
             let written = self.commit_as(&author, Command::AddJoinToken { token }).await?;
-            Ok(keep_for_response(written, issued, new_token))
+            Ok(keep_for_response(written, token_cell, new_token))
         };
 
         let respond = |_: &Written| {
-            let issued = issued.get().ok_or_else(|| response_lost("`warren cluster token`"))?;
-            let authority = issued.authority;
-            let secret = issued.secret.clone();
+            let token = token_cell.get().ok_or_else(|| response_lost("`warren cluster token`"))?;
+            let authority = token.authority;
+            let secret = token.secret.clone();
             Ok(v1::CreateJoinTokenResponse {
                 token: pki::JoinToken { authority, secret }.to_string(),
-                expires_unix_ms: issued.expires.0,
+                expires_unix_ms: token.expires.0,
                 managers: self.addresses(),
             })
         };
@@ -82,7 +84,9 @@ impl Api {
         &self,
         request: Request<v1::CreateAccessTokenRequest>,
     ) -> RpcResult<v1::CreateAccessTokenResponse> {
-        let issued = &OnceLock::new();
+        // `apply` leaves the secret here for `respond`, because the state only has its hash. The cell stays empty if an
+        // earlier attempt of this request created the token.
+        let token_cell = &OnceLock::new();
         let apply = |request: v1::CreateAccessTokenRequest, author: Author| async move {
             let name = access_name(&request.name)?;
             let roles = access_roles(&request.roles)?;
@@ -95,18 +99,18 @@ impl Api {
             let token = AccessToken { name, hash, roles, scope, expires, by: author.by.clone() };
 
             let written = self.commit_as(&author, Command::AddAccessToken { token }).await?;
-            Ok(keep_for_response(written, issued, new_token))
+            Ok(keep_for_response(written, token_cell, new_token))
         };
 
         let name = request.get_ref().name.clone();
         let respond = |_: &Written| {
-            let again = format!("`warren token rm {name}` and `warren token create {name}`");
-            let issued = issued.get().ok_or_else(|| response_lost(&again))?;
-            let authority = issued.authority;
-            let secret = issued.secret.clone();
+            let remedy = format!("`warren token rm {name}` and `warren token create {name}`");
+            let token = token_cell.get().ok_or_else(|| response_lost(&remedy))?;
+            let authority = token.authority;
+            let secret = token.secret.clone();
             Ok(v1::CreateAccessTokenResponse {
                 token: pki::AccessToken { authority, secret }.to_string(),
-                expires_unix_ms: issued.expires.0,
+                expires_unix_ms: token.expires.0,
                 managers: self.addresses(),
             })
         };
@@ -156,8 +160,8 @@ impl Api {
             ApiError::unavailable("the cluster has no authority yet: try again shortly")
         })?;
 
-        let failed = |error: TrustError| ApiError::new(Code::Internal, error.to_string());
-        let secret = TokenSecret::generate().map_err(failed)?;
+        let internal_error = |error: TrustError| ApiError::new(Code::Internal, error.to_string());
+        let secret = TokenSecret::generate().map_err(internal_error)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let expires = WallTime(millis(now + lifetime));
         Ok(NewToken { secret, expires, authority: sha256(&trust.authority) })
@@ -175,7 +179,7 @@ impl Api {
 /// Keeps a new token for the response, unless a concurrent duplicate of the request created a different one.
 fn keep_for_response(
     written: Written,
-    issued: &OnceLock<NewToken>,
+    token_cell: &OnceLock<NewToken>,
     new_token: NewToken,
 ) -> Written {
     let hash = new_token.secret.hash();
@@ -183,15 +187,15 @@ fn keep_for_response(
     let is_kept = state.join_tokens().any(|token| token.hash == hash)
         || state.access_tokens().any(|token| token.hash == hash);
     if is_kept {
-        let _ = issued.set(new_token);
+        let _ = token_cell.set(new_token);
     }
     written
 }
 
 /// The error for a retried token request: the cluster only has a hash of the original token.
-fn response_lost(again: &str) -> ApiError {
+fn response_lost(remedy: &str) -> ApiError {
     let message = "the token was created, but it is shown only once, and that response was lost";
-    ApiError::new(Code::FailedPrecondition, message).hint(format!("create another one: {again}"))
+    ApiError::new(Code::FailedPrecondition, message).hint(format!("create another one: {remedy}"))
 }
 
 fn access_name(name: &str) -> Result<RoleName, ApiError> {

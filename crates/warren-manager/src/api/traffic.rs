@@ -43,15 +43,15 @@ impl Api {
             return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
         }
 
-        let live = TrafficWatch {
+        let watch = TrafficWatch {
             api: self.clone(),
             id: service.id,
             watcher: self.manager.watched.watch(name)?,
             next_at: Instant::now() + INTERVAL,
             _open: OpenStream::new("WatchTraffic"),
         };
-        let messages = stream::try_unfold(live, |mut live| async move {
-            Ok::<_, Status>(live.next().await?.map(|message| (message, live)))
+        let messages = stream::try_unfold(watch, |mut watch| async move {
+            Ok::<_, Status>(watch.next().await?.map(|message| (message, watch)))
         });
         Ok(messages.boxed())
     }

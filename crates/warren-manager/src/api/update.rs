@@ -37,29 +37,30 @@ pub(super) fn overlay(
         return Err(ApiError::field("spec", problem));
     }
 
-    let mut next = match &request.spec {
+    let mut new_spec = match &request.spec {
         Some(spec) => {
             patched(current, spec, &request.update_mask).map_err(|error| error.within("spec"))?
         }
         None => current.clone(),
     };
-    next.template.copy_pins(&current.template);
+    new_spec.template.copy_pins(&current.template);
 
     if !request.image.is_empty() {
-        next.template.image = text("image", &request.image)?;
+        new_spec.template.image = text("image", &request.image)?;
     }
     if let Some(strategy) = request.strategy {
-        next.update.strategy = variant::<v1::DeploymentStrategy>("strategy", strategy)?.into();
+        new_spec.update.strategy = variant::<v1::DeploymentStrategy>("strategy", strategy)?.into();
     }
     if let Some(config) = &request.update_config {
-        apply_shorthand(&mut next.update, config)?;
+        apply_shorthand(&mut new_spec.update, config)?;
     }
 
-    let mut next = next.checked()?;
+    let mut new_spec = new_spec.checked()?;
     if let Some(once) = &request.once {
-        next.update.once = Some(safety_checks(&next, once).map_err(|error| error.within("once"))?);
+        new_spec.update.once =
+            Some(safety_checks(&new_spec, once).map_err(|error| error.within("once"))?);
     }
-    Ok(next)
+    Ok(new_spec)
 }
 
 /// Refuses an update that would drop a field which its client is too old to know.

@@ -88,7 +88,7 @@ impl Volumes for Api {
         let apply = |request: v1::DeleteVolumeRequest, author: Author| async move {
             let name: VolumeName = text("name", &request.name)?;
             self.linearizable_read().await?.state.unused_volume(&name)?;
-            // Services that the caller can't see may use it too.
+            // Check again in the unscoped state, because services that the caller can't see may use the volume too.
             let state = self.state();
             let volume = state.unused_volume(&name)?;
             self.may_change_volume(&author.principal, &state, &name)?;

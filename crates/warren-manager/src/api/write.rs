@@ -149,7 +149,8 @@ fn gone() -> ApiError {
 
 impl Api {
     /// Handles a mutating call. `apply` applies the change, and `respond` builds the response, both for the original
-    /// request and for retries.
+    /// request and for retries. The retry of a committed request skips `apply`, so anything that `apply` leaves for
+    /// `respond` in a `OnceLock` is then missing.
     pub(super) async fn write<M, W, T>(
         &self,
         method: &'static str,

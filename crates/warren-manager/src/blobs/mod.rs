@@ -132,14 +132,15 @@ impl Blobs {
             tempfile::NamedTempFile::new_in(&self.directory).map_err(store_error)?.into_parts();
 
         let mut file = tokio::fs::File::from_std(file);
-        let mut allowed = 0_u64;
+        let mut budget_bytes = 0_u64;
         let stalled = |_| ApiError::new(Code::DeadlineExceeded, "the upload has stalled");
         while let Some(part) = timeout(IDLE_TIMEOUT, parts.try_next()).await.map_err(stalled)?? {
-            if allowed < part.len() as u64 {
+            // Measuring the free space lists the directory, so do it only when the budget runs out.
+            if budget_bytes < part.len() as u64 {
                 file.flush().await.map_err(store_error)?;
-                allowed = self.room(part.len() as u64)?.min(RECHECK_BYTES);
+                budget_bytes = self.room(part.len() as u64)?.min(RECHECK_BYTES);
             }
-            allowed = allowed.saturating_sub(part.len() as u64);
+            budget_bytes = budget_bytes.saturating_sub(part.len() as u64);
             file.write_all(&part).await.map_err(store_error)?;
         }
         file.sync_all().await.map_err(store_error)?;
@@ -147,7 +148,7 @@ impl Blobs {
         let bytes = self.verify(&temporary, digest).await;
         let bytes = bytes.map_err(|error| ApiError::field("data", error))?;
         if self.find(digest).await.is_some() {
-            // Other apps may depend on the intact file.
+            // Keep the intact file that is there already, because other apps may depend on it.
             return Ok(());
         }
 

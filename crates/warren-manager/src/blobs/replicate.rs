@@ -79,15 +79,16 @@ impl Blobs {
         let mut calls: FuturesUnordered<_> = self.peers(raft).into_iter().map(sync).collect();
 
         let majority = raft.status().voters.len() / 2 + 1;
+        // This manager's own copy counts.
         let mut copies = 1;
-        let mut why = String::new();
+        let mut last_error = String::new();
         while copies < majority {
             match calls.next().await {
                 Some(Ok(_)) => copies += 1,
-                Some(Err(status)) => why = ApiError::from(status).message,
+                Some(Err(status)) => last_error = ApiError::from(status).message,
                 None => {
                     return Err(ApiError::unavailable(format!(
-                        "too few managers can store the image: {why}"
+                        "too few managers can store the image: {last_error}"
                     )));
                 }
             }

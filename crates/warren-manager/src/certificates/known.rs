@@ -93,9 +93,10 @@ fn render(
     known: Option<KnownCertificate>,
     now: WallTime,
 ) -> v1::HostCertificate {
-    let ordered = if *https.tls == RouteTls::Auto { state.host_certificate(host) } else { None };
-    let issued = ordered.and_then(|ordered| ordered.issued.as_ref());
-    let failure = ordered.and_then(|ordered| ordered.failure.as_ref());
+    let acme_record =
+        if *https.tls == RouteTls::Auto { state.host_certificate(host) } else { None };
+    let issued = acme_record.and_then(|record| record.issued.as_ref());
+    let failure = acme_record.and_then(|record| record.failure.as_ref());
 
     let expires = match &known {
         Some(known) => known.expires.map(wall_time),
@@ -127,7 +128,7 @@ fn render(
         expires_unix_ms: expires.map_or(0, |at| at.0),
         renews_unix_ms: renewal.map_or(0, |at| at.0),
         problem,
-        ordering: known.ordering || ordered.is_some_and(|ordered| ordered.requested),
+        ordering: known.ordering || acme_record.is_some_and(|record| record.requested),
         issuer: known.issuer,
     }
 }

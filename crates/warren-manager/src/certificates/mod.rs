@@ -136,19 +136,19 @@ impl CertificateLoop {
     fn place_orders(&mut self, state: &State, hosts: &BTreeMap<&RouteHost, HttpsHost<'_>>) {
         let Some(acme) = &self.acme else { return };
         let work = &mut self.work;
-        let automatic = hosts.iter().filter(|(_, https)| *https.tls == RouteTls::Auto);
-        let automatic: BTreeSet<&RouteHost> = automatic.map(|(host, _)| *host).collect();
-        work.postponed.retain(|host, _| automatic.contains(host));
+        let acme_hosts = hosts.iter().filter(|(_, https)| *https.tls == RouteTls::Auto);
+        let acme_hosts: BTreeSet<&RouteHost> = acme_hosts.map(|(host, _)| *host).collect();
+        work.postponed.retain(|host, _| acme_hosts.contains(host));
 
-        // The first order creates the account that the others use.
+        // Run the first order alone, because it creates the account that the others use.
         let orders_max = if state.acme_account().is_some() { ORDERS_MAX } else { 1 };
-        for host in by_wait(automatic, &work.postponed) {
+        for host in by_wait(acme_hosts, &work.postponed) {
             let known = state.host_certificate(host).map(|known| HostCertificate::clone(known));
             let known = known.unwrap_or_default();
-            let is_early = is_backing_off(work.postponed.get(host), known.requested);
+            let must_wait = is_backing_off(work.postponed.get(host), known.requested);
             let is_ordered = work.hosts.values().any(|ordered| ordered == host);
             let is_due = known.is_due(self.raft.now(), wall_now());
-            if work.orders.len() >= orders_max || is_ordered || !is_due || is_early {
+            if work.orders.len() >= orders_max || is_ordered || !is_due || must_wait {
                 continue;
             }
 
@@ -197,26 +197,26 @@ impl CertificateLoop {
         hosts: &BTreeMap<&RouteHost, HttpsHost<'_>>,
         now: Instant,
     ) -> BTreeMap<RouteHost, KnownCertificate> {
-        let ordered: BTreeSet<&RouteHost> = self.work.hosts.values().collect();
+        let ordering_hosts: BTreeSet<&RouteHost> = self.work.hosts.values().collect();
         let is_served = self.work.lagging.is_served(now);
-        let hanging = self.work.lagging.problem(now);
+        let lag_problem = self.work.lagging.problem(now);
 
         let statuses = hosts.keys().map(|host| {
-            let postponed = self.work.postponed.get(*host).map(|(_, last)| last.why.clone());
+            let postponed_reason = self.work.postponed.get(*host).map(|(_, last)| last.why.clone());
             let site = self.work.sites.of(host);
             let issuer = site.and_then(|site| site.as_ref().ok()?.issuer.clone());
-            let (newest, problem) = match site {
-                Some(Ok(site)) => (Some(site.validity.to), postponed),
+            let (newest_expiry, problem) = match site {
+                Some(Ok(site)) => (Some(site.validity.to), postponed_reason),
                 Some(Err(why)) => (None, Some(why.clone())),
-                None => (None, postponed),
+                None => (None, postponed_reason),
             };
 
             let (expires, issuer) = match self.known.of(host) {
-                Some(before) if !is_served => (before.expires, before.issuer),
-                _ => (newest, issuer),
+                Some(old_status) if !is_served => (old_status.expires, old_status.issuer),
+                _ => (newest_expiry, issuer),
             };
-            let ordering = ordered.contains(host) || expires != newest;
-            let problem = problem.or_else(|| hanging.clone()).unwrap_or_default();
+            let ordering = ordering_hosts.contains(host) || expires != newest_expiry;
+            let problem = problem.or_else(|| lag_problem.clone()).unwrap_or_default();
             ((*host).clone(), KnownCertificate { expires, issuer, problem, ordering })
         });
         statuses.collect()

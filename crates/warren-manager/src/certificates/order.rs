@@ -80,23 +80,23 @@ impl Order {
     pub(super) async fn run(self) -> Result<(), Postponed> {
         let host = &self.host;
         let was_requested = self.known.requested;
-        let too_early = |why| Postponed { why, pause: CHECK_PAUSE, was_requested };
-        self.check_room().map_err(too_early)?;
+        let postpone = |why| Postponed { why, pause: CHECK_PAUSE, was_requested };
+        self.check_room().map_err(postpone)?;
         // Skip the preflight check for an explicit request: the user knows better where the hostname points.
         if !was_requested {
-            self.check().await.map_err(too_early)?;
+            self.check().await.map_err(postpone)?;
         }
 
-        let mut placed = self.place().await;
+        let mut result = self.place().await;
         for pause in RETRY_PAUSES {
-            if placed.as_ref().is_err_and(is_transient) {
+            if result.as_ref().is_err_and(is_transient) {
                 sleep(pause).await;
-                placed = self.place().await;
+                result = self.place().await;
             }
         }
 
-        // A user who waits for the result gets the error instead.
-        if let Err(error) = &placed
+        // Back off after a transient error, unless a user requested the order and is waiting to see its result.
+        if let Err(error) = &result
             && is_transient(error)
             && !was_requested
         {
@@ -106,11 +106,11 @@ impl Order {
             return Err(Postponed { why: error.to_string(), pause, was_requested });
         }
 
-        let written = match placed.map_err(|error| error.to_string()) {
+        let written = match result.map_err(|error| error.to_string()) {
             Ok(certificate) => {
                 metrics::warren_certificate_orders_total("issued").increment(1);
                 tracing::info!(%host, "certificate issued");
-                write(&self.raft, || self.issued(&certificate)).await
+                write(&self.raft, || self.issued_change(&certificate)).await
             }
             Err(why) => {
                 metrics::warren_certificate_orders_total("failed").increment(1);
@@ -154,7 +154,7 @@ impl Order {
         Ok(parse_for_host(order.finish().await?.as_bytes(), &self.host)?)
     }
 
-    fn issued(&self, certificate: &SiteCertificate) -> Result<CertificateChange, String> {
+    fn issued_change(&self, certificate: &SiteCertificate) -> Result<CertificateChange, String> {
         let host = self.host.clone();
         let issued = IssuedCertificate {
             key: self.seal(&IssuedCertificate::purpose(&host), certificate.key.as_bytes())?,
@@ -202,11 +202,12 @@ impl Order {
 
     /// Waits until all entry points serve these challenges, with a timeout so that a hung one can't block every
     /// certificate in the cluster.
-    async fn until_served(&self, own: &[Challenge]) -> Result<(), String> {
+    async fn until_served(&self, challenges: &[Challenge]) -> Result<(), String> {
         let is_served = |served: &ServedCertificates| {
-            let served = served.iter().flat_map(|content| &content.challenges);
-            let tokens: BTreeSet<&str> = served.map(|one| one.token.as_str()).collect();
-            own.iter().all(|challenge| tokens.contains(challenge.token.as_str()))
+            let served_challenges = served.iter().flat_map(|content| &content.challenges);
+            let tokens: BTreeSet<&str> =
+                served_challenges.map(|challenge| challenge.token.as_str()).collect();
+            challenges.iter().all(|challenge| tokens.contains(challenge.token.as_str()))
         };
         let mut served = self.served.clone();
         let digest = served.wait_for(is_served).await.map(|served| {
@@ -214,15 +215,15 @@ impl Order {
         });
         let digest = digest.map_err(|_| "this manager is no longer the leader".to_owned())?;
 
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let behind = behind(&self.state(), &self.observed.borrow(), &digest);
-            if behind.is_empty() {
+            let lagging_nodes = behind(&self.state(), &self.observed.borrow(), &digest);
+            if lagging_nodes.is_empty() {
                 return Ok(());
             }
-            if begun.elapsed() > LAG_TIMEOUT {
+            if started_at.elapsed() > LAG_TIMEOUT {
                 let host = &self.host;
-                let nodes = behind.join(", ");
+                let nodes = lagging_nodes.join(", ");
                 tracing::warn!(%host, nodes, "some entry points do not respond to the ACME server");
                 return Ok(());
             }

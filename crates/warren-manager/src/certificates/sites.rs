@@ -29,22 +29,22 @@ impl Sites {
         hosts: &BTreeMap<&RouteHost, HttpsHost<'_>>,
         secrets: &Secrets,
     ) -> bool {
-        let before = self.0.len();
+        let old_count = self.0.len();
         self.0.retain(|host, _| hosts.contains_key(host));
-        let mut has_changed = self.0.len() != before;
+        let mut has_changed = self.0.len() != old_count;
 
         for (host, https) in hosts {
-            let is_ordered = *https.tls == RouteTls::Auto;
+            let uses_acme = *https.tls == RouteTls::Auto;
             let tls = match state.interim_secret(host) {
-                Some(name) if is_ordered => RouteTls::Secret(name.clone()),
+                Some(name) if uses_acme => RouteTls::Secret(name.clone()),
                 _ => https.tls.clone(),
             };
 
             let source = source(state, host, &tls);
-            if self.0.get(*host).is_some_and(|known| known.source.as_ref() == source) {
+            if self.0.get(*host).is_some_and(|site| site.source.as_ref() == source) {
                 continue;
             }
-            if source.is_none() && is_ordered {
+            if source.is_none() && uses_acme {
                 // If the interim secret was deleted, keep serving its certificate for as long as this leader remembers
                 // it.
                 if matches!(self.of(host), Some(Err(_))) {

@@ -47,7 +47,7 @@ pub(crate) fn affected(
 ) -> BTreeMap<NodeId, BTreeSet<TaskId>> {
     let mut affected: BTreeMap<NodeId, BTreeSet<TaskId>> = BTreeMap::new();
 
-    // Most changes only concern a task's phase, which its node reported itself.
+    // Compare only what is wanted of a task. Most changes concern its phase, which its node reported itself.
     let want = |state: &State, task| state.task(task).map(|task| assignment::want(task));
     for (task, _, node) in &changes.tasks {
         if want(old, *task) != want(new, *task) {
@@ -55,7 +55,7 @@ pub(crate) fn affected(
         }
     }
 
-    // A node must know which volumes have data.
+    // Include all tasks of a node whose volumes changed, because it must know which volumes have data.
     for task in changes.volumes.iter().flat_map(|node| new.tasks_on(*node)) {
         affected.entry(task.node).or_default().insert(task.id);
     }
@@ -100,9 +100,9 @@ pub(crate) fn delta(
     let mut remove = Vec::new();
     let mut digest = from.digest;
     for id in tasks {
-        let assigned = |state: &State| assignment::of(state, state.task(*id)?);
-        let before = assigned(old);
-        let after = assigned(new);
+        let assignment_in = |state: &State| assignment::of(state, state.task(*id)?);
+        let before = assignment_in(old);
+        let after = assignment_in(new);
         if before == after {
             continue;
         }

@@ -21,6 +21,8 @@ const ANALYSED_MAX: usize = SERVICES_MAX - WATCHED_MAX;
 /// the leader a message per node every two seconds. The others are counted while someone watches them.
 const CHARTED_MAX: usize = 50;
 const CHARTED_NODES_MAX: usize = 100;
+/// The number in `CountRequests` that asks for counts without a history.
+const NO_HISTORY: u64 = 0;
 
 impl Dispatcher {
     /// Chooses the services whose requests nodes count, and broadcasts the list if it changed.
@@ -34,25 +36,27 @@ impl Dispatcher {
         let counted = counted.map(|service| service.spec.name.to_string());
 
         let mut counted_services = BTreeMap::new();
-        // The time makes a number that no earlier leader has used.
-        let fresh =
-            self.counted_services.values().fold(now.as_ms(), |fresh, old| fresh.max(*old)) + 1;
+        // Nodes send a service's history whenever its number changes. Start from the time, to get a number that no
+        // earlier leader has used.
+        let new_number =
+            self.counted_services.values().fold(now.as_ms(), |highest, old| highest.max(*old)) + 1;
         for name in self.outputs.watched.names().into_iter().chain(counted) {
-            let number = self.counted_services.get(&name).copied().filter(|number| *number != 0);
-            counted_services.insert(name, number.unwrap_or(fresh));
+            let number =
+                self.counted_services.get(&name).copied().filter(|number| *number != NO_HISTORY);
+            counted_services.insert(name, number.unwrap_or(new_number));
         }
 
-        // Each rollout and each baseline needs the history as of its start.
-        let before = std::mem::take(&mut self.analysed);
+        // Renumber a service when a rollout or a baseline starts, because each needs the history as of its start.
+        let old_analysed = std::mem::take(&mut self.analysed);
         for service in state.services() {
-            let rollout = service.analysed().map(|live| live.started);
-            let baseline = service.baseline.as_ref().map(|baseline| baseline.since);
-            for start in rollout.into_iter().chain(baseline) {
+            let rollout_start = service.analysed().map(|rollout| rollout.started);
+            let baseline_start = service.baseline.as_ref().map(|baseline| baseline.since);
+            for start in rollout_start.into_iter().chain(baseline_start) {
                 self.analysed.insert((service.id, start));
-                if !before.contains(&(service.id, start)) {
+                if !old_analysed.contains(&(service.id, start)) {
                     counted_services
                         .entry(service.spec.name.to_string())
-                        .and_modify(|number| *number = fresh);
+                        .and_modify(|number| *number = new_number);
                 }
             }
         }
@@ -61,7 +65,7 @@ impl Dispatcher {
         if state.nodes().len() <= CHARTED_NODES_MAX {
             let charted = state.services().filter(|service| service.spec.is_proxied());
             for service in charted.take(CHARTED_MAX.min(SERVICES_MAX - counted_services.len())) {
-                counted_services.entry(service.spec.name.to_string()).or_insert(0);
+                counted_services.entry(service.spec.name.to_string()).or_insert(NO_HISTORY);
             }
         }
 
@@ -82,24 +86,25 @@ impl Dispatcher {
 
     /// Tells each node which metrics to read from its tasks, if that has changed.
     fn choose_queries(&mut self) {
-        let mut wanted: BTreeMap<NodeId, Vec<Arc<internal::TaskQuery>>> = BTreeMap::new();
+        let mut queries_by_node: BTreeMap<NodeId, Vec<Arc<internal::TaskQuery>>> = BTreeMap::new();
         for service in self.state.services() {
             let Some(query) = service.task_query() else { continue };
             let query = Arc::new(render_query(&query));
             let tasks = self.state.tasks_of(service.id).filter(|task| task.is_live());
             let nodes: BTreeSet<NodeId> = tasks.map(|task| task.node).collect();
             for node in nodes {
-                wanted.entry(node).or_default().push(Arc::clone(&query));
+                queries_by_node.entry(node).or_default().push(Arc::clone(&query));
             }
         }
 
         let mut updates = Vec::new();
         for (node, session) in &mut self.sessions {
-            let next = wanted.remove(node).unwrap_or_default();
-            if session.queries != next {
-                let queries = next.iter().map(|query| internal::TaskQuery::clone(query)).collect();
+            let new_queries = queries_by_node.remove(node).unwrap_or_default();
+            if session.queries != new_queries {
+                let queries =
+                    new_queries.iter().map(|query| internal::TaskQuery::clone(query)).collect();
                 updates.push((*node, queries));
-                session.queries = next;
+                session.queries = new_queries;
             }
         }
 

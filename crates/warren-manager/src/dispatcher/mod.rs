@@ -186,7 +186,7 @@ impl Dispatcher {
         raft: Raft,
         options: Options,
         term: u64,
-        events: (mpsc::Sender<SessionEvent>, mpsc::Receiver<SessionEvent>),
+        (sender, events): (mpsc::Sender<SessionEvent>, mpsc::Receiver<SessionEvent>),
         certificates: watch::Receiver<ServedCertificates>,
         metric_queries: MetricQueries,
         outputs: Outputs,
@@ -196,7 +196,7 @@ impl Dispatcher {
         let since = raft.now();
         let warm_up = options.warm_up_for(state.leases());
         let observer = Observer::new(since, since.after(warm_up));
-        // The other loops start after this, and need to know when the leader started listening.
+        // Publish at once, because the loops that start next need to know when the leader started listening.
         outputs.observed.send_replace(observer.observed().clone());
         let traffic = Traffic::new(&state, observer.observed());
 
@@ -205,9 +205,9 @@ impl Dispatcher {
             term,
             state,
             states,
-            events: events.1,
+            events,
             inbox: Vec::with_capacity(EVENTS_AT_ONCE),
-            sender: events.0,
+            sender,
             sessions: BTreeMap::new(),
             last_session: 0,
             observer,
@@ -308,7 +308,7 @@ impl Dispatcher {
 
     fn handle_event(&mut self, event: SessionEvent) {
         match event {
-            SessionEvent::Arrival(arrival) => self.arrive(arrival),
+            SessionEvent::Arrival(arrival) => self.handle_arrival(arrival),
             SessionEvent::Message { node, session, report } => {
                 if self.is_current_session(node, session) {
                     self.observer.heard(node, self.raft.now());
@@ -340,7 +340,7 @@ impl Dispatcher {
 
     /// Reads the newest committed state, and sends the changes to nodes whose assignments differ.
     fn follow_state(&mut self) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let new = Arc::clone(&self.states.borrow_and_update());
         let old = std::mem::replace(&mut self.state, Arc::clone(&new));
         let changes = new.changes_since(&old);
@@ -357,19 +357,19 @@ impl Dispatcher {
 
         for (node, tasks) in assignments::affected(&old, &new, &changes) {
             let Some(session) = self.sessions.get_mut(&node) else { continue };
-            let Some((delta, to)) = assignments::delta(&old, &new, &tasks, session.at) else {
+            let Some((delta, to)) = assignments::delta(&old, &new, &tasks, session.position) else {
                 continue;
             };
             metrics::warren_dispatch_messages_total("delta").increment(1);
-            session.at = to;
-            session.sent = Instant::now();
+            session.position = to;
+            session.sent_at = Instant::now();
             self.send(node, ToAgent::AssignmentDelta(delta));
         }
 
         if !changes.services.is_empty() {
             self.choose_reports();
         }
-        metrics::warren_dispatch_seconds().record(begun.elapsed());
+        metrics::warren_dispatch_seconds().record(started_at.elapsed());
     }
 
     /// Broadcasts the managers and the CA whenever they change. Nodes trust no one else.

@@ -23,8 +23,8 @@ impl Dispatcher {
         self.probed_at = Instant::now();
 
         let now = self.raft.now();
-        let own = self.raft.status().node;
-        let due = probe::due(&self.state, self.observer.observed(), now, leases, own);
+        let own_node = self.raft.status().node;
+        let due = probe::due(&self.state, self.observer.observed(), now, leases, own_node);
         for Ask { suspect, address, peers } in due {
             let Some(key) = self.state.node(suspect).map(|node| node.key.clone()) else { continue };
             metrics::warren_probes_total("asked").increment(peers.len() as u64);

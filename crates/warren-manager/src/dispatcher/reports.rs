@@ -18,7 +18,7 @@ impl Dispatcher {
     /// Handles a message that an agent sent in its session.
     pub(super) fn handle_report(&mut self, node: NodeId, report: AgentReport) {
         if let Some(session) = self.sessions.get_mut(&node) {
-            session.heard = Instant::now();
+            session.last_message_at = Instant::now();
         }
 
         match report {
@@ -44,8 +44,8 @@ impl Dispatcher {
                 self.observer.reported_paths(node, paths);
                 self.observer.signed_by(node, signer);
 
-                // A heartbeat acknowledged without an `AssignmentSnapshot` tells the node that its assignments are
-                // correct.
+                // Resync first: an acknowledgment without an `AssignmentSnapshot` before it tells the node that its
+                // assignments are correct.
                 self.resync_if_diverged(node, revision, &digest);
                 self.acknowledge_heartbeat(node);
             }
@@ -57,8 +57,8 @@ impl Dispatcher {
             }
             AgentReport::CertificatesApplied(digest) => self.observer.certified(node, digest),
             AgentReport::Requests(counts) => self.handle_counts(node, counts),
-            AgentReport::Metrics(read) => {
-                self.observer.read(&self.state, node, read, self.raft.now());
+            AgentReport::Metrics(samples) => {
+                self.observer.read(&self.state, node, samples, self.raft.now());
             }
             AgentReport::History { service, history } => {
                 self.outputs.watched.remember(node, &service, history.per_second());
@@ -91,8 +91,8 @@ impl Dispatcher {
 
     fn note_held(&mut self, node: NodeId, held: &str) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
-        let was_held = std::mem::replace(&mut session.held, !held.is_empty());
-        if session.held && !was_held && self.logs.take(1, Instant::now()).is_ok() {
+        let was_held = std::mem::replace(&mut session.is_holding_back, !held.is_empty());
+        if session.is_holding_back && !was_held && self.logs.take(1, Instant::now()).is_ok() {
             tracing::warn!(%node, why = held, "node keeps tasks that are not assigned to it");
         }
     }
@@ -100,20 +100,20 @@ impl Dispatcher {
     /// Resends a full snapshot to a node whose assignments have diverged, or that hasn't accepted what was sent.
     fn resync_if_diverged(&mut self, node: NodeId, revision: u64, digest: &[u8]) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
-        if session.at.digest == digest {
+        if session.position.digest == digest {
             return;
         }
 
-        let timeout = if session.held { RESYNC_HELD_AFTER } else { RESYNC_AFTER };
-        let in_flight = revision != session.at.revision || session.held;
+        let timeout = if session.is_holding_back { RESYNC_HELD_AFTER } else { RESYNC_AFTER };
+        let in_flight = revision != session.position.revision || session.is_holding_back;
         // Snapshots are large, and a node could otherwise trigger one with every message.
-        let just_sent = session.resynced.is_some_and(|at| at.elapsed() < RESYNC_AFTER);
-        if just_sent || (in_flight && session.sent.elapsed() < timeout) {
+        let just_sent = session.resynced_at.is_some_and(|at| at.elapsed() < RESYNC_AFTER);
+        if just_sent || (in_flight && session.sent_at.elapsed() < timeout) {
             return;
         }
 
-        session.resynced = Some(Instant::now());
-        let at = session.at.revision;
+        session.resynced_at = Some(Instant::now());
+        let at = session.position.revision;
         tracing::warn!(%node, revision, at, "node has different assignments, sending all");
         metrics::warren_dispatch_resyncs_total().increment(1);
         self.send_snapshot(node, Stops::Named);
@@ -126,27 +126,27 @@ impl Dispatcher {
         let now = self.raft.now();
         let state = Arc::clone(&self.state);
 
-        // A task never moves, so a node has never had a task of another node.
+        // Tasks never move, so reporting another node's task is a protocol violation, not a late report.
         let is_foreign = |id: &TaskId| state.task(*id).is_some_and(|task| task.node != node);
-        let foreign = tasks.iter().filter(|(id, _)| is_foreign(id)).count();
-        if foreign > 0 {
-            metrics::warren_status_updates_total("foreign").increment(foreign as u64);
-            tracing::warn!(%node, tasks = foreign, "session closed: the node reported tasks of other nodes");
+        let foreign_count = tasks.iter().filter(|(id, _)| is_foreign(id)).count();
+        if foreign_count > 0 {
+            metrics::warren_status_updates_total("foreign").increment(foreign_count as u64);
+            tracing::warn!(%node, tasks = foreign_count, "session closed: the node reported tasks of other nodes");
             return self.close(node, Closed::Protocol);
         }
 
         if self.batcher.is_new(node, boot, seq) {
             let count = tasks.len() as u64;
-            let mut taken = 0;
+            let mut taken_count = 0;
             for report in tasks {
                 if self.observer.report(&state, node, &report, now) {
                     self.batcher.add(&state, node, report, Instant::now());
-                    taken += 1;
+                    taken_count += 1;
                 }
             }
             self.batcher.note(self.observer.incidents(), Instant::now());
-            metrics::warren_status_updates_total("taken").increment(taken);
-            metrics::warren_status_updates_total("forgotten").increment(count - taken);
+            metrics::warren_status_updates_total("taken").increment(taken_count);
+            metrics::warren_status_updates_total("forgotten").increment(count - taken_count);
         } else {
             metrics::warren_status_updates_total("duplicate").increment(tasks.len() as u64);
         }

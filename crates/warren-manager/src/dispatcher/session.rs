@@ -62,15 +62,15 @@ pub(super) struct Session {
     pub(super) ends: watch::Sender<()>,
     pub(super) reader: AbortHandle,
     /// The assignments that the node has once it has accepted what was sent.
-    pub(super) at: Position,
+    pub(super) position: Position,
     /// When assignments were last sent.
-    pub(super) sent: Instant,
+    pub(super) sent_at: Instant,
     /// Whether the node holds back its assignments.
-    pub(super) held: bool,
+    pub(super) is_holding_back: bool,
     /// When the agent last sent a message.
-    pub(super) heard: Instant,
+    pub(super) last_message_at: Instant,
     /// When the agent was last sent the full assignments because it had the wrong ones.
-    pub(super) resynced: Option<Instant>,
+    pub(super) resynced_at: Option<Instant>,
     /// The metrics that the node must read from its tasks for rollouts.
     pub(super) queries: Vec<Arc<internal::TaskQuery>>,
 }
@@ -100,7 +100,7 @@ pub(crate) struct Outbound {
     views: WatchStream<Option<Arc<EncodedView>>>,
     sent: Option<Arc<TrafficView>>,
     /// The digest of the traffic view that the agent had when it connected.
-    held: Vec<u8>,
+    known_digest: Vec<u8>,
     /// The messages still needed to bring the agent up to `sent`.
     parts: Parts,
     requests: mpsc::Receiver<ManagerMessage>,
@@ -128,7 +128,7 @@ impl Outbound {
     }
 
     fn begin(&mut self, encoded: &EncodedView) {
-        self.parts = encoded.from(self.sent.as_ref(), &self.held);
+        self.parts = encoded.from(self.sent.as_ref(), &self.known_digest);
         self.sent = Some(Arc::clone(encoded.view()));
     }
 }
@@ -163,7 +163,7 @@ impl Stream for Outbound {
 }
 
 impl Dispatcher {
-    pub(super) fn arrive(&mut self, arrival: Box<Arrival>) {
+    pub(super) fn handle_arrival(&mut self, arrival: Box<Arrival>) {
         if let Err(error) = self.check(&arrival.hello) {
             return self.refuse(*arrival, "invalid", error);
         }
@@ -177,12 +177,12 @@ impl Dispatcher {
             Err(error) => return self.refuse(*arrival, "invalid", error.into()),
         };
         let state = Arc::clone(&self.state);
-        let known = state.node_with_key(&arrival.hello.key);
-        if let Some(node) = known {
+        let known_node = state.node_with_key(&arrival.hello.key);
+        if let Some(node) = known_node {
             keep_name(&state, node, &mut register, &mut self.logs);
         }
 
-        if let Some(why) = known.and_then(|node| self.session_conflict(node, &arrival.hello)) {
+        if let Some(why) = known_node.and_then(|node| self.session_conflict(node, &arrival.hello)) {
             let error = ApiError::new(Code::FailedPrecondition, why);
             return self.refuse(*arrival, "copied", error);
         }
@@ -191,17 +191,18 @@ impl Dispatcher {
             return self.refuse(*arrival, "address", error);
         }
 
-        let was_down = known.is_some_and(|node| !node.up);
-        let unchanged = known.filter(|node| is_unchanged(node, &register)).map(|node| node.id);
-        if let Some(node) = known.filter(|node| node.role == Role::Worker) {
-            let cost = if unchanged.is_some() { 1 } else { WRITE_COST };
+        let was_down = known_node.is_some_and(|node| !node.up);
+        let unchanged_id =
+            known_node.filter(|node| is_unchanged(node, &register)).map(|node| node.id);
+        if let Some(node) = known_node.filter(|node| node.role == Role::Worker) {
+            let cost = if unchanged_id.is_some() { 1 } else { WRITE_COST };
             if let Err(error) = self.arrivals.take(node.id, cost) {
                 return self.refuse(*arrival, "rate", error);
             }
         }
 
         // A node that reconnects unchanged needs no write.
-        if let Some(id) = unchanged {
+        if let Some(id) = unchanged_id {
             return self.admit(*arrival, id, was_down);
         }
         let raft = self.raft.clone();
@@ -228,7 +229,7 @@ impl Dispatcher {
     fn session_conflict(&self, node: &Node, hello: &internal::Hello) -> Option<String> {
         let session = self.sessions.get(&node.id)?;
         let lease = Duration::from_millis(self.lease_ms());
-        (session.boot != hello.boot && session.heard.elapsed() < lease).then(|| {
+        (session.boot != hello.boot && session.last_message_at.elapsed() < lease).then(|| {
             format!(
                 "{} ({}) already has a session from {}, and this is another process at {}: was its data directory \
                  copied? Stop one of the two and join it again with an empty data directory. If the other has just \
@@ -248,7 +249,8 @@ impl Dispatcher {
             return refuse("there is no cluster yet: run `warren up`".to_owned());
         };
 
-        if hello.cluster_id != 0 && hello.cluster_id != cluster.id.0 {
+        let has_joined = hello.cluster_id != 0;
+        if has_joined && hello.cluster_id != cluster.id.0 {
             let id = warren_core::ClusterId(hello.cluster_id);
             return refuse(format!(
                 "this node belongs to cluster {id} and this is {}: join it again, with an empty \
@@ -256,7 +258,7 @@ impl Dispatcher {
                 cluster.id
             ));
         }
-        if hello.cluster_id != 0 && hello.epoch > cluster.epoch {
+        if has_joined && hello.epoch > cluster.epoch {
             return refuse(format!(
                 "this node is in epoch {} of its cluster, and this manager in epoch {}: the cluster was restored without \
                  this manager; stop it, rename its data directory and join it again",
@@ -312,9 +314,9 @@ impl Dispatcher {
         let reader = self.readers.spawn(read(inbound, node, id, self.sender.clone()));
 
         let digest = assignments::digest(&self.state, node);
-        let at = Position { revision: hello.revision, digest };
+        let position = Position { revision: hello.revision, digest };
         let boot = hello.boot;
-        let sent = Instant::now();
+        let now = Instant::now();
         let session = Session {
             id,
             boot,
@@ -322,11 +324,11 @@ impl Dispatcher {
             requests,
             ends: watch::Sender::new(()),
             reader,
-            at,
-            sent,
-            held: false,
-            heard: sent,
-            resynced: None,
+            position,
+            sent_at: now,
+            is_holding_back: false,
+            last_message_at: now,
+            resynced_at: None,
             queries: Vec::new(),
         };
         self.sessions.insert(node, session);
@@ -342,11 +344,11 @@ impl Dispatcher {
         self.welcome(node);
         if hello.digest != digest {
             let epoch = self.state.cluster().map_or(0, |cluster| cluster.epoch);
-            let restored = hello.cluster_id != 0 && hello.epoch != epoch;
-            self.send_snapshot(node, Stops::after(was_down, restored));
+            let was_restored = hello.cluster_id != 0 && hello.epoch != epoch;
+            self.send_snapshot(node, Stops::after(was_down, was_restored));
         }
 
-        // This comes last, so that the `Welcome` is in the queue already.
+        // Hand out the stream only now that `Welcome` is queued, so that no traffic view gets ahead of it.
         let views = WatchStream::new(self.views.subscribe());
         let certificates = is_entry.then(|| WatchStream::new(self.certificates.clone()));
         let outbound = Outbound {
@@ -354,7 +356,7 @@ impl Dispatcher {
             certificates,
             views,
             sent: None,
-            held: hello.traffic_digest,
+            known_digest: hello.traffic_digest,
             parts: Parts::default(),
             requests: requests_out,
         };
@@ -399,8 +401,8 @@ impl Dispatcher {
     pub(super) fn send_snapshot(&mut self, node: NodeId, stops: Stops) {
         let (snapshot, at) = assignments::snapshot(&self.state, node, stops);
         if let Some(session) = self.sessions.get_mut(&node) {
-            session.at = at;
-            session.sent = Instant::now();
+            session.position = at;
+            session.sent_at = Instant::now();
         }
         metrics::warren_dispatch_messages_total("snapshot").increment(1);
         self.send(node, ToAgent::AssignmentSnapshot(snapshot));

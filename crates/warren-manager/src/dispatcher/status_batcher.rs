@@ -138,16 +138,16 @@ impl StatusBatcher {
             let acks = self.due_acks();
             return if acks.is_empty() { Flush::Nothing } else { Flush::Acknowledge(acks) };
         }
-        let full = self.waiting.edges.len() >= EDGES_MAX;
-        if !full && self.due.is_some_and(|due| due > now) {
+        let is_full = self.waiting.edges.len() >= EDGES_MAX;
+        if !is_full && self.due.is_some_and(|due| due > now) {
             return Flush::Nothing;
         }
 
         // What doesn't fit into this write is due as soon as it has finished.
         let batch = std::mem::take(&mut self.waiting);
-        let (now_edges, later) = batch.edges.split_at(batch.edges.len().min(EDGES_MAX));
-        self.due = (!later.is_empty()).then_some(now);
-        self.waiting.edges = later.to_vec();
+        let (now_edges, later_edges) = batch.edges.split_at(batch.edges.len().min(EDGES_MAX));
+        self.due = (!later_edges.is_empty()).then_some(now);
+        self.waiting.edges = later_edges.to_vec();
 
         let writing = Batch { edges: now_edges.to_vec(), incidents: Vec::new() };
         let edges = writing.edges.len();

@@ -82,20 +82,21 @@ impl Traffic {
 
     /// Updates the view. If anything changed, returns how many endpoints did.
     pub(crate) fn refresh(&mut self, state: &State, observed: &Observed) -> Option<usize> {
-        let mut endpoints = 0;
+        let mut changed_count = 0;
         for id in std::mem::take(&mut self.dirty) {
             let Some(service) = state.service(id) else { continue };
             let name = &service.spec.name;
-            let fresh = traffic::service_traffic(state, observed, service);
-            let previous = self.view.services.get(name);
-            if previous.is_none_or(|previous| **previous != fresh) {
-                let known = previous.map_or(&[][..], |previous| &previous.endpoints);
-                endpoints += count_changed(known, &fresh.endpoints);
+            let new_traffic = traffic::service_traffic(state, observed, service);
+            let old_traffic = self.view.services.get(name);
+            if old_traffic.is_none_or(|old| **old != new_traffic) {
+                let old_endpoints = old_traffic.map_or(&[][..], |old| &old.endpoints);
+                changed_count += count_changed(old_endpoints, &new_traffic.endpoints);
                 let view = Arc::make_mut(&mut self.view);
-                view.services.insert(name.clone(), Arc::new(fresh));
+                view.services.insert(name.clone(), Arc::new(new_traffic));
             }
         }
 
+        // The proxies needn't be compared, because changing them bumps the epoch.
         let zone = state.cluster().map_or("", |cluster| &cluster.zone);
         if self.view.epoch != state.traffic_epoch() || self.view.zone != zone {
             let view = Arc::make_mut(&mut self.view);
@@ -110,9 +111,10 @@ impl Traffic {
             Arc::make_mut(&mut self.view).hosts = hosts.collect();
         }
 
-        let differs = !Arc::ptr_eq(&self.view, &self.sent);
+        // Comparing pointers is enough: `sent` shares the view, so the first `make_mut` after a refresh clones it.
+        let has_changed = !Arc::ptr_eq(&self.view, &self.sent);
         self.sent = Arc::clone(&self.view);
-        differs.then_some(endpoints)
+        has_changed.then_some(changed_count)
     }
 }
 

@@ -249,7 +249,7 @@ impl NodeCa {
     }
 
     /// Counts a refused machine. The log gets at most one line a minute, however many there are.
-    fn refused(&self, from: Option<IpAddr>, error: &Status) {
+    fn log_refusal(&self, from: Option<IpAddr>, error: &Status) {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         refusals.count += 1;
         if refusals.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REFUSALS_PAUSE) {
@@ -352,10 +352,10 @@ impl NodeCa {
 
         let by = Actor::named(format!("node {}", node.id));
         let status = self.raft.status();
-        let counted =
+        let is_raft_member =
             status.voters.contains_key(&node.id) || status.learners.contains_key(&node.id);
         let mut warning = String::new();
-        let tasks = state.tasks_on(node.id).filter(|task| task.is_live()).count();
+        let task_count = state.tasks_on(node.id).filter(|task| task.is_live()).count();
 
         if request.done {
             self.commit(Command::RemoveNode { node: node.id, force: true, by }).await?;
@@ -373,7 +373,7 @@ impl NodeCa {
                 let drain =
                     Command::SetAvailability { node: node.id, availability, within: None, by };
                 self.commit(drain).await?;
-            } else if tasks == 0 && node.role == Role::Manager {
+            } else if task_count == 0 && node.role == Role::Manager {
                 raft_membership::transfer_leadership_first(&self.raft, node.id).await?;
                 self.commit(Command::SetRole { node: node.id, role: Role::Worker, by }).await?;
                 warning = raft_membership::warning(&self.raft, node.id);
@@ -383,8 +383,8 @@ impl NodeCa {
         let managers = managers::known_managers(&state, &status);
         let others = managers.iter().filter(|manager| manager.node != node.id);
         Ok(internal::LeaveResponse {
-            tasks: u32::try_from(tasks).unwrap_or(u32::MAX),
-            counted: counted || node.role == Role::Manager,
+            tasks: u32::try_from(task_count).unwrap_or(u32::MAX),
+            counted: is_raft_member || node.role == Role::Manager,
             managers: others.map(render).collect(),
             warning,
         })
@@ -429,7 +429,7 @@ impl Membership for NodeCa {
                 Ok(Response::new(response))
             }
             Err(error) => {
-                self.refused(from, &error);
+                self.log_refusal(from, &error);
                 Err(error)
             }
         }

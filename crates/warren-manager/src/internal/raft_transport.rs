@@ -101,7 +101,7 @@ impl Transport for RaftTransport {
             .max_encoding_message_size(RAFT_BYTES_MAX);
 
         let message = RaftMessage { payload: body, ..RaftMessage::default() };
-        let sent = async {
+        let exchange = async {
             match rpc {
                 Rpc::Append => client.append(message).await,
                 Rpc::Vote => client.vote(message).await,
@@ -112,7 +112,7 @@ impl Transport for RaftTransport {
             }
         };
 
-        match timeout(limit, sent).await {
+        match timeout(limit, exchange).await {
             Ok(Ok(response)) => Ok(response.into_inner().payload),
             Ok(Err(status)) => Err(match status.code() {
                 Code::PermissionDenied => {

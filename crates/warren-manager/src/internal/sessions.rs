@@ -113,15 +113,15 @@ impl internal::sessions_server::Sessions for Sessions {
             ));
         }
 
-        let (reply, admitted) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         let arrival = SessionEvent::Arrival(Box::new(Arrival { hello, from, inbound, reply }));
         // The dispatcher may end at any time. The agent then asks another leader.
         dispatcher.send(arrival).await.map_err(|_| self.not_leading())?;
         // Boxed so that the future of each call stays small.
-        let admitted = timeout(ADMIT_TIMEOUT, admitted).boxed().await;
-        let admitted =
-            admitted.map_err(|_| Status::unavailable("the registration took too long"))?;
-        let outbound = admitted.map_err(|_| self.not_leading())??;
+        let admission = timeout(ADMIT_TIMEOUT, reply_rx).boxed().await;
+        let admission =
+            admission.map_err(|_| Status::unavailable("the registration took too long"))?;
+        let outbound = admission.map_err(|_| self.not_leading())??;
         Ok(Response::new(outbound.boxed()))
     }
 

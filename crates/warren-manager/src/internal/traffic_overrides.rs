@@ -28,8 +28,10 @@ pub(crate) async fn record(
     principal: Option<&Principal>,
     report: &internal::ReportTrafficChangeRequest,
 ) -> Result<(), ApiError> {
-    let own = || Actor { name: format!("node {}", raft.status().node), from: String::new() };
-    let by = principal.map_or_else(own, Principal::actor);
+    let by = match principal {
+        Some(principal) => principal.actor(),
+        None => Actor { name: format!("node {}", raft.status().node), from: String::new() },
+    };
     let id: RequestId = text("id", &report.id)?;
     let request = id.request(&by.name, "ReportTrafficChange", report);
 
@@ -46,10 +48,10 @@ pub(crate) async fn record(
         shares.push(format!("{weight} to {revision}"));
     }
 
-    let lasted = Duration::from_millis(report.ended_unix_ms.saturating_sub(report.begun_unix_ms));
+    let duration = Duration::from_millis(report.ended_unix_ms.saturating_sub(report.begun_unix_ms));
     let user = sanitize(&change.user, USER_BYTES_MAX);
     let shares = shares.join(", ");
-    let seconds = lasted.as_secs();
+    let seconds = duration.as_secs();
     let detail = format!("{shares} for {seconds}s, by {user}, while no leader responded");
 
     let action = Witnessed::TrafficSet;

@@ -35,11 +35,11 @@ pub(crate) fn set_gauges(published: &Published) {
         }
     }
 
-    let up = state.nodes().filter(|node| node.up).count();
-    let suspects = suspects.len();
-    warren_nodes("up").set(up.saturating_sub(suspects) as f64);
-    warren_nodes("suspect").set(suspects as f64);
-    warren_nodes("down").set((state.nodes().len() - up) as f64);
+    let up_count = state.nodes().filter(|node| node.up).count();
+    let suspect_count = suspects.len();
+    warren_nodes("up").set(up_count.saturating_sub(suspect_count) as f64);
+    warren_nodes("suspect").set(suspect_count as f64);
+    warren_nodes("down").set((state.nodes().len() - up_count) as f64);
     warren_nodes_held().set(f64::from(held.is_some()));
     warren_hooks_waiting().set(state.hook_calls().len() as f64);
 }

@@ -315,12 +315,13 @@ impl Manager {
                 biased;
                 () = shutdown.cancelled() => return Ended::Stop,
                 changed = self.leadership.changed() => {
-                    let leads = *self.leadership.borrow() == Leadership::Leader { term };
-                    if changed.is_err() || !leads {
+                    let is_leader = *self.leadership.borrow() == Leadership::Leader { term };
+                    if changed.is_err() || !is_leader {
                         return Ended::Deposed;
                     }
                 }
                 ended = loops.join_next() => {
+                    // A loop returns its name, so one that panicked gets a generic name.
                     return Ended::Broken(ended.and_then(Result::ok).unwrap_or("leader's"));
                 }
                 () = sleep(WATCHDOG_INTERVAL) => {}

@@ -84,7 +84,7 @@ impl Outbox {
     /// Runs until `stop`, which aborts the open calls. The next leader repeats them.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         loop {
-            self.perform();
+            self.start_due_work();
             let retry = self.not_before;
             let waits = !self.settling && !self.queue.responses.is_empty();
             tokio::select! {
@@ -130,7 +130,7 @@ impl Outbox {
     }
 
     /// Starts the calls that are due, and writes the results that have arrived.
-    fn perform(&mut self) {
+    fn start_due_work(&mut self) {
         let state = Arc::clone(&self.states.borrow_and_update());
         self.queue.forget_settled(&state);
         for hook_call in self.queue.due(state.hook_calls()) {
@@ -148,12 +148,13 @@ impl Outbox {
         let reason = |result: &CallResult| result.as_ref().map(|failure| failure.why.clone());
         let body = |result: &CallResult| result.as_ref().and_then(|failure| failure.body.clone());
         let results = batch().map(|(id, result)| (*id, reason(result))).collect();
-        let said = batch().filter_map(|(id, result)| Some((*id, body(result)?))).collect();
+        let bodies = batch().filter_map(|(id, result)| Some((*id, body(result)?))).collect();
 
         let raft = self.raft.clone();
         self.settling = true;
         self.work.spawn(async move {
-            let written = raft.propose(vec![Command::SettleHookCalls { results, said }]).await;
+            let written =
+                raft.propose(vec![Command::SettleHookCalls { results, said: bodies }]).await;
             Done::Settled(written.map(|_| ()))
         });
     }
@@ -203,11 +204,11 @@ struct CallQueue {
 impl CallQueue {
     /// The calls to start now, oldest first.
     fn due<'a>(&self, hook_calls: impl Iterator<Item = &'a Arc<HookCall>>) -> Vec<Arc<HookCall>> {
-        let mut taken: BTreeSet<(ServiceId, &HookUrl)> =
+        let mut busy_urls: BTreeSet<(ServiceId, &HookUrl)> =
             self.in_progress.values().map(|(service, url)| (*service, url)).collect();
-        let mut counts: BTreeMap<ServiceId, usize> = BTreeMap::new();
+        let mut calls_by_service: BTreeMap<ServiceId, usize> = BTreeMap::new();
         for (service, _) in self.in_progress.values() {
-            *counts.entry(*service).or_default() += 1;
+            *calls_by_service.entry(*service).or_default() += 1;
         }
 
         let mut due = Vec::new();
@@ -220,8 +221,10 @@ impl CallQueue {
             {
                 continue;
             }
-            let count = counts.entry(hook_call.service).or_default();
-            if *count < CALLS_PER_SERVICE && taken.insert((hook_call.service, &hook_call.hook.url))
+            let count = calls_by_service.entry(hook_call.service).or_default();
+            // A service makes one call at a time to each URL, so that they arrive in order.
+            if *count < CALLS_PER_SERVICE
+                && busy_urls.insert((hook_call.service, &hook_call.hook.url))
             {
                 *count += 1;
                 due.push(Arc::clone(hook_call));

@@ -83,7 +83,7 @@ impl Reconciler {
             if let Some(round) = round {
                 self.publish(&round);
                 let commands = commands(&round, self.schedule.failed);
-                let outcome = self.perform(commands).await;
+                let outcome = self.propose_in_batches(commands).await;
                 self.schedule = schedule(&round, outcome, self.schedule);
                 self.last = Some(round);
             }
@@ -182,16 +182,16 @@ impl Reconciler {
         }
     }
 
-    async fn perform(&self, commands: Vec<Command>) -> ProposalResults {
+    async fn propose_in_batches(&self, commands: Vec<Command>) -> ProposalResults {
         let mut outcome = ProposalResults::default();
         // A stack of batches. When one is split, its tail is pushed first, so the commands stay in order.
-        let mut waiting = vec![commands];
-        while let Some(mut batch) = waiting.pop() {
+        let mut stack = vec![commands];
+        while let Some(mut batch) = stack.pop() {
             if batch.is_empty() {
                 continue;
             }
             if batch.len() > COMMANDS_AT_ONCE {
-                waiting.push(batch.split_off(COMMANDS_AT_ONCE));
+                stack.push(batch.split_off(COMMANDS_AT_ONCE));
             }
 
             match self.raft.propose(batch.clone()).await {
@@ -204,8 +204,8 @@ impl Reconciler {
                     outcome.applied += results.len() - rejected;
                 }
                 Err(ProposeError::TooLarge { .. }) if batch.len() > 1 => {
-                    waiting.push(batch.split_off(batch.len() / 2));
-                    waiting.push(batch);
+                    stack.push(batch.split_off(batch.len() / 2));
+                    stack.push(batch);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "a plan could not be written");

@@ -121,6 +121,7 @@ fn register() {
         for outcome in [Outcome::Completed, Outcome::Failed] {
             warren_deployments_total(strategy.to_string(), status(outcome)).increment(0);
         }
+        // Creating the handle registers a histogram. Recording a 0 would count as a sample.
         drop(warren_deployment_duration_seconds(strategy.to_string()));
     }
 
@@ -223,7 +224,8 @@ fn status(outcome: Outcome) -> &'static str {
 /// The counter changes for `events`, which must cover whole log entries.
 pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
     let mut counts = Vec::new();
-    // The decision to roll back and the rollback come from one log entry. Without a rollback, nothing had changed yet.
+    // Count an abort only if `RollingBack` follows, which comes from the same log entry. If it doesn't, the rollout
+    // hadn't changed anything yet.
     let mut aborted: Option<(RolloutId, Trigger)> = None;
     for event in events {
         let EventKind::Rollout { id, service, strategy, what, .. } = &event.kind else { continue };
@@ -319,8 +321,11 @@ fn log(state: &State, event: &Event) {
     let (phase, step) = if let RolloutEvent::Entered { phase, step } = what {
         (Some(*phase), *step)
     } else {
-        let step = rollout.filter(|rollout| !rollout.steps.is_empty());
-        (rollout.map(|rollout| rollout.phase), step.map_or(0, |rollout| rollout.step + 1))
+        let stepped_rollout = rollout.filter(|rollout| !rollout.steps.is_empty());
+        (
+            rollout.map(|rollout| rollout.phase),
+            stepped_rollout.map_or(0, |rollout| rollout.step + 1),
+        )
     };
     let weight = if let RolloutEvent::Shifted { weight, .. } = what {
         Some(*weight)
@@ -359,38 +364,38 @@ pub(crate) fn set_gauges(state: &State) {
             warren_release_alert(name(), latest.to.to_string()).set(1.0);
         }
 
-        let Some(live) = &service.rollout else { continue };
-        warren_rollout_phase(name(), live.phase.to_string()).set(1.0);
+        let Some(rollout) = &service.rollout else { continue };
+        warren_rollout_phase(name(), rollout.phase.to_string()).set(1.0);
         if service.active_rollout().is_none() {
             continue;
         }
 
-        warren_rollout_incoming(name(), live.to.to_string()).set(1.0);
-        warren_rollout_held_for_data(name()).set(f64::from(live.is_held_for_data()));
-        if let Some(evidence) = &live.evidence {
+        warren_rollout_incoming(name(), rollout.to.to_string()).set(1.0);
+        warren_rollout_held_for_data(name()).set(f64::from(rollout.is_held_for_data()));
+        if let Some(evidence) = &rollout.evidence {
             warren_rollout_evidence(name()).set(evidence.amount());
             let requests = &evidence.requests;
-            let versions = [(Some(live.to), requests.new), (live.from, requests.stable)];
-            for (version, Requests { all, bad }) in versions {
+            let versions = [(Some(rollout.to), requests.new), (rollout.from, requests.stable)];
+            for (version, Requests { all, bad: [errors, ..] }) in versions {
                 if let Some(version) = version
                     && all > 0
                 {
-                    let percent = 100.0 * bad[0] as f64 / all as f64;
+                    let percent = 100.0 * errors as f64 / all as f64;
                     warren_canary_error_rate(name(), version.to_string()).set(percent);
                 }
             }
         }
-        set_metrics(service, live);
+        set_metrics(service, rollout);
 
-        if live.strategy == Strategy::Canary {
-            let tasks = match service.spec.mode {
+        if rollout.strategy == Strategy::Canary {
+            let task_count = match service.spec.mode {
                 Mode::Replicated { replicas } => replicas,
                 Mode::Job => 0,
                 Mode::Global => {
                     u32::try_from(state.tasks_of(service.id).count()).unwrap_or(u32::MAX)
                 }
             };
-            warren_canary_progress(name()).set(live.progress(tasks));
+            warren_canary_progress(name()).set(rollout.progress(task_count));
         }
     }
 }

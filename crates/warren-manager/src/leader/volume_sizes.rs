@@ -96,9 +96,9 @@ fn measurable(state: &State) -> impl Iterator<Item = (&VolumeName, NodeId)> {
 
 /// When each volume is measured again. A new leader starts with an empty schedule.
 #[derive(Default)]
-struct Schedule(BTreeMap<VolumeName, Turn>);
+struct Schedule(BTreeMap<VolumeName, Timer>);
 
-struct Turn {
+struct Timer {
     next: Instant,
     /// The pause after that.
     pause: Duration,
@@ -114,23 +114,23 @@ impl Schedule {
         now: Instant,
     ) -> BTreeMap<NodeId, Vec<VolumeName>> {
         let mut due: BTreeMap<NodeId, Vec<VolumeName>> = BTreeMap::new();
-        let mut turns = BTreeMap::new();
+        let mut timers = BTreeMap::new();
         for (name, node) in volumes {
-            let first = || Turn { next: now, pause: PAUSE_MIN, recorded: now };
-            let mut turn = self.0.remove(name).unwrap_or_else(first);
-            if turn.next <= now {
+            let new_timer = || Timer { next: now, pause: PAUSE_MIN, recorded: now };
+            let mut timer = self.0.remove(name).unwrap_or_else(new_timer);
+            if timer.next <= now {
                 let names = due.entry(node).or_default();
                 if names.len() < VOLUMES_AT_ONCE {
                     names.push(name.clone());
-                    turn.next = now + turn.pause;
-                    turn.pause = (turn.pause * 2).min(PAUSE_MAX);
+                    timer.next = now + timer.pause;
+                    timer.pause = (timer.pause * 2).min(PAUSE_MAX);
                 }
             }
-            turns.insert(name.clone(), turn);
+            timers.insert(name.clone(), timer);
         }
 
-        // The others are gone, or their nodes are.
-        self.0 = turns;
+        // Drop the remaining timers, whose volumes or nodes are gone.
+        self.0 = timers;
         due
     }
 
@@ -143,11 +143,11 @@ impl Schedule {
         let now = Instant::now();
         let mut commands = Vec::new();
         for Measured { name, node, size } in measured {
-            let Some(turn) = self.0.get_mut(&name) else { continue };
-            let is_old = now.duration_since(turn.recorded) >= RECORD_AFTER;
+            let Some(timer) = self.0.get_mut(&name) else { continue };
+            let is_old = now.duration_since(timer.recorded) >= RECORD_AFTER;
             let known = state.volume(&name).and_then(|volume| volume.size.as_ref());
             if is_old || size.has_changed(known) {
-                turn.recorded = now;
+                timer.recorded = now;
                 let change = VolumeChange::Measured { node, size };
                 commands.push(Command::ChangeVolume { name, change, by: Actor::warren() });
             }

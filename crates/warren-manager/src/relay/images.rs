@@ -35,17 +35,17 @@ impl Relay {
         let state = Arc::clone(&self.raft.state().borrow());
         let is_in_registry = pinned.0.contains('@');
 
-        let mut users = nodes_with_image(&state, pinned);
-        if users.is_empty() && is_in_registry {
-            users = nodes_to_update(&state, app, image);
+        let mut preferred_nodes = nodes_with_image(&state, pinned);
+        if preferred_nodes.is_empty() && is_in_registry {
+            preferred_nodes = nodes_to_update(&state, app, image);
         }
-        if let Some(node) = users.first()
+        if let Some(node) = preferred_nodes.first()
             && let Ok(config) = self.pull_config(*node, image, pinned).await
         {
             return Ok(config);
         }
 
-        // A single node has to pull it anyway.
+        // Ask the registry to avoid a pull, unless there is only one node, which has to pull the image anyway.
         if state.nodes().count() > 1
             && let Some(remote) = self.query_registry(image, pinned).await
         {

@@ -292,13 +292,13 @@ impl Relay {
 
         let relay = internal::Relay { id: open.id.to_vec(), request: Some(request) };
         let message = ManagerMessage { message: Some(Message::Relay(relay)) };
-        let begun = timeout(BEGIN_TIMEOUT, async {
+        let handshake = timeout(BEGIN_TIMEOUT, async {
             requests.send(message).await.ok()?;
             response.await.ok()
         });
         let response = tokio::select! {
             _ = session.changed() => None,
-            begun = begun => begun.map_err(|_| timed_out(node, BEGIN_TIMEOUT))?,
+            result = handshake => result.map_err(|_| timed_out(node, BEGIN_TIMEOUT))?,
         };
         let response = response.ok_or_else(|| connection_lost(node))?;
 
@@ -342,9 +342,9 @@ impl Reader {
                 _ = self.session.changed() => return Err(connection_lost(node)),
                 message = self.response.replies.message() => message,
             };
-            // A complete response ends with an explicit marker.
+            // A complete response ends with `Reply::End`, so a stream that just stops was cut off.
             let Ok(Some(message)) = message else { return Err(connection_lost(node)) };
-            // A newer agent may send replies that this manager does not know.
+            // Skip unknown replies, which a newer agent may send.
             let Some(reply) = message.reply else { continue };
 
             return match parse_reply(reply) {

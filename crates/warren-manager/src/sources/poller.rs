@@ -86,10 +86,10 @@ impl SourcePoller {
 
         loop {
             let state = self.state();
-            let leads = self.published.borrow().is_some();
-            self.polls.retain(|name| leads && state.source(name).is_ok());
+            let is_leader = self.published.borrow().is_some();
+            self.polls.retain(|name| is_leader && state.source(name).is_ok());
 
-            let due = if leads { self.due_sources(&state) } else { Vec::new() };
+            let due = if is_leader { self.due_sources(&state) } else { Vec::new() };
             for name in due {
                 if in_flight.len() >= POLLS_AT_ONCE || in_flight.contains(&name) {
                     continue;
@@ -202,7 +202,7 @@ impl SourcePoller {
 
         poll.ended_at = Some(Instant::now());
         poll.seq = source.seq;
-        // The text may quote the repository, and one line is enough.
+        // Sanitize and shorten the error, because it may quote the repository.
         poll.error = result.err().map(|error| {
             format!("{:.500}", warren_core::safe_text::line(&error.message.replace('\n', "; ")))
         });
@@ -254,6 +254,7 @@ impl SourcePoller {
             poll.skip_head(Skipped::Held);
             return Ok(());
         }
+        // Without a confirmation, `confirm` is empty and matches any head.
         if !poll.head.starts_with(confirm) {
             let message = format!("the head of the branch is {:.12}, not {confirm:.40}", poll.head);
             return Err(failed_precondition(message));
@@ -317,7 +318,7 @@ impl SourcePoller {
             );
         }
 
-        // The pulls must not use up the repository's time.
+        // Reset the repository's deadline, so that the time spent on pulls doesn't count against it.
         repository.restart_clock();
         let release = convert(images).await?;
         Ok(v1::ReleaseRequest { app, ..release.request })
