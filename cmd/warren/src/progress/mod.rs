@@ -1,65 +1,23 @@
 //! Watches a service until it has reached the requested state, and shows which tasks are pending and why.
 
+mod args;
+mod display;
+mod faults;
+
+pub use args::{WAIT_TIMEOUT, WaitArgs};
+pub use display::ProgressLines;
+pub use faults::{all_faults, check_unchanged, check_working, is_unprepared, retry_steps};
+
 use crate::client::{Client, Update, read_spec};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::rollout::explain::last_output;
 use crate::task_output;
-use clap::Args;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
-use warren_core::closed_ports::FIREWALLED;
-use warren_core::safe_text;
+use faults::{fault_hint, may_recover};
+use std::collections::BTreeSet;
 use warren_core::units::counted;
 use warren_view::format::image;
 use warren_wire::v1::{self, DesiredState, ServiceStatus, TaskPhase};
-
-/// How long a node may take to report that its firewall has changed.
-const FIREWALL_WAIT_SECONDS: u32 = 10;
-/// By then, the default restart policy has forgotten a task's crashes.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Shorter than the default restart delay, so that no crash is missed.
-const RECOVERY_POLL: Duration = Duration::from_millis(500);
-
-/// Whether and how long to wait.
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Waiting")]
-pub struct WaitArgs {
-    /// Return immediately and let the work continue in the background
-    #[arg(long, short)]
-    pub detach: bool,
-    /// Wait until the work is done (default)
-    #[arg(long, conflicts_with = "detach")]
-    pub wait: bool,
-    /// Also wait for the probation after an update, and fail if it's rolled back then
-    #[arg(long, conflicts_with = "detach")]
-    pub wait_probation: bool,
-    /// Stop waiting after this time; the work continues (exit code 4) [default: 10m, no limit for a rollout]
-    #[arg(long, value_name = "TIME", value_parser = crate::flags::parse::duration,
-        conflicts_with = "detach")]
-    pub wait_timeout: Option<Duration>,
-    /// When the first of several waits that share a timeout began.
-    #[arg(skip)]
-    pub started_at: Option<Instant>,
-}
-
-/// How long a command waits for tasks by default.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
-
-impl WaitArgs {
-    /// The arguments for several waits, one after the other, that begin now. `--wait-timeout` limits all of them
-    /// together.
-    pub fn with_shared_timeout(&self) -> Self {
-        Self { started_at: Some(Instant::now()), ..self.clone() }
-    }
-
-    /// What is left of `--wait-timeout`.
-    pub fn left(&self) -> Option<Duration> {
-        let elapsed = self.started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
-        self.wait_timeout.map(|limit| limit.saturating_sub(elapsed))
-    }
-}
 
 /// The state that a command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -205,144 +163,6 @@ fn reached(name: &str, snapshot: &v1::WatchServiceResponse, goal: Goal) -> Strin
         Some(service) if service.desired == 0 => format!("{name} has no tasks"),
         Some(_) => format!("{name} is up: {}", summary(snapshot, goal)),
     }
-}
-
-/// Checks a service that a command leaves unchanged, so that repeating a failed CI job doesn't make it pass.
-///
-/// # Errors
-/// It has a [`fault`], and the command isn't detached.
-pub async fn check_unchanged(
-    client: &Client,
-    name: &str,
-    service: &v1::Service,
-    wait: &WaitArgs,
-) -> Result {
-    if wait.detach {
-        return Ok(());
-    }
-
-    // Whoever has just opened a port is quicker than its node, which has to notice and report that.
-    let mut service = service.clone();
-    for _ in 0..FIREWALL_WAIT_SECONDS {
-        if !is_firewalled(&service) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        service = client.service(name).await?.service.unwrap_or_default();
-    }
-
-    check_fault(client, name, &service, &format!("{name} is unchanged, and")).await
-}
-
-/// Fails if the service has a [`fault`]. `opening` is the start of the error's sentence.
-async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening: &str) -> Result {
-    let service = &await_recovery(client, name, service.clone()).await?;
-    let Some(fault) = fault(service) else { return Ok(()) };
-    let mut message = format!("{opening} {fault}");
-
-    if service.status() == ServiceStatus::Failed
-        && let Ok(details) = client.service(name).await
-    {
-        let is_cause = |task: &&v1::Task| {
-            task.phase() == TaskPhase::Failed && task.revision == service.revision
-        };
-        if let Some(task) = details.tasks.iter().find(is_cause) {
-            message += &format!(": {}", task.detail);
-        }
-    }
-    Err(Error::new(Exit::Failed, message).hint(fault_hint(name, service)))
-}
-
-/// Waits until a service that's up again after its crashes has recovered, or has crashed once more.
-async fn await_recovery(
-    client: &Client,
-    name: &str,
-    mut service: v1::Service,
-) -> Result<v1::Service> {
-    let began = Instant::now();
-    if may_recover(&service) {
-        output::say(format_args!(
-            "{name} has crashed recently; waiting to see whether it stays up"
-        ));
-    }
-    while may_recover(&service) && began.elapsed() < RECOVERY_TIMEOUT {
-        tokio::time::sleep(RECOVERY_POLL).await;
-        service = client.service(name).await?.service.unwrap_or_default();
-    }
-    Ok(service)
-}
-
-/// Tasks that crashed until their database was up may stay ready this time.
-fn may_recover(service: &v1::Service) -> bool {
-    service.status() == ServiceStatus::CrashLooping && service.ready() >= service.desired
-}
-
-/// Why a service doesn't work, as the rest of a sentence that begins with its name.
-fn fault(service: &v1::Service) -> Option<String> {
-    const NODES_SHOWN: usize = 3;
-
-    match service.status() {
-        ServiceStatus::CrashLooping => Some("keeps crashing".to_owned()),
-        ServiceStatus::Failed => Some("has failed".to_owned()),
-        _ if is_firewalled(service) => {
-            let shown: Vec<_> = service.closed_ports.iter().take(NODES_SHOWN).cloned().collect();
-            Some(format!("can't be reached from outside:\n  {}", shown.join("\n  ")))
-        }
-        _ => Some(format!("lacks a port: {}", service.closed_ports.first()?)),
-    }
-}
-
-fn is_firewalled(service: &v1::Service) -> bool {
-    service.closed_ports.first().is_some_and(|problem| problem.contains(FIREWALLED))
-}
-
-/// What to do about a [`fault`].
-fn fault_hint(name: &str, service: &v1::Service) -> String {
-    match service.status() {
-        _ if is_unprepared(service) => retry_steps(name),
-        ServiceStatus::CrashLooping => format!("see `warren service logs {name}`"),
-        ServiceStatus::Failed => format!(
-            "`warren service logs {name}` shows why; `warren service restart {name}` runs it again"
-        ),
-        _ if is_firewalled(service) => {
-            "it's reachable once the port is open; `warren status` lists all closed ports"
-                .to_owned()
-        }
-        _ => "free the port or publish another one; Warren keeps trying to open it".to_owned(),
-    }
-}
-
-/// Checks a service before a command says that it's up or live.
-///
-/// # Errors
-/// It has a [`fault`].
-pub async fn check_working(client: &Client, name: &str, service: &v1::Service) -> Result {
-    check_fault(client, name, service, &format!("the change is complete, but {name}")).await
-}
-
-/// Joins the results of checking an app's services, so that the first fault doesn't hide the others.
-///
-/// # Errors
-/// The first error, with the messages of all.
-pub fn all_faults(checks: Vec<Result>) -> Result {
-    let mut errors = checks.into_iter().filter_map(Result::err);
-    let Some(mut first) = errors.next() else { return Ok(()) };
-
-    for other in errors {
-        first.message += &format!("\nerror: {}", other.message);
-    }
-    Err(first)
-}
-
-/// Whether a new service has failed in its `pre_start` steps.
-pub fn is_unprepared(service: &v1::Service) -> bool {
-    let has_steps = service.spec.as_ref().is_some_and(|spec| !spec.pre_start.is_empty());
-    has_steps && service.status() == ServiceStatus::Failed && service.stable_revision == 0
-}
-
-/// The hint for a failed `pre_start` step.
-pub fn retry_steps(name: &str) -> String {
-    format!("`warren job logs {name}` shows why; `warren rollout retry {name}` runs it again")
 }
 
 /// The hint for failing tasks. It names the logs if any task has run.
@@ -494,80 +314,6 @@ fn summary(snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
     }
 }
 
-/// The progress on standard error. On a terminal it is redrawn in place. Elsewhere each change is a new line, but a
-/// line in which only numbers change is repeated at most every [`REPEAT_INTERVAL`].
-pub struct ProgressLines {
-    bar: Option<ProgressBar>,
-    /// Without a terminal: the current lines as they were last printed, by their patterns.
-    last: BTreeMap<String, PrintedLine>,
-}
-
-struct PrintedLine {
-    text: String,
-    at: Instant,
-}
-
-impl ProgressLines {
-    /// An empty display.
-    pub fn new() -> Self {
-        let bar = output::live().then(|| {
-            let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-            let template = if output::colours() { "{spinner:.green} {msg}" } else { "{msg}" };
-            if let Ok(style) = ProgressStyle::with_template(template) {
-                bar.set_style(style);
-            }
-            bar.enable_steady_tick(Duration::from_millis(120));
-            output::say_above(&bar);
-            bar
-        });
-        Self { bar, last: BTreeMap::new() }
-    }
-
-    /// Shows `lines` instead of the previous ones.
-    pub fn show(&mut self, lines: Vec<String>) {
-        if let Some(bar) = &self.bar {
-            let lines: Vec<_> =
-                lines.iter().map(|line| truncate_line(&safe_text::line(line))).collect();
-            bar.set_message(lines.join("\n  "));
-            return;
-        }
-
-        let mut previous = std::mem::take(&mut self.last);
-        for line in lines {
-            // An earlier line of this call may have the same pattern.
-            let pattern = output::pattern(&line);
-            let printed = match previous.remove(&pattern).or_else(|| self.last.remove(&pattern)) {
-                Some(old) if old.text == line || old.at.elapsed() < REPEAT_INTERVAL => old,
-                Some(_) | None => {
-                    output::say(&line);
-                    PrintedLine { text: line, at: Instant::now() }
-                }
-            };
-            self.last.insert(pattern, printed);
-        }
-    }
-
-    /// Clears the lines that are redrawn.
-    pub fn end(&self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
-}
-
-/// How often a log repeats a count that keeps changing.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(15);
-
-/// Cuts a line to the terminal's width, less the spinner's. Wrapped lines couldn't be redrawn after a resize.
-fn truncate_line(line: &str) -> String {
-    let columns = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| width.0);
-    let width = usize::from(columns.unwrap_or(80)).saturating_sub(4);
-    match line.char_indices().nth(width) {
-        Some((end, _)) => format!("{}…", line[..end].trim_end()),
-        None => line.to_owned(),
-    }
-}
-
 /// The maximum number of tasks and waits that are shown, so that they fit a small terminal.
 const LINES_MAX: usize = 8;
 
@@ -668,22 +414,6 @@ mod tests {
     }
 
     const GOAL: Goal = Goal::Settled { generation: 2 };
-
-    #[test]
-    fn consecutive_waits_share_one_timeout() {
-        let limit = Some(Duration::from_secs(60));
-        let wait = WaitArgs {
-            detach: false,
-            wait: true,
-            wait_probation: false,
-            wait_timeout: limit,
-            started_at: None,
-        };
-        assert_eq!(wait.left(), limit);
-        let started_at = Instant::now().checked_sub(Duration::from_secs(61));
-        assert!(started_at.is_some() && wait.with_shared_timeout().started_at.is_some());
-        assert_eq!(WaitArgs { started_at, ..wait }.left(), Some(Duration::ZERO));
-    }
 
     #[test]
     fn service_settles_when_only_new_tasks_remain_and_all_serve() {

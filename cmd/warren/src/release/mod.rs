@@ -1,9 +1,13 @@
 //! Follows a release until it ends, with one line for each change of a service. A terminal also gets a live line
 //! for each service that's in progress.
 
+mod outcome;
+
+pub use outcome::warn_of_nodes;
+
 use crate::client::{Client, Update, failover_request, request};
 use crate::error::{Error, Exit, Result};
-use crate::progress::{ProgressLines, WaitArgs, all_faults, check_working};
+use crate::progress::{ProgressLines, WaitArgs};
 use crate::rollout::migration::{self, MigrationLog};
 use crate::rollout::probation;
 use crate::{output, rollout, runs};
@@ -12,9 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use warren_core::rollout::Pause;
 use warren_view::format::images;
-use warren_wire::v1::{
-    self, NodeStatus, ReleaseStatus, RolloutPhase, ServiceStatus, StepProgress, TaskPhase,
-};
+use warren_wire::v1::{self, ReleaseStatus, RolloutPhase, ServiceStatus, StepProgress, TaskPhase};
 
 /// How often a release that hasn't changed is shown again, with the progress of its rollouts.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -167,7 +169,7 @@ impl<'a> ReleaseWatcher<'a> {
             if wait.wait_probation && probation::await_end(client, release).await? {
                 continue;
             }
-            return conclude(client, &app, release, wait).await;
+            return outcome::conclude(client, &app, release, wait).await;
         }
     }
 
@@ -467,147 +469,4 @@ async fn wait_reasons(client: &Client, app: &str) -> Vec<String> {
 
     let shown = waits.iter().take(WAITS_SHOWN);
     shown.map(|wait| format!("    {}: {}", wait.subject, wait.reason)).collect()
-}
-
-/// Prints the last line about a release that has ended, or returns its error.
-async fn conclude(
-    client: &Client,
-    app: &v1::App,
-    release: &v1::Release,
-    wait: &WaitArgs,
-) -> Result {
-    let rollouts = probation::rollouts(client, release).await?;
-    if wait.wait_probation {
-        probation::check_passed(release, &rollouts)?;
-    }
-
-    if release.status() == ReleaseStatus::Succeeded {
-        warn_of_nodes(client).await;
-
-        let mut checks = Vec::new();
-        for step in &release.steps {
-            let service = client.service(&step.service).await?.service.unwrap_or_default();
-            checks.push(check_working(client, &step.service, &service).await);
-        }
-        all_faults(checks)?;
-    }
-
-    let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());
-    match report_outcome(app, release, &rollout::explain::probation(probations)) {
-        Ok(()) => Ok(()),
-        Err(error) => Err(with_advice(client, release, error).await),
-    }
-}
-
-/// A release can pass its checks while, say, its containers can't reach their database on another node.
-pub(crate) async fn warn_of_nodes(client: &Client) {
-    const SHOWN: usize = 4;
-
-    // A scoped token may not list the nodes.
-    let listed = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await;
-    let nodes = listed.map(|response| response.into_inner().nodes).unwrap_or_default();
-
-    let mut warnings = Vec::new();
-    for node in nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
-        // Closed ports are reported with their services.
-        for problem in node.problems.iter().filter(|problem| !problem.starts_with("port ")) {
-            warnings.push(format!("warning: {}: {problem}", node.hostname));
-        }
-    }
-    for warning in warnings.iter().take(SHOWN) {
-        output::say(warning);
-    }
-}
-
-/// Adds the advice about the rollout that made the release fail.
-async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -> Error {
-    let Ok(failed) = rollout::one(client, &release.failed_service).await else { return error };
-    let is_ours = release.steps.iter().any(|step| step.rollout_id == failed.id);
-    if !is_ours {
-        return error;
-    }
-
-    let mut all = rollout::explain::advice(&failed);
-
-    // A page of another service can fail the release after this rollout has passed.
-    let page_failure = format!("{}GET ", warren_core::smoke::PREFIX);
-    if release.failure.contains(&page_failure) && !all.contains(&rollout::explain::RELEASE_ANYWAY) {
-        all.push(rollout::explain::RELEASE_ANYWAY);
-    }
-
-    for advice in all {
-        if !error.hint.is_empty() {
-            error.hint += "; ";
-        }
-        error.hint += advice;
-    }
-    error
-}
-
-fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Result {
-    let name = &app.name;
-    let number = release.number;
-    let failure = |exit, outcome: &str| {
-        let service = &release.failed_service;
-        let cause = release.failure.split(". ").next().unwrap_or_default();
-        let why =
-            format!("release {number} of {name} {outcome}, because {service} failed: {cause}");
-        Error::new(exit, why)
-    };
-    let rollback = |outcome: &str| failure(Exit::RolledBack, outcome).hint(migration_hint(release));
-
-    match release.status() {
-        ReleaseStatus::Succeeded => {
-            print_success(app, release, probation);
-            Ok(())
-        }
-        ReleaseStatus::Waiting => {
-            output::say(format_args!(
-                "Release {number} of {name} has reached its `advance`; raise that to continue"
-            ));
-            Ok(())
-        }
-        ReleaseStatus::RolledBack => Err(rollback("was rolled back")),
-        ReleaseStatus::PartlyRolledBack => Err(rollback("was partly rolled back")),
-        ReleaseStatus::Failed => {
-            let hint = format!(
-                "nothing was rolled back: look at `warren app ps {name}` and `warren app logs {name}`, then deploy again"
-            );
-            Err(failure(Exit::Failed, "has stopped").hint(hint))
-        }
-        _ => {
-            let why = format!("another change has replaced release {number} of {name}");
-            Err(Error::new(Exit::Superseded, why))
-        }
-    }
-}
-
-fn print_success(app: &v1::App, release: &v1::Release, probation: &str) {
-    let is_unchanged = release.removed.is_empty()
-        && release.steps.iter().all(|step| step.progress() == StepProgress::Unchanged);
-    if is_unchanged && release.restores.is_some() {
-        let name = &app.name;
-        output::say(format_args!(
-            "{name} was already running that release; to go further back, use --to"
-        ));
-        return;
-    }
-
-    for service in &release.removed {
-        output::say(format_args!("  - {service}  removed"));
-    }
-
-    let duration = rollout::span(release.ended_unix_ms.saturating_sub(release.started_unix_ms));
-    let at = app.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
-    output::say(format_args!("Release {} is live{at} ({duration}){probation}", release.number));
-}
-
-/// Warns that a rollback doesn't undo the release's jobs. Empty if none has run.
-fn migration_hint(release: &v1::Release) -> String {
-    let job_steps = release.steps.iter().filter(|step| step.run != 0);
-    let jobs: Vec<_> = job_steps.map(|step| step.service.as_str()).collect();
-    if jobs.is_empty() {
-        return String::new();
-    }
-    format!("whatever {} did to the data was not undone", jobs.join(", "))
 }

@@ -1,0 +1,64 @@
+//! The flags of the commands that wait for their work.
+
+use clap::Args;
+use std::time::{Duration, Instant};
+
+/// Whether and how long to wait.
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Waiting")]
+pub struct WaitArgs {
+    /// Return immediately and let the work continue in the background
+    #[arg(long, short)]
+    pub detach: bool,
+    /// Wait until the work is done (default)
+    #[arg(long, conflicts_with = "detach")]
+    pub wait: bool,
+    /// Also wait for the probation after an update, and fail if it's rolled back then
+    #[arg(long, conflicts_with = "detach")]
+    pub wait_probation: bool,
+    /// Stop waiting after this time; the work continues (exit code 4) [default: 10m, no limit for a rollout]
+    #[arg(long, value_name = "TIME", value_parser = crate::flags::parse::duration,
+        conflicts_with = "detach")]
+    pub wait_timeout: Option<Duration>,
+    /// When the first of several waits that share a timeout began.
+    #[arg(skip)]
+    pub started_at: Option<Instant>,
+}
+
+/// How long a command waits for tasks by default.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+
+impl WaitArgs {
+    /// The arguments for several waits, one after the other, that begin now. `--wait-timeout` limits all of them
+    /// together.
+    pub fn with_shared_timeout(&self) -> Self {
+        Self { started_at: Some(Instant::now()), ..self.clone() }
+    }
+
+    /// What is left of `--wait-timeout`.
+    pub fn left(&self) -> Option<Duration> {
+        let elapsed = self.started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
+        self.wait_timeout.map(|limit| limit.saturating_sub(elapsed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consecutive_waits_share_one_timeout() {
+        let limit = Some(Duration::from_secs(60));
+        let wait = WaitArgs {
+            detach: false,
+            wait: true,
+            wait_probation: false,
+            wait_timeout: limit,
+            started_at: None,
+        };
+        assert_eq!(wait.left(), limit);
+        let started_at = Instant::now().checked_sub(Duration::from_secs(61));
+        assert!(started_at.is_some() && wait.with_shared_timeout().started_at.is_some());
+        assert_eq!(WaitArgs { started_at, ..wait }.left(), Some(Duration::ZERO));
+    }
+}
