@@ -19,11 +19,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Prints the output of the current tasks of a one-off service to standard error.
 pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
-    let revision = snapshot.service.as_ref().map(|service| service.revision);
+    let version = snapshot.service.as_ref().map(|service| service.revision);
     let current = snapshot
         .tasks
         .iter()
-        .filter(|task| Some(task.revision) == revision && task.desired() == DesiredState::Run);
+        .filter(|task| Some(task.revision) == version && task.desired() == DesiredState::Run);
 
     let print = async {
         for task in current.take(TASKS_MAX) {

@@ -73,8 +73,8 @@ fn weights(shares: &[(u32, Weight)]) -> Result<Vec<v1::RevisionWeight>> {
         return Err(Error::usage(why).hint(hint));
     }
 
-    let weight = |(revision, weight): &(u32, Weight)| v1::RevisionWeight {
-        revision: *revision,
+    let weight = |(version, weight): &(u32, Weight)| v1::RevisionWeight {
+        revision: *version,
         per_mille: weight.per_mille().into(),
     };
     Ok(shares.iter().map(weight).collect())

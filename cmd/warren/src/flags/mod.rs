@@ -202,7 +202,7 @@ fn set<T>(field: &mut T, given: Option<T>) {
     }
 }
 
-/// Adds the given items, or replaces those with the same key in place: a template in another order is another revision,
+/// Adds the given items, or replaces those with the same key in place: a template in another order is another version,
 /// and would replace every task. A new key that's given twice is added twice, for admission to refuse.
 fn upsert<T: Clone, K: PartialEq>(list: &mut Vec<T>, given: &[T], key: impl Fn(&T) -> &K) {
     let known = list.len();

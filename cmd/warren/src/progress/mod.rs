@@ -388,11 +388,11 @@ mod tests {
         Assigned, Completed, Failed, Rejected, Running, Starting, Stopped,
     };
 
-    fn task(slot: u32, revision: u32, phase: TaskPhase, ready: bool) -> v1::Task {
+    fn task(slot: u32, version: u32, phase: TaskPhase, ready: bool) -> v1::Task {
         v1::Task {
             service: "web".into(),
             slot,
-            revision,
+            revision: version,
             phase: phase.into(),
             desired: DesiredState::Run.into(),
             ready: Some(ready),

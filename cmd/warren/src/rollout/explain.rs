@@ -158,17 +158,17 @@ pub async fn blamed_output(client: &Client, rollout: &v1::Rollout) -> Option<Str
     last_output(client, &rollout.service, rollout.to_revision, rollout.started_unix_ms).await
 }
 
-/// The last lines of the revision's task that last wrote to standard error, or else to standard output. `None` if the
+/// The last lines of the version's task that last wrote to standard error, or else to standard output. `None` if the
 /// tasks have no output, or the caller may not read it.
 pub async fn last_output(
     client: &Client,
     service: &str,
-    revision: u32,
+    version: u32,
     since_unix_ms: u64,
 ) -> Option<String> {
     let request = v1::LogsRequest {
         service_id: service.to_owned(),
-        revision,
+        revision: version,
         tail: Some(LINES),
         since_unix_ms,
         node_timeout_ms: 8_000,

@@ -21,7 +21,7 @@ pub struct AwaitedRollout {
     /// Its ID, for example `r7`.
     pub id: String,
     /// The version that the service must have in the end. 0: the new version of the rollout.
-    pub revision: u32,
+    pub version: u32,
     /// The step to wait for, from 1. Absent: the command waits for the whole rollout.
     pub step: Option<u32>,
 }
@@ -29,9 +29,9 @@ pub struct AwaitedRollout {
 impl AwaitedRollout {
     /// Waits until the service reaches the rollout's current target version.
     pub fn of(rollout: &v1::Rollout) -> Self {
-        let revision =
+        let version =
             if rollout.is_aborted() { rollout.from_revision } else { rollout.to_revision };
-        Self { id: rollout.id.clone(), revision, step: None }
+        Self { id: rollout.id.clone(), version, step: None }
     }
 }
 
@@ -336,7 +336,7 @@ fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
         RolloutOutcome::RolledBack | RolloutOutcome::Cancelled => end.from_revision,
         _ => 0,
     };
-    let wanted = if awaited.revision == 0 { end.to_revision } else { awaited.revision };
+    let wanted = if awaited.version == 0 { end.to_revision } else { awaited.version };
     if reached != 0 && reached == wanted {
         Ok(success_message(end, reached))
     } else {
@@ -344,7 +344,7 @@ fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
     }
 }
 
-/// The last line about a rollout that has left its service on the wanted revision, `reached`.
+/// The last line about a rollout that has left its service on the wanted version, `reached`.
 fn success_message(end: &v1::Rollout, reached: u32) -> String {
     let name = &end.service;
     if end.outcome() == RolloutOutcome::Cancelled {
@@ -359,7 +359,7 @@ fn success_message(end: &v1::Rollout, reached: u32) -> String {
     format!("{name}: v{reached} ({image}) is live after {after}{acceptance}{kept}{probation}")
 }
 
-/// The error for any other outcome. `reached` is 0 if that outcome doesn't determine the service's revision.
+/// The error for any other outcome. `reached` is 0 if that outcome doesn't determine the service's version.
 fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
     let name = &end.service;
     let after = span(end.duration_ms);
@@ -372,7 +372,7 @@ fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
         RolloutOutcome::RolledBack => {
             (Exit::RolledBack, format!("{rollout} was rolled back after {after}"))
         }
-        // A queued update that was dropped has no revision.
+        // A queued update that was dropped has no version.
         RolloutOutcome::Superseded if end.to_revision == 0 => {
             (Exit::Superseded, format!("the queued update {} never started", end.id))
         }
@@ -514,8 +514,8 @@ mod tests {
     use super::*;
     use warren_wire::v1::RolloutKind;
 
-    fn awaiting(revision: u32) -> AwaitedRollout {
-        AwaitedRollout { id: "r7".into(), revision, step: None }
+    fn awaiting(version: u32) -> AwaitedRollout {
+        AwaitedRollout { id: "r7".into(), version, step: None }
     }
 
     fn ended(outcome: RolloutOutcome, kind: RolloutKind) -> v1::Rollout {

@@ -76,8 +76,8 @@ pub mod tests {
             ..Default::default()
         };
         let rule = v1::ApprovalRule { roles: vec!["approver".into()], min: Some(1) };
-        let tasks = |revision, live, ready, per_mille| v1::RevisionTasks {
-            revision,
+        let tasks = |version, live, ready, per_mille| v1::RevisionTasks {
+            revision: version,
             live,
             ready: Some(ready),
             per_mille: Some(per_mille),

@@ -109,8 +109,8 @@ pub mod tests {
     fn outlier_task_is_named_and_rollback_names_its_versions() {
         let outlier = with(|seen| seen.outlier_tasks = vec!["t7 failed more requests".into()]);
         assert_eq!(outlier[2], "t7 failed more requests");
-        let (kind, from_revision, to_revision) = (RolloutKind::Rollback.into(), 3, 1);
-        let back = v1::Rollout { kind, from_revision, to_revision, ..failing(3.4) };
+        let kind = RolloutKind::Rollback.into();
+        let back = v1::Rollout { kind, from_revision: 3, to_revision: 1, ..failing(3.4) };
         assert_eq!(requests(&back)[0], "25 of 52 to v1 failed, 1 of 981 to v3");
     }
 

@@ -189,7 +189,7 @@ pub fn bar(rollout: &v1::Rollout) -> String {
     )
 }
 
-/// How many tasks of a revision are ready, as far as this is known, and its traffic weight.
+/// How many tasks of a version are ready, as far as this is known, and its traffic weight.
 pub fn ready(tasks: &v1::RevisionTasks) -> String {
     let mut text = match tasks.ready {
         Some(ready) => format!("{ready} of {} ready", tasks.live),

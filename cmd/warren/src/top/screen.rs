@@ -219,9 +219,9 @@ mod tests {
 
     #[test]
     fn old_and_new_tasks_of_a_slot_are_side_by_side() {
-        let task = |slot, revision, phase: TaskPhase, detail: &str| v1::Task {
+        let task = |slot, version, phase: TaskPhase, detail: &str| v1::Task {
             slot,
-            revision,
+            revision: version,
             phase: phase.into(),
             desired: DesiredState::Run.into(),
             ready: Some(phase == TaskPhase::Running),

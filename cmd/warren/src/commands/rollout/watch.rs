@@ -63,7 +63,7 @@ impl Run for Watch {
         let current = rollout::one(&client, &self.name).await?;
         // A rollout that prepares its first step is at step 0.
         let step = self.step.then_some(current.step.max(1));
-        let awaited = AwaitedRollout { id: current.id, revision: 0, step };
+        let awaited = AwaitedRollout { id: current.id, version: 0, step };
         rollout::follow(&client, &self.name, &awaited, show, &wait).await
     }
 }

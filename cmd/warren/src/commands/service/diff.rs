@@ -42,15 +42,15 @@ struct Comparison {
 impl Run for Diff {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let from = revision(&client, &self.name, self.from).await?;
-        let to = revision(&client, &self.name, self.to.unwrap_or_default()).await?;
+        let from = get_version(&client, &self.name, self.from).await?;
+        let to = get_version(&client, &self.name, self.to.unwrap_or_default()).await?;
         let lines = compare(&lines(&from)?, &lines(&to)?);
         let comparison = Comparison { from, to, lines };
         output::print(self.output.output, &comparison, page)
     }
 }
 
-async fn revision(client: &Client, name: &str, version: u32) -> Result<v1::Revision> {
+async fn get_version(client: &Client, name: &str, version: u32) -> Result<v1::Revision> {
     let message = v1::GetServiceVersionRequest { service_id: name.to_owned(), version };
     let response =
         client.services().get_service_version(request(message)).await.map_err(of_service)?;
@@ -58,8 +58,8 @@ async fn revision(client: &Client, name: &str, version: u32) -> Result<v1::Revis
 }
 
 /// The manifest of a version as lines, with the digest of its image.
-fn lines(revision: &v1::Revision) -> Result<Vec<String>> {
-    let template = revision.template.clone().unwrap_or_default();
+fn lines(version: &v1::Revision) -> Result<Vec<String>> {
+    let template = version.template.clone().unwrap_or_default();
     let pinned = template.pinned.clone();
     let spec = read_spec(Some(v1::ServiceSpec { name: "version".to_owned(), ..template }))?;
     let text = output::yaml(&readable(&spec))?;
@@ -114,7 +114,7 @@ fn page(comparison: &Comparison) -> String {
 mod tests {
     use super::*;
 
-    fn revision(number: u32, change: impl FnOnce(&mut v1::ServiceSpec)) -> v1::Revision {
+    fn version_with(number: u32, change: impl FnOnce(&mut v1::ServiceSpec)) -> v1::Revision {
         let mut template = v1::ServiceSpec {
             image: "web:v1".into(),
             pinned: "sha256:11".into(),
@@ -133,13 +133,13 @@ mod tests {
 
     #[test]
     fn diff_marks_changes_and_keeps_context() {
-        let new = revision(3, |template| {
+        let new = version_with(3, |template| {
             template.image = "web:v2".into();
             template.pinned = "sha256:22".into();
             template.env.insert("B".into(), "x".into());
         });
         assert_eq!(
-            of(revision(2, |_| {}), new),
+            of(version_with(2, |_| {}), new),
             "\
 --- v2
 +++ v3
@@ -154,7 +154,10 @@ mod tests {
 +   B: x
 "
         );
-        assert_eq!(of(revision(2, |_| {}), revision(5, |_| {})), "v2 and v5 run the same\n");
+        assert_eq!(
+            of(version_with(2, |_| {}), version_with(5, |_| {})),
+            "v2 and v5 run the same\n"
+        );
     }
     #[test]
     fn diff_shows_only_changed_settings_in_full() {

@@ -43,21 +43,22 @@ impl Run for Inspect {
         let client = self.stale.connect(client).await?;
         let mut details = client.service(&self.name).await?;
 
-        if let Some(version) = self.version {
-            let message = v1::GetServiceVersionRequest { service_id: self.name.clone(), version };
+        if let Some(number) = self.version {
+            let message =
+                v1::GetServiceVersionRequest { service_id: self.name.clone(), version: number };
             let response = client.services().get_service_version(request(message)).await;
             let response = response.map_err(of_service)?;
-            let revision = response.into_inner().revision.unwrap_or_default();
+            let version = response.into_inner().revision.unwrap_or_default();
             if self.output.output == Format::Json {
-                return output::line(output::json(&revision)?);
+                return output::line(output::json(&version)?);
             }
 
             // A version only has a template, so show it with the service's current settings.
             let service = details.service.get_or_insert_default();
-            let template = convert::spec::read(&revision.template).map_err(anyhow::Error::new)?;
+            let template = convert::spec::read(&version.template).map_err(anyhow::Error::new)?;
             let spec = ServiceSpec { template, ..read_spec(service.spec.take())? };
             service.spec = Some(convert::spec::render(&spec));
-            service.deployment_labels = revision.deployment_labels;
+            service.deployment_labels = version.deployment_labels;
         }
 
         match self.output.output {

@@ -138,10 +138,10 @@ mod tests {
 
     #[test]
     fn tasks_in_the_same_slot_are_distinguishable() {
-        let log = |id: &str, revision| v1::LogsResponse {
+        let log = |id: &str, version| v1::LogsResponse {
             task: "web.1".to_owned(),
             task_id: id.to_owned(),
-            revision,
+            revision: version,
             ..Default::default()
         };
         assert_eq!(writer(&log("t7", 2)), "web.1 v2 t7");

@@ -143,7 +143,7 @@ fn line(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
         return no_requests_message(name);
     }
     let unit = if are_connections(traffic) { "conn" } else { "req" };
-    let revisions = traffic.revisions.iter().map(|stats| {
+    let versions = traffic.revisions.iter().map(|stats| {
         let requests = rate(stats.requests_per_second);
         let errors = percent(stats.error_share);
         format!(
@@ -152,16 +152,13 @@ fn line(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
             time(stats.p95_ms)
         )
     });
-    format!("{name}: {}\n", revisions.collect::<Vec<_>>().join("; "))
+    format!("{name}: {}\n", versions.collect::<Vec<_>>().join("; "))
 }
 
 /// Whether the protocol isn't HTTP. Only a connection succeeds without a response time.
 fn are_connections(traffic: &v1::WatchTrafficResponse) -> bool {
-    traffic.revisions.iter().all(|revision| revision.p50_ms.is_none())
-        && traffic
-            .revisions
-            .iter()
-            .any(|revision| revision.requests_per_second > revision.errors_per_second)
+    traffic.revisions.iter().all(|stats| stats.p50_ms.is_none())
+        && traffic.revisions.iter().any(|stats| stats.requests_per_second > stats.errors_per_second)
 }
 
 fn no_requests_message(name: &str) -> String {

@@ -158,7 +158,7 @@ impl AcceptedUpdate<'_> {
         }
 
         let awaited =
-            AwaitedRollout { id: response.rollout_id, revision: response.revision, step: None };
+            AwaitedRollout { id: response.rollout_id, version: response.revision, step: None };
         if response.queued {
             output::say(format_args!(
                 "{name}: the update is queued as {} until the current rollout ends; see `warren rollout status {name}`",

@@ -79,8 +79,8 @@ struct Setup {
     running: ServiceSpec,
     /// The analysis templates that the service uses.
     templates: Vec<AnalysisTemplate>,
-    stable_revision: u32,
-    last_revision: u32,
+    stable_version: u32,
+    last_version: u32,
     nodes: u32,
     notes: Vec<String>,
 }
@@ -95,18 +95,18 @@ impl Run for Simulate {
             Some(file) => self.of_file(file)?,
             None => self.of_cluster(&client.connect().await?).await?,
         };
-        let Setup { running, templates, stable_revision, last_revision, nodes, mut notes } = setup;
+        let Setup { running, templates, stable_version, last_version, nodes, mut notes } = setup;
 
         let mut next = running.clone();
         self.change.apply_to(&mut next)?;
         let name = running.name.to_string();
 
-        let stable = stable_revision.max(1);
+        let stable = stable_version.max(1);
         let simulation = Simulation {
             stable: model(running, &templates, &mut notes),
             next: model(next, &templates, &mut notes),
             templates,
-            numbers: (RevisionNumber(stable), RevisionNumber(last_revision.max(stable))),
+            numbers: (RevisionNumber(stable), RevisionNumber(last_version.max(stable))),
             nodes: self.nodes.unwrap_or(nodes),
             seed: self.seed,
             faults: self.fault,
@@ -152,8 +152,8 @@ impl Simulate {
         Ok(Setup {
             running,
             templates: Vec::new(),
-            stable_revision: 1,
-            last_revision: 1,
+            stable_version: 1,
+            last_version: 1,
             nodes: 3,
             notes: Vec::new(),
         })
@@ -166,8 +166,8 @@ impl Simulate {
         let message = v1::ListVersionsRequest { service_id: name };
         let response =
             client.services().list_versions(request(message)).await.map_err(of_service)?;
-        let revisions = response.into_inner().revisions;
-        let last_revision = revisions.iter().map(|revision| revision.number).max().unwrap_or(1);
+        let versions = response.into_inner().revisions;
+        let last_version = versions.iter().map(|version| version.number).max().unwrap_or(1);
 
         let message = v1::ListNodesRequest {};
         let nodes = client.nodes().list_nodes(request(message)).await?.into_inner().nodes;
@@ -189,8 +189,8 @@ impl Simulate {
         Ok(Setup {
             running,
             templates,
-            stable_revision: service.stable_revision,
-            last_revision,
+            stable_version: service.stable_revision,
+            last_version,
             nodes,
             notes,
         })
@@ -240,12 +240,12 @@ fn check_versions(faults: &[(String, Fault)], trace: &Trace) -> Result {
     let from = trace.from;
     let to = trace.to;
     for (text, fault) in faults {
-        if let Fault::Behave { revision, .. }
-        | Fault::Answer { revision, .. }
-        | Fault::Metric { revision, .. } = fault
-            && ![from, to].contains(revision)
+        if let Fault::Behave { revision: version, .. }
+        | Fault::Answer { revision: version, .. }
+        | Fault::Metric { revision: version, .. } = fault
+            && ![from, to].contains(version)
         {
-            return Err(Error::usage(format!("--fault {text}: {revision} is not in this rollout"))
+            return Err(Error::usage(format!("--fault {text}: {version} is not in this rollout"))
                 .hint(format!("the rollout goes from {from} to {to}: name one of them")));
         }
     }
